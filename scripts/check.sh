@@ -173,6 +173,8 @@ picture() {
 # namespaces, on a bridge and on a switch of the suite. What this machine cannot do is left out with a line.
 chaos() {
     local at=0 workload family schedule
+    # Every day: locks, instances and an operator together, with roost's default settings.
+    jepsen 420 "$out/mixed" run --target roost --workload mixed --schedule scripts/schedules/mixed.txt
     today $((at++)) 5 && jepsen 600 "$out" compare --target roost,ap-described,ap-careful --seed 7 --duration 12s
     for workload in set lock session watch multi monotonic; do
         today $((at++)) 5 && jepsen 180 "$out/$workload" run --target roost --workload $workload --seed 7 --duration 10s
@@ -216,6 +218,7 @@ clients() {
     beside scripts/clients.sh "${suites[@]}"
     # So many requests are compared with those of a real etcd.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh console consul etcd go
+    beside scripts/clients.sh guarantees
     suites=(kazoo-basics kazoo-tls zkcli)
     at=0
     for suite in four-letter-words kazoo-recipes dubbo node c rust curator kazoo-failures; do
@@ -226,6 +229,9 @@ clients() {
     today 0 4 && suites+=(xds:other)
     today 1 4 && suites+=(etcd:programs)
     today 2 4 && suites+=(nacos:fleet)
+    beside scripts/clients.sh "${suites[@]}"
+    suites=(etcd:watches)
+    [ "$long" ] && suites+=(etcd:watches-long)
     beside scripts/clients.sh "${suites[@]}"
 }
 

@@ -245,7 +245,7 @@ fn system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
                 "roost-tuned" => Use::Tuned,
                 _ => Use::Etcd,
             };
-            Ok(Arc::new(Roost { program, used }))
+            Ok(Arc::new(Roost { program, used, workload: Workload::Registry }))
         }
         "rnacos" => Ok(Arc::new(Rnacos::find(args.rnacos.as_deref())?)),
         "zookeeper" => match ZooKeeper::missing() {

@@ -9,7 +9,8 @@ use crate::check::registry::measure;
 use crate::check::session::{SessionLife, ghost_us, gone_in_time};
 use crate::check::watch::{Told, Written};
 use crate::check::{
-    Demand, Verdict, enough, lock, monotonic, multi, session, set, watch, wgl, witness,
+    Demand, Verdict, enough, lock, lock_state, monotonic, multi, recovery, session, set, steering,
+    watch, wgl, witness,
 };
 use crate::fault::Tormented;
 use crate::history::kv::{KvAnswer, KvCall, KvOp};
@@ -17,14 +18,14 @@ use crate::history::registry::{Answered, Event, Noted};
 use crate::history::{Op, Outcome, Request};
 use crate::run::RunResult;
 use crate::workload::{
-    lock as locks, register, session as sessions, set as sets, watch as watches,
+    lock as locks, mixed, register, session as sessions, set as sets, watch as watches,
 };
 
 /// Fewer answered requests than this per second of a run say nothing.
 const ANSWERED_PER_SECOND_MIN: usize = 3;
 /// How much later than its timeout a silent session's znode may be found after the last fault: an election by a busy
 /// machine, and the interval at which the leader looks for silent sessions.
-const GRACE_US: u64 = 5_000_000;
+pub(crate) const GRACE_US: u64 = 5_000_000;
 
 /// The guard against an empty success.
 pub const ENOUGH: &str = "enough happened";
@@ -52,6 +53,20 @@ pub const IN_TIME: &str = "silent sessions are gone in time";
 pub const STREAM: &str = "subscribers are told all, once, in order";
 /// See `check::watch`.
 pub const ARRIVED: &str = "each replay is the tree in the end";
+/// See [`lock_state::check_intact`].
+pub const LOCK_INTACT: &str = "a lock exists while its holder may rely on it";
+/// See [`lock_state::check_released`].
+pub const LOCK_RELEASED: &str = "a released lock never comes back";
+/// See [`lock_state::check_liveness`].
+pub const LOCK_LIVENESS: &str = "a silent client's lock is free on time";
+/// See `check::steering`.
+pub const STEERING: &str = "drains, overrides and deregistrations hold";
+/// See `check::recovery`.
+pub const RECOVERY: &str = "undo and restore bring back data, and only data";
+/// See [`watch::check_resumable`].
+pub const SERVICE_WATCH: &str = "etcd watches of a service resume and catch up";
+/// The guard against a run of the mixed workload that left out one of its cases.
+pub const COVERED: &str = "every lock, command and round was covered";
 
 impl RunResult {
     fn say(&mut self, name: &str, verdict: Verdict) {
@@ -170,22 +185,85 @@ pub fn session(recorded: &sessions::Recorded, result: &mut RunResult) {
 
 /// Judges a run of the watch workload.
 pub fn watch(recorded: &watches::Recorded, result: &mut RunResult) {
-    let watches::Recorded { writes, streams, tree } = recorded;
-    result.say_enough(&requests(writes), true);
-    let written: Vec<Written> = writes.iter().filter_map(written).collect();
-    result.say(STREAM, watch::check(&written, streams));
-    let verdict = match tree {
+    result.say_enough(&requests(&recorded.writes), true);
+    judge_streams(recorded, result);
+}
+
+/// Judges a run of the mixed workload.
+pub fn mixed(recorded: &mixed::Recorded, result: &mut RunResult) {
+    let mut all_requests = recorded.requests.clone();
+    if let Some(watched) = &recorded.watched {
+        all_requests.extend(requests(&watched.writes));
+        judge_streams(watched, result);
+    }
+    result.say_enough(&all_requests, recorded.watched.is_some());
+
+    let mut covered = Verdict::Ok;
+    if !recorded.uncovered.is_empty() {
+        covered = Verdict::Unknown(recorded.uncovered.join("; "));
+    }
+    result.say(COVERED, covered);
+
+    judge_locks(recorded, result);
+    result.say(STEERING, steering::check(&recorded.rounds));
+    result.say(RECOVERY, recovery::check(&recorded.recoveries));
+
+    let service_watches = recorded.service_watches.values().map(judge_service_watch);
+    result.say(SERVICE_WATCH, service_watches.fold(Verdict::Ok, Verdict::and));
+
+    let commands = recorded.commands.iter().filter(|command| command.error.is_none()).count();
+    let rounds = recorded.rounds.iter().filter(|round| round.abandoned.is_none()).count();
+    result.figures.insert("successful commands of the nemesis".into(), commands as f64);
+    result.figures.insert("completed rounds with an instance".into(), rounds as f64);
+    result.figures.insert("completed recoveries".into(), recorded.recoveries.len() as f64);
+}
+
+fn judge_locks(recorded: &mixed::Recorded, result: &mut RunResult) {
+    let mixed::Recorded { claims, sightings, probes, .. } = recorded;
+
+    let mut by_lock: BTreeMap<&str, Vec<lock::Holding>> = BTreeMap::new();
+    for claim in claims {
+        by_lock.entry(&claim.lock).or_default().extend(claim.holding.clone());
+    }
+    let verdicts = by_lock.values().map(|holdings| lock::check(holdings));
+    result.say(LOCK, verdicts.fold(Verdict::Ok, Verdict::and));
+    result.say(LOCK_INTACT, lock_state::check_intact(claims, sightings));
+    result.say(LOCK_RELEASED, lock_state::check_released(claims, sightings));
+
+    let outages = lock_state::find_outages(probes);
+    let faults: Vec<_> =
+        result.bands.iter().map(|band| (band.from_ms * 1_000, band.until_ms * 1_000)).collect();
+    let liveness = lock_state::check_liveness(claims, sightings, &outages, &faults, GRACE_US);
+    result.say(LOCK_LIVENESS, liveness);
+
+    let grants: usize = by_lock.values().map(Vec::len).sum();
+    result.figures.insert("times that a lock was held".into(), grants as f64);
+}
+
+fn judge_service_watch(replay: &watches::Replay) -> Verdict {
+    let resumable = replay.streams.iter().map(|stream| watch::check_resumable(stream));
+    resumable.fold(judge_arrival(&replay.streams, replay.tree.as_ref()), Verdict::and)
+}
+
+fn judge_arrival(streams: &[Vec<Told>], tree: Option<&BTreeMap<String, u64>>) -> Verdict {
+    match tree {
         Some(tree) => watch::arrived(streams, tree),
         None => Verdict::Unknown("nobody could say what was there in the end".into()),
-    };
-    result.say(ARRIVED, verdict);
+    }
+}
+
+fn judge_streams(recorded: &watches::Recorded, result: &mut RunResult) {
+    let watches::Recorded { writes, streams, tree } = recorded;
+    let written: Vec<Written> = writes.iter().filter_map(written).collect();
+    result.say(STREAM, watch::check(&written, streams));
+    result.say(ARRIVED, judge_arrival(streams, tree.as_ref()));
     let told = streams.iter().flatten();
     let (mut changes, mut snapshots) = (0.0, 0.0);
     for told in told {
         match told {
             Told::Change { .. } => changes += 1.0,
             Told::Snapshot { .. } => snapshots += 1.0,
-            Told::Reset | Told::Progress { .. } => {}
+            Told::Reset | Told::Progress { .. } | Told::CatchUp { .. } => {}
         }
     }
     result.figures.insert("changes told".into(), changes);
@@ -204,7 +282,7 @@ fn written(op: &KvOp) -> Option<Written> {
         Outcome::Unknown(_) => None,
         _ => return None,
     };
-    let path = key.rsplit('/').next().unwrap_or_default().to_owned();
+    let path = watches::common_name(key.rsplit('/').next().unwrap_or_default());
     Some(Written { path, value, zxid })
 }
 

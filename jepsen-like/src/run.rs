@@ -18,7 +18,7 @@ use crate::judge;
 use crate::net::Links;
 use crate::schedule::Schedule;
 use crate::target::{Cluster, System};
-use crate::workload::{Workload, World, lock, register, registry, session, set, watch};
+use crate::workload::{Workload, World, lock, mixed, register, registry, session, set, watch};
 
 pub use crate::fault::Band;
 
@@ -89,6 +89,7 @@ pub async fn run(
     if !system.runs(workload) {
         return Err(format!("{} has not what {} needs", system.name(), workload.name()));
     }
+    let system = system.configure_for(workload).unwrap_or(system);
     let nodes_dir = tempfile::tempdir().map_err(|err| format!("no directory for nodes: {err}"))?;
     let links = Links::seeded(schedule.seed);
     let mut rig = Rig::build(schedule, system.as_ref(), nodes_dir.path(), net, &links)?;
@@ -126,8 +127,9 @@ pub async fn run(
     };
     let lag = tokio::spawn(timer_lag(clock, schedule.duration_ms));
     let observers = cluster.observers()?;
+    let endpoints = mixed::Endpoints::new(&cluster);
     let faults = torment(&mut cluster, &mut rig, schedule, clock);
-    work(&world, observers, faults, &history, &mut result).await?;
+    work(&world, observers, endpoints, faults, &history, &mut result).await?;
     result.timer_lag_ms = lag.await.map_err(|err| format!("a task failed: {err}"))?;
     let ended = cluster.ended();
     let ended = ended.iter().map(|(node, why)| format!("node {node} ended by itself: {why}"));
@@ -154,6 +156,7 @@ async fn timer_lag(clock: Clock, end_ms: u64) -> Distribution {
 async fn work(
     world: &World,
     observers: Vec<Arc<dyn TargetClient>>,
+    endpoints: Result<mixed::Endpoints, String>,
     faults: impl Future<Output = Result<Tormented, String>>,
     history: &Path,
     result: &mut RunResult,
@@ -206,6 +209,13 @@ async fn work(
             judge::faults(tormented?, result);
             save(history, std::slice::from_ref(&recorded)).map_err(failed)?;
             judge::watch(&recorded, result);
+        }
+        Workload::Mixed => {
+            let (recorded, tormented) = tokio::join!(mixed::run(world, endpoints?), faults);
+            let recorded = recorded?;
+            judge::faults(tormented?, result);
+            save(history, std::slice::from_ref(&recorded)).map_err(failed)?;
+            judge::mixed(&recorded, result);
         }
     }
     Ok(())

@@ -37,7 +37,7 @@ pub struct Holding {
 
 impl Holding {
     /// Returns until when the holder may believe.
-    fn believed_until_us(&self) -> u64 {
+    pub(super) fn believed_until_us(&self) -> u64 {
         let lease = self.renewed_us.saturating_add(self.timeout_us);
         self.release_sent_us.map_or(lease, |sent| sent.min(lease))
     }

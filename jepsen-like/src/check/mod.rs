@@ -12,6 +12,9 @@
 //! | `monotonic` | no client's state goes back, and it sees its own writes |
 //! | `set` | sequential znodes: unique, in order, none that was acknowledged is lost |
 //! | `lock` | never two holders that both may believe it, and fencing numbers grow |
+//! | `lock_state` | a lock stays while it is held, is freed on time, and never comes back |
+//! | `steering` | drains, overrides and deregistrations decide which instances get traffic |
+//! | `recovery` | undo and restore bring back all data and sequence counters, and no lock |
 //! | `session` | never expired early, and gone when expired is said |
 //! | `watch` | a subscriber's replay is the history: no gap, no double, in order |
 //! | `multi` | all writes of a transaction or none, in every read |
@@ -25,11 +28,14 @@
 pub mod callers;
 mod life;
 pub mod lock;
+pub mod lock_state;
 pub mod monotonic;
 pub mod multi;
+pub mod recovery;
 pub mod registry;
 pub mod session;
 pub mod set;
+pub mod steering;
 pub mod watch;
 pub mod wgl;
 pub mod witness;

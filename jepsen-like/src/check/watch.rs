@@ -8,6 +8,9 @@
 //! 4. a snapshot has exactly what was written last before it;
 //! 5. all subscribers agree on what a zxid did, also where the writers do not know.
 //!
+//! An etcd watcher without `prev_kv` may miss values that were replaced before it caught up
+//! ([`Told::CatchUp`]). It must still get the last change of every key.
+//!
 //! In the end the replay of each stream is the tree ([`arrived`]): what a subscription that only says "look again" can be
 //! held to, and what finds news that never came.
 //!
@@ -15,6 +18,7 @@
 //! report. Cost: O((writes + messages) log n) per subscriber.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +61,11 @@ pub enum Told {
     /// Everything up to this zxid has been told.
     Progress {
         /// That zxid.
+        zxid: u64,
+    },
+    /// The following changes up to this zxid may leave out values that were replaced by then.
+    CatchUp {
+        /// The state that the subscriber catches up with.
         zxid: u64,
     },
 }
@@ -103,7 +112,7 @@ pub fn replay(stream: &[Told]) -> Option<BTreeMap<String, u64>> {
         match told {
             Told::Snapshot { values, .. } => held = Some(values.clone()),
             Told::Reset => held = None,
-            Told::Progress { .. } => {}
+            Told::Progress { .. } | Told::CatchUp { .. } => {}
             Told::Change { changes, .. } => {
                 let Some(held) = &mut held else { continue };
                 for (path, value) in changes {
@@ -130,6 +139,28 @@ pub fn arrived(streams: &[Vec<Told>], tree: &BTreeMap<String, u64>) -> Verdict {
     Verdict::of(violations)
 }
 
+/// Checks that a watch whose writes are not known can always resume, and never goes back.
+///
+/// gRPC's resolver for etcd stops for good when its revision is reported as compacted.
+pub fn check_resumable(stream: &[Told]) -> Verdict {
+    let mut violations = Vec::new();
+    let mut last = 0;
+
+    for told in stream {
+        match told {
+            Told::Reset => violations.push(format!("the watch could not resume after {last}")),
+            Told::Change { zxid, .. } if *zxid <= last => {
+                violations.push(format!("zxid {zxid} was told after {last}"));
+            }
+            Told::Snapshot { zxid, .. } | Told::Change { zxid, .. } | Told::Progress { zxid } => {
+                last = *zxid;
+            }
+            Told::CatchUp { .. } => {}
+        }
+    }
+    Verdict::of(violations)
+}
+
 impl Truth<'_> {
     /// Rules 1, 3 and 5.
     fn follow(&mut self, stream: &[Told], say: &mut impl FnMut(String)) {
@@ -138,6 +169,7 @@ impl Truth<'_> {
             match told {
                 Told::Snapshot { zxid, .. } => last = Some(*zxid),
                 Told::Reset => last = None,
+                Told::CatchUp { .. } => {}
                 Told::Progress { zxid } => {
                     last = last.max(Some(*zxid));
                 }
@@ -201,6 +233,7 @@ impl Truth<'_> {
     /// Rule 2.
     fn find_gaps(&self, stream: &[Told], say: &mut impl FnMut(String)) {
         let mut since: Option<u64> = None;
+        let mut catch_up_zxid = 0;
         for told in stream {
             let (upto, includes) = match told {
                 Told::Snapshot { zxid, .. } => {
@@ -211,6 +244,10 @@ impl Truth<'_> {
                     since = None;
                     continue;
                 }
+                Told::CatchUp { zxid } => {
+                    catch_up_zxid = *zxid;
+                    continue;
+                }
                 Told::Change { zxid, .. } => (*zxid, true),
                 Told::Progress { zxid } => (*zxid, false),
             };
@@ -219,11 +256,30 @@ impl Truth<'_> {
                 let known = self.known.range(from..=upto).map(|(zxid, _)| *zxid);
                 let revealed = self.revealed.range(from..=upto).map(|(zxid, _)| *zxid);
                 for zxid in known.chain(revealed).filter(skipped) {
-                    say(format!("zxid {zxid} was not told between {from} and {upto}"));
+                    if !self.is_replaced(zxid, catch_up_zxid) {
+                        say(format!("zxid {zxid} was not told between {from} and {upto}"));
+                    }
                 }
             }
             since = since.map(|from| from.max(upto));
         }
+    }
+
+    /// Returns whether every path that `zxid` wrote may have been written again by `upto`.
+    fn is_replaced(&self, zxid: u64, upto: u64) -> bool {
+        if zxid >= upto {
+            return false;
+        }
+
+        let later = self.paths_written(zxid + 1..=upto);
+        let is_unknown = |path: &str| self.unknown.iter().any(|(other, _)| *other == path);
+        self.paths_written(zxid..=zxid).iter().all(|path| later.contains(path) || is_unknown(path))
+    }
+
+    fn paths_written(&self, zxids: RangeInclusive<u64>) -> Vec<&str> {
+        let known = self.known.range(zxids.clone()).flat_map(|(_, writes)| writes);
+        let revealed = self.revealed.range(zxids).flat_map(|(_, writes)| writes);
+        known.map(|(path, _)| *path).chain(revealed.map(|(path, _)| path.as_str())).collect()
     }
 }
 
@@ -231,8 +287,38 @@ impl Truth<'_> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{Told, Value, Written, arrived, check};
+    use super::{Told, Value, Written, arrived, check, check_resumable};
     use crate::check::Verdict;
+
+    fn put(path: &str, zxid: u64) -> Told {
+        Told::Change { zxid, changes: vec![(path.into(), Some(zxid))] }
+    }
+
+    fn start() -> Told {
+        Told::Snapshot { zxid: 1, values: BTreeMap::new() }
+    }
+
+    #[test]
+    fn a_catch_up_may_leave_out_only_values_that_were_replaced_by_then() {
+        let writes = [("a", 2), ("b", 3), ("a", 4)].map(|(path, zxid)| Written {
+            path: path.into(),
+            value: Some(zxid),
+            zxid: Some(zxid),
+        });
+        let judge = |rest: &[Told]| check(&writes, &[[&[start()], rest].concat()]);
+
+        assert!(judge(&[Told::CatchUp { zxid: 4 }, put("b", 3), put("a", 4)]).is_ok());
+        assert!(judge(&[put("b", 3), put("a", 4)]).is_violated());
+        assert!(judge(&[Told::CatchUp { zxid: 3 }, put("b", 3), put("a", 4)]).is_violated());
+        assert!(judge(&[Told::CatchUp { zxid: 4 }, put("a", 4)]).is_violated());
+    }
+
+    #[test]
+    fn a_watch_that_is_compacted_or_goes_back_is_not_resumable() {
+        assert!(check_resumable(&[start(), put("a", 2), put("a", 5)]).is_ok());
+        assert!(check_resumable(&[start(), put("a", 2), Told::Reset]).is_violated());
+        assert!(check_resumable(&[start(), put("a", 5), put("a", 5)]).is_violated());
+    }
 
     fn write(path: &str, value: Value, zxid: Option<u64>) -> Written {
         Written { path: path.into(), value, zxid }

@@ -13,8 +13,8 @@ use roost::client::{Client, Error, ReadOptions, WatchFilter, WatchKind};
 use tokio::sync::mpsc;
 
 use super::{
-    Address, News, Providers, Reply, Session, State, Subscription, TargetClient, Trouble, name,
-    number, providers_path, site,
+    Address, Claiming, News, Providers, Reply, Session, State, Subscription, TargetClient, Trouble,
+    name, number, providers_path, site, unsupported,
 };
 use crate::check::set::Added;
 use crate::history::kv::{KvAnswer, KvCall, Refusal, Seen};
@@ -290,6 +290,51 @@ impl TargetClient for HttpClient {
         async move {
             let deleted = self.within(session).delete(path, None).await;
             deleted.map(|done| done.zxid).map_err(|error| trouble(&error, true))
+        }
+        .boxed()
+    }
+
+    fn claim<'a>(
+        &'a self,
+        session: &'a Session,
+        path: &'a str,
+        value: &'a str,
+        claiming: Claiming,
+    ) -> BoxFuture<'a, Reply<Added>> {
+        if claiming == Claiming::Campaign {
+            return unsupported("campaigns");
+        }
+
+        let create = Create {
+            path: path.to_owned(),
+            data: value.into(),
+            mode: Mode::Ephemeral,
+            sequential: claiming == Claiming::Sequential,
+            ..Create::default()
+        };
+        async move {
+            let created = self.within(session).create(&create).await;
+            let created = created.map_err(|error| trouble(&error, true))?;
+            Ok(Added { name: name(&created.path).to_owned(), zxid: created.zxid })
+        }
+        .boxed()
+    }
+
+    fn put<'a>(
+        &'a self,
+        session: Option<&'a Session>,
+        path: &'a str,
+        value: &'a str,
+    ) -> BoxFuture<'a, Reply<()>> {
+        if let Some(session) = session {
+            let claimed = self.claim(session, path, value, Claiming::Exclusive);
+            return claimed.map(|reply| reply.map(drop)).boxed();
+        }
+
+        let create = Create { path: path.to_owned(), data: value.into(), ..Create::default() };
+        async move {
+            let created = self.client.create(&create).await;
+            created.map(drop).map_err(|error| trouble(&error, true))
         }
         .boxed()
     }

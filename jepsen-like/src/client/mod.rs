@@ -100,6 +100,8 @@ impl fmt::Display for Trouble {
     }
 }
 
+impl std::error::Error for Trouble {}
+
 /// Returns a reply as the registry's history counts it.
 pub fn answered<T>(reply: &Reply<T>) -> Answered {
     match reply {
@@ -146,6 +148,19 @@ pub enum News {
     Reset,
     /// Everything up to this zxid has been told.
     Progress(u64),
+    /// The following changes up to this zxid may leave out values that were replaced by then.
+    CatchUp(u64),
+}
+
+/// How a client creates its entry for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Claiming {
+    /// At the path, if nothing exists there.
+    Exclusive,
+    /// At the path followed by a sequence number. etcd does not support this.
+    Sequential,
+    /// Under the path, through etcd's Election service, which responds when the client has won.
+    Campaign,
 }
 
 /// A stream of news. It ends with a trouble; dropping it ends it too.
@@ -216,6 +231,39 @@ pub trait TargetClient: Send + Sync {
     /// Deletes what [`hold`](TargetClient::hold) created and returns the zxid.
     fn release<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>>;
 
+    /// Creates an entry for a lock that belongs to a session, and returns its name and czxid.
+    fn claim<'a>(
+        &'a self,
+        _session: &'a Session,
+        _path: &'a str,
+        _value: &'a str,
+        _claiming: Claiming,
+    ) -> BoxFuture<'a, Reply<Added>> {
+        unsupported("claim")
+    }
+
+    /// Writes a value at a path. With a session, the entry belongs to that session.
+    ///
+    /// etcd always replaces an existing entry, ZooKeeper only with a session, and HTTP never.
+    fn put<'a>(
+        &'a self,
+        _session: Option<&'a Session>,
+        _path: &'a str,
+        _value: &'a str,
+    ) -> BoxFuture<'a, Reply<()>> {
+        unsupported("put")
+    }
+
+    /// Returns the name of the first entry in a lock's queue, with a linearizable read.
+    fn oldest_child<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Reply<Option<String>>> {
+        async move { Ok(self.children(parent, false).await?.children.into_keys().next()) }.boxed()
+    }
+
+    /// Deletes all keys under a path in one request. Only etcd supports this.
+    fn delete_prefix<'a>(&'a self, _parent: &'a str) -> BoxFuture<'a, Reply<()>> {
+        unsupported("delete_prefix")
+    }
+
     /// Creates a sequential znode below a path.
     fn add<'a>(&'a self, parent: &'a str, value: u64) -> BoxFuture<'a, Reply<Added>>;
 
@@ -249,6 +297,10 @@ pub trait TargetClient: Send + Sync {
 
     /// Returns the providers of a service from whatever state the node has.
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>>;
+}
+
+fn unsupported<'a, T>(request: &'static str) -> BoxFuture<'a, Reply<T>> {
+    async move { Err(Trouble::Denied(format!("this protocol does not support {request}"))) }.boxed()
 }
 
 /// A service's list.

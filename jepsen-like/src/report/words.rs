@@ -278,6 +278,7 @@ fn promise(workload: Workload) -> &'static str {
         Workload::Lock => "that nobody gets a lock while its holder may believe in it",
         Workload::Session => "that sessions end neither early nor late",
         Workload::Watch => "that subscribers are told everything, once, in order",
+        Workload::Mixed => "that registry features weaken no lock, lease or watch",
     }
 }
 

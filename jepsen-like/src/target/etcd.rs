@@ -60,7 +60,7 @@ impl System for Etcd {
 
     fn runs(&self, workload: Workload) -> bool {
         // It has no sequential keys.
-        workload != Workload::Set
+        !matches!(workload, Workload::Set | Workload::Mixed)
     }
 
     fn client(&self, node: u8, addr: &str) -> Result<Arc<dyn TargetClient>, String> {

@@ -71,6 +71,21 @@ pub trait System: Send + Sync {
         false
     }
 
+    /// Returns whether its nodes serve ZooKeeper and etcd clients in addition to HTTP clients.
+    fn has_all_protocols(&self) -> bool {
+        false
+    }
+
+    /// Returns the `roost` binary with which an operator manages it.
+    fn operator_program(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// Returns the system to run instead, if a workload needs another configuration.
+    fn configure_for(&self, _: Workload) -> Option<Arc<dyn System>> {
+        None
+    }
+
     /// Returns its version.
     fn version(&self) -> String;
 
@@ -89,8 +104,8 @@ pub trait System: Send + Sync {
     }
 
     /// Returns whether it has what a workload needs.
-    fn runs(&self, _: Workload) -> bool {
-        true
+    fn runs(&self, workload: Workload) -> bool {
+        workload != Workload::Mixed
     }
 
     /// Returns the names of verdicts that it does not promise, see [`judge`](crate::judge).
@@ -155,6 +170,8 @@ pub struct Cluster {
     _between: Vec<Proxy>,
     /// By site and node.
     clients: BTreeMap<(u8, u8), Proxy>,
+    /// The same for ZooKeeper and etcd clients, if the nodes serve all protocols.
+    zk_and_etcd: BTreeMap<(u8, u8), [Proxy; 2]>,
     ports: Ports,
     /// A process with a copy of a node's data, and its number.
     copy: Option<(u8, Process)>,
@@ -175,6 +192,7 @@ impl Cluster {
         let failed = |err: std::io::Error| format!("cannot start a proxy: {err}");
         let (mut between, mut clients, mut places) = (Vec::new(), BTreeMap::new(), Vec::new());
         let mut named = Vec::new();
+        let mut zk_and_etcd = BTreeMap::new();
         for node in 1..=nodes {
             let first = PORTS * (node - 1);
             let [client, peer, election, apart] =
@@ -203,7 +221,17 @@ impl Cluster {
                 let proxy = Proxy::start(&links, Source::Site(site), node, at(client));
                 clients.insert((site, node), proxy.await.map_err(failed)?);
             }
-            let below = Place::below(dir, node);
+
+            let mut below = Place::below(dir, node);
+            if system.has_all_protocols() {
+                // Such a system has no other use for these two ports.
+                below.zk_and_etcd = Some([election, apart]);
+                for site in 1..=nodes {
+                    let zk = Proxy::start(&links, Source::Site(site), node, at(election)).await;
+                    let etcd = Proxy::start(&links, Source::Site(site), node, at(apart)).await;
+                    zk_and_etcd.insert((site, node), [zk.map_err(failed)?, etcd.map_err(failed)?]);
+                }
+            }
             let place = Place { host, client, http: api, peer, peer_addr, ..below };
             let failed = |err| format!("{}: {err}", place.dir.display());
             std::fs::create_dir_all(&place.dir).map_err(failed)?;
@@ -227,6 +255,7 @@ impl Cluster {
             links,
             _between,
             clients,
+            zk_and_etcd,
             ports,
             copy: None,
         };
@@ -261,6 +290,12 @@ impl Cluster {
     /// When there is no such site or node.
     pub fn client(&self, site: u8, node: u8) -> String {
         self.clients[&(site, node)].addr().to_string()
+    }
+
+    /// Returns where ZooKeeper and etcd clients of a site reach a node that serves all protocols.
+    pub fn zk_and_etcd(&self, site: u8, node: u8) -> Option<[String; 2]> {
+        let proxies = self.zk_and_etcd.get(&(site, node))?;
+        Some(proxies.each_ref().map(|proxy| proxy.addr().to_string()))
     }
 
     /// Returns clients that reach the nodes past all faults of the network.
@@ -307,7 +342,7 @@ impl Cluster {
         let [client, peer, apart] = COPY_PORTS.map(|index| self.ports.get(index));
         let http = if self.system.has_api_apart() { apart } else { client };
         let dir = original.dir.with_file_name(format!("n{node}-copy"));
-        let place = Place { dir, client, http, peer, ..original.clone() };
+        let place = Place { dir, client, http, peer, zk_and_etcd: None, ..original.clone() };
         let (from, to) = (self.system.data_dir(original), self.system.data_dir(&place));
         let failed = |err: std::io::Error| format!("{}: {err}", place.dir.display());
         if place.dir.exists() {

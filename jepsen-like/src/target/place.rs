@@ -22,6 +22,8 @@ pub struct Place {
     pub client: u16,
     /// Its port for roost's HTTP API: that for clients, unless these speak something else.
     pub http: u16,
+    /// Its ports for ZooKeeper and etcd clients, if it serves them in addition to HTTP clients.
+    pub zk_and_etcd: Option<[u16; 2]>,
     /// Its port for other nodes; a system that needs one only uses that for clients.
     pub peer: u16,
     /// Where the other nodes reach it: a proxy.
@@ -42,6 +44,7 @@ impl Place {
             host: Ipv4Addr::LOCALHOST,
             client: 0,
             http: 0,
+            zk_and_etcd: None,
             peer: 0,
             peer_addr: String::new(),
             others: BTreeMap::new(),

@@ -33,6 +33,8 @@ pub struct Roost {
     pub program: PathBuf,
     /// How its clients use it.
     pub used: Use,
+    /// The workload that it is configured for.
+    pub workload: Workload,
 }
 
 /// How long a session lives after its client has closed the connection, ms, if roost is tuned.
@@ -54,8 +56,25 @@ impl System for Roost {
     }
 
     fn runs(&self, workload: Workload) -> bool {
-        // Clients of etcd have no sequential keys.
-        self.used != Use::Etcd || workload != Workload::Set
+        match workload {
+            // etcd has no sequential keys.
+            Workload::Set => self.used != Use::Etcd,
+            // It uses all protocols anyway.
+            Workload::Mixed => self.used == Use::Http,
+            _ => true,
+        }
+    }
+
+    fn has_all_protocols(&self) -> bool {
+        self.workload == Workload::Mixed
+    }
+
+    fn operator_program(&self) -> Option<PathBuf> {
+        Some(self.program.clone())
+    }
+
+    fn configure_for(&self, workload: Workload) -> Option<Arc<dyn System>> {
+        Some(Arc::new(Roost { workload, ..self.clone() }))
     }
 
     fn version(&self) -> String {
@@ -63,8 +82,8 @@ impl System for Roost {
     }
 
     fn settings(&self) -> String {
-        let all = "No removal protection, so that the time is measured after which dead providers are found. Frequent \
-                   snapshots. Providers on the same machine may be asked (`[probe] networks`), as on other machines by default.";
+        let all = "Default settings, including removal protection. Instances on loopback addresses \
+                   may be probed (`[probe] networks`), as those on other machines are by default.";
         match self.used {
             Use::Tuned => format!(
                 "{all} Clients speak ZooKeeper's protocol. A `disconnect` policy ends a session {GRACE_MS} ms after its client has closed the \
@@ -84,21 +103,30 @@ impl System for Roost {
 
     fn command(&self, place: &Place) -> Result<Command, String> {
         let Place { id, dir, host, client, http, peer, .. } = place;
-        let port = |section: &str| format!("[{section}]\nlisten = \"{host}:{client}\"\n");
-        let more = match self.used {
-            Use::Http => String::new(),
-            Use::Zk | Use::Tuned => port("zk"),
-            Use::Etcd => port("etcd"),
-        };
-        // Snapshots are taken as often as it goes, so that a run has some. The providers run on this machine, whose addresses roost does not
-        // ask by default.
-        let config = format!(
+        let mut config = format!(
             "[node]\nid = {id}\ndata_dir = {:?}\n[http]\nlisten = \"{host}:{http}\"\n\
-             [peer]\nlisten = \"{host}:{peer}\"\n[cluster]\nsecret = \"a secret of the suite\"\n\
-             [raft]\nsnapshot_log_bytes = 1048576\nlog_entries_kept = 50\n\
-             [probe]\nnetworks = [\"127.0.0.0/8\"]\n{more}",
+             [peer]\nlisten = \"{host}:{peer}\"\n[cluster]\nsecret = \"a secret of the suite\"\n",
             self.data_dir(place)
         );
+
+        let listeners = match (place.zk_and_etcd, self.used) {
+            (Some([zk, etcd]), _) => vec![("zk", zk), ("etcd", etcd)],
+            (None, Use::Http) => Vec::new(),
+            (None, Use::Zk | Use::Tuned) => vec![("zk", *client)],
+            (None, Use::Etcd) => vec![("etcd", *client)],
+        };
+        for (section, port) in listeners {
+            config += &format!("[{section}]\nlisten = \"{host}:{port}\"\n");
+        }
+
+        config += match self.workload {
+            Workload::Mixed => "",
+            // By default, roost probes instances at any address except those of its own machine.
+            Workload::Registry => "[probe]\nnetworks = [\"127.0.0.0/8\"]\n",
+            // Take snapshots as often as possible, so that a short run has some.
+            _ => "[raft]\nsnapshot_log_bytes = 1048576\nlog_entries_kept = 50\n",
+        };
+
         let file = dir.join("node.toml");
         std::fs::write(&file, config).map_err(|err| format!("{}: {err}", file.display()))?;
         let mut command = Command::new(&self.program);
@@ -132,15 +160,6 @@ impl System for Roost {
             for place in places {
                 until_ready(place).await?;
             }
-            // What is measured is how soon the dead are found, not how many of them are kept for safety.
-            let all = json!({
-                "pattern": "/services/*/providers", "max_ratio": 1, "reason": "the suite kills many on purpose",
-            });
-            let unprotected = || {
-                let (first, all) = (first.clone(), all.clone());
-                async move { first.set_policy("removal", "suite", &all).await.is_ok() }
-            };
-            eventually("protection is off", unprotected).await?;
             if self.used != Use::Tuned {
                 return Ok(());
             }

@@ -150,7 +150,7 @@ impl Consumer {
                     }
                 }
             }),
-            News::Reset | News::Progress(_) => {}
+            News::Reset | News::Progress(_) | News::CatchUp(_) => {}
         }
     }
 

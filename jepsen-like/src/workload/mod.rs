@@ -13,11 +13,13 @@
 //! - `lock`: two locks made of ephemerals, which holders renew, release, or leave to the end of their session.
 //! - `session`: sessions that are kept, moved, closed and forgotten, while others look whether their znodes are there.
 //! - `watch`: writers of a few znodes, and subscribers at every site whose replay must equal what was written.
+//! - `mixed`: locks, instances, watches and an operator together, through three protocols.
 //!
 //! All of them speak to a [`TargetClient`], and so run over every protocol that has the words they need. What this module
 //! deliberately lacks: verdicts. Those are in `check`.
 
 pub mod lock;
+pub mod mixed;
 pub mod register;
 pub mod registry;
 pub mod session;
@@ -72,6 +74,8 @@ pub enum Workload {
     Session,
     /// Watches.
     Watch,
+    /// Locks, instances, watches and an operator together.
+    Mixed,
 }
 
 impl Workload {
@@ -86,6 +90,7 @@ impl Workload {
             Workload::Lock => "lock",
             Workload::Session => "session",
             Workload::Watch => "watch",
+            Workload::Mixed => "mixed",
         }
     }
 }

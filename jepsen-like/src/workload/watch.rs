@@ -2,6 +2,7 @@
 //! from node to node with their position. At the end, the replay of each subscriber must be the tree.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::register::outcome;
 use super::{Clients, World, all_of};
 use crate::check::watch::{Told, replay};
-use crate::client::{News, number};
+use crate::client::{News, State, number};
 use crate::history::Recorder;
 use crate::history::kv::{KvAnswer, KvCall, KvOp};
 
@@ -45,42 +46,115 @@ pub struct Recorded {
 
 type Stream = Arc<Mutex<Vec<Told>>>;
 
+/// What subscribers received, and the state that this must lead to.
+#[derive(Clone, Debug, Serialize)]
+pub struct Replay {
+    /// The events of each subscriber.
+    pub streams: Vec<Vec<Told>>,
+    /// The state at the end. `None` if no node has responded.
+    pub tree: Option<BTreeMap<String, u64>>,
+}
+
+/// A writer or a subscriber, and how its protocol names the watched entries.
+#[derive(Clone)]
+pub(super) struct Participant {
+    pub(super) clients: Clients,
+    /// The parent of the entries.
+    pub(super) root: String,
+    /// What precedes the name of each entry. The znodes of etcd keys start with `=`.
+    pub(super) name_prefix: &'static str,
+}
+
 /// Runs the workload to its end.
 pub async fn run(world: &World) -> Result<Recorded, String> {
-    let mut clients = world.begin(ROOT).await?;
-    let mut streams: Vec<Stream> = Vec::new();
-    let mut subscribers = JoinSet::new();
-    for number in 0..SUBSCRIBERS * u32::from(world.nodes) {
-        let stream = Stream::default();
-        streams.push(Arc::clone(&stream));
-        let (clients, random) = (world.clients(world.site(number))?, world.random(1_000 + number));
-        subscribers.spawn(subscribe(world.clone(), clients, random, stream));
+    world.begin(ROOT).await?;
+
+    let nodes = u32::from(world.nodes);
+    let writers = create_participants(world, 1..nodes + 1)?;
+    let subscribers = create_participants(world, 0..SUBSCRIBERS * nodes)?;
+    run_with(world, writers, subscribers, WRITE_PAUSE_MS_MAX).await
+}
+
+fn create_participants(world: &World, numbers: Range<u32>) -> Result<Vec<Participant>, String> {
+    let mut participants = Vec::new();
+    for number in numbers {
+        let clients = world.clients(world.site(number))?;
+        participants.push(Participant { clients, root: ROOT.to_owned(), name_prefix: "" });
     }
+    Ok(participants)
+}
+
+/// Runs the workload with these clients. The parent of the entries must exist.
+pub(super) async fn run_with(
+    world: &World,
+    writers: Vec<Participant>,
+    subscribers: Vec<Participant>,
+    pause_ms_max: u64,
+) -> Result<Recorded, String> {
+    let reader = writers.first().ok_or("the workload has no writer")?.clone();
+    let subscribers = Subscribers::start(world, subscribers);
+
     let recorder: Recorder<KvCall, KvAnswer> = Recorder::new(world.clock);
     let values = Arc::new(AtomicU64::new(1));
-    let mut writers: JoinSet<Result<(), String>> = JoinSet::new();
-    for process in 1..=u32::from(world.nodes) {
-        writers.spawn(write(world.clone(), process, recorder.clone(), Arc::clone(&values)));
+    let mut tasks = JoinSet::new();
+    for (process, writer) in (1..).zip(writers) {
+        let recorder = recorder.clone();
+        let values = Arc::clone(&values);
+        tasks.spawn(write(world.clone(), process, writer, pause_ms_max, recorder, values));
     }
-    all_of(writers).await?;
-    let told = || streams.iter().map(all_told).collect::<Vec<_>>();
-    let mut tree = None;
-    for _ in 0..ARRIVAL_LOOKS {
-        if let Ok(state) = clients.client().children(ROOT, false).await {
-            let values = state.children.into_iter().map(|(name, data)| (name, number(&data)));
-            let now: BTreeMap<String, u64> = values.collect();
-            let is_there = told().iter().all(|stream| replay(stream).as_ref() == Some(&now));
-            tree = Some(now);
-            if is_there {
+    all_of(tasks).await?;
+
+    let Replay { streams, tree } = subscribers.finish(reader).await;
+    Ok(Recorded { writes: recorder.history(), streams, tree })
+}
+
+/// Running subscribers, and what they have received so far.
+pub(super) struct Subscribers {
+    streams: Vec<Stream>,
+    /// The tasks stop when this is dropped.
+    _tasks: JoinSet<()>,
+}
+
+impl Subscribers {
+    pub(super) fn start(world: &World, participants: Vec<Participant>) -> Subscribers {
+        let mut streams = Vec::new();
+        let mut tasks = JoinSet::new();
+        for (number, participant) in (1_000..).zip(participants) {
+            let stream = Stream::default();
+            streams.push(Arc::clone(&stream));
+            tasks.spawn(subscribe(world.clone(), participant, world.random(number), stream));
+        }
+        Subscribers { streams, _tasks: tasks }
+    }
+
+    /// Waits until every subscriber has the state that `reader` finds, or gives up.
+    pub(super) async fn finish(self, mut reader: Participant) -> Replay {
+        let mut tree = None;
+        let mut streams = Vec::new();
+
+        for _ in 0..ARRIVAL_LOOKS {
+            match reader.clients.client().children(&reader.root, false).await {
+                Ok(state) => tree = Some(to_values(state)),
+                Err(_) => reader.clients.leave(),
+            }
+
+            streams = self.streams.iter().map(all_told).collect();
+            if tree.is_some() && streams.iter().all(|stream| replay(stream) == tree) {
                 break;
             }
-        } else {
-            clients.leave();
+            sleep(ARRIVAL_INTERVAL).await;
         }
-        sleep(ARRIVAL_INTERVAL).await;
+        Replay { streams, tree }
     }
-    subscribers.shutdown().await;
-    Ok(Recorded { writes: recorder.history(), streams: told(), tree })
+}
+
+/// Returns the name of an entry, whichever protocol it was read through.
+pub(crate) fn common_name(name: &str) -> String {
+    name.trim_start_matches('=').to_owned()
+}
+
+fn to_values(state: State) -> BTreeMap<String, u64> {
+    state.children.iter().map(|(name, data)| (common_name(name), number(data))).collect()
 }
 
 fn all_told(stream: &Stream) -> Vec<Told> {
@@ -90,13 +164,15 @@ fn all_told(stream: &Stream) -> Vec<Told> {
 async fn write(
     world: World,
     process: u32,
+    writer: Participant,
+    pause_ms_max: u64,
     recorder: Recorder<KvCall, KvAnswer>,
     values: Arc<AtomicU64>,
 ) -> Result<(), String> {
     let mut random = world.random(process);
-    let mut clients = world.clients(world.site(process))?;
+    let Participant { mut clients, root, name_prefix } = writer;
     while !world.is_over() {
-        let key = format!("{ROOT}/w{}", random.random_range(0..KEYS));
+        let key = format!("{root}/{name_prefix}w{}", random.random_range(0..KEYS));
         let value = values.fetch_add(1, Ordering::Relaxed);
         let call = match random.random_range(0..10) {
             0..=2 => KvCall::Create { key, value },
@@ -108,17 +184,18 @@ async fn write(
         let reply = client.kv(&call, 0).await;
         clients.judge(&reply);
         recorder.end(begun, outcome(&call, reply));
-        sleep(Duration::from_millis(random.random_range(0..=WRITE_PAUSE_MS_MAX))).await;
+        sleep(Duration::from_millis(random.random_range(0..=pause_ms_max))).await;
     }
     Ok(())
 }
 
 /// Listens for ever, at one node after the other.
-async fn subscribe(world: World, mut clients: Clients, mut random: StdRng, stream: Stream) {
+async fn subscribe(world: World, subscriber: Participant, mut random: StdRng, stream: Stream) {
+    let Participant { mut clients, root, .. } = subscriber;
     let mut since: Option<u64> = None;
     loop {
         let until_ms = world.clock.now_ms() + random.random_range(STAY_MS);
-        let mut subscription = clients.client().watch(ROOT, since);
+        let mut subscription = clients.client().watch(&root, since);
         // When the writers are done there is no more reason to go elsewhere.
         while world.clock.now_ms() < until_ms || world.is_over() {
             let stay = Duration::from_millis(until_ms.saturating_sub(world.clock.now_ms()).max(50));
@@ -127,7 +204,7 @@ async fn subscribe(world: World, mut clients: Clients, mut random: StdRng, strea
                 Ok(Err(_)) => break,
                 Err(_) => continue,
             };
-            since = reached(&news);
+            since = reached(since, &news);
             stream.lock().unwrap_or_else(PoisonError::into_inner).push(told(news));
         }
         clients.leave();
@@ -136,26 +213,26 @@ async fn subscribe(world: World, mut clients: Clients, mut random: StdRng, strea
 }
 
 /// Returns from where somebody goes on who has been told this.
-fn reached(news: &News) -> Option<u64> {
+fn reached(since: Option<u64>, news: &News) -> Option<u64> {
     match news {
         News::Snapshot(state) => Some(state.zxid),
         News::Change { zxid, .. } | News::Progress(zxid) => Some(*zxid),
+        News::CatchUp(_) => since,
         News::Reset => None,
     }
 }
 
 fn told(news: News) -> Told {
     match news {
-        News::Snapshot(state) => {
-            let values = state.children.into_iter().map(|(name, data)| (name, number(&data)));
-            Told::Snapshot { zxid: state.zxid, values: values.collect() }
-        }
+        News::Snapshot(state) => Told::Snapshot { zxid: state.zxid, values: to_values(state) },
         News::Change { zxid, changes } => {
             let changes = changes.into_iter();
-            let changes = changes.map(|(name, data)| (name, data.as_deref().map(number)));
+            let changes =
+                changes.map(|(name, data)| (common_name(&name), data.as_deref().map(number)));
             Told::Change { zxid, changes: changes.collect() }
         }
         News::Reset => Told::Reset,
         News::Progress(zxid) => Told::Progress { zxid },
+        News::CatchUp(zxid) => Told::CatchUp { zxid },
     }
 }

@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::{
-    News, Providers, Reply, Session, State, Subscription, TargetClient, Trouble, name,
-    providers_path,
+    Claiming, News, Providers, Reply, Session, State, Subscription, TargetClient, Trouble, name,
+    providers_path, unsupported,
 };
 use crate::check::set::Added;
 use crate::history::kv::{KvAnswer, KvCall, Refusal};
@@ -26,6 +26,9 @@ use json::{below, changes, compare, decode, encode, get, int, kv, put, read, ref
 /// A line of a watch stream that is longer is no line of it.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
+/// How long a campaign may wait for the candidates before it.
+const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A client of one server.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
@@ -33,6 +36,8 @@ pub struct EtcdClient {
     url: String,
     http: Client,
     patience: Duration,
+    /// Whether watches request previous values.
+    wants_prev_kv: bool,
 }
 
 impl EtcdClient {
@@ -40,7 +45,18 @@ impl EtcdClient {
     pub fn new(node: u8, addr: &str, patience: Duration) -> Result<EtcdClient, String> {
         let http = Client::builder().connect_timeout(patience).no_proxy().build();
         let http = http.map_err(|err| err.to_string())?;
-        Ok(EtcdClient { node, url: format!("http://{addr}/v3/"), http, patience })
+        Ok(EtcdClient {
+            node,
+            url: format!("http://{addr}/v3/"),
+            http,
+            patience,
+            wants_prev_kv: true,
+        })
+    }
+
+    /// Returns the same client, with watches that do not request previous values.
+    pub fn without_prev_kv(self) -> EtcdClient {
+        EtcdClient { wants_prev_kv: false, ..self }
     }
 
     async fn send(&self, what: &str, body: &Value, is_write: bool) -> Reply<Response> {
@@ -116,6 +132,17 @@ impl EtcdClient {
             true => Ok(revision(&answer)),
             false => Err(Trouble::Refused(Refusal::NodeExists)),
         }
+    }
+
+    /// Waits until a lease has won an election, and returns the key that the server created.
+    async fn campaign(&self, election: &str, value: &str, lease: i64) -> Reply<Added> {
+        let client = EtcdClient { patience: CAMPAIGN_TIMEOUT, ..self.clone() };
+        let body =
+            json!({ "name": encode(election), "value": encode(value), "lease": lease.to_string() });
+        let leader = &client.ask("election/campaign", body, true).await?["leader"];
+
+        let key = String::from_utf8_lossy(&decode(&leader["key"])).into_owned();
+        Ok(Added { name: name(&key).to_owned(), zxid: int(&leader["rev"]).unsigned_abs() })
     }
 
     async fn delete(&self, key: &str) -> Reply<u64> {
@@ -195,10 +222,15 @@ impl EtcdClient {
             },
         };
         let (first, end) = below(&parent);
-        // Who wants former values is told by roost, too, if some changes are missing.
         let body = json!({ "create_request": {
-            "key": encode(&first), "range_end": encode(&end), "start_revision": (since + 1).to_string(), "prev_kv": true,
+            "key": encode(&first),
+            "range_end": encode(&end),
+            "start_revision": (since + 1).to_string(),
+            "prev_kv": self.wants_prev_kv,
         } });
+        // With `prev_kv`, roost sends every change or reports the revision as compacted. Without
+        // it, the first events may skip values that have been replaced.
+        let mut may_skip = !self.wants_prev_kv;
         let mut response = match self.send("watch", &body, false).await {
             Ok(response) => response,
             Err(trouble) => return trouble,
@@ -222,7 +254,13 @@ impl EtcdClient {
                 if message["result"]["canceled"] == json!(true) || message.get("error").is_some() {
                     return Trouble::Failed(format!("the watch was cancelled: {message}"));
                 }
-                for news in changes(&message["result"]["events"]) {
+
+                let mut all_news = changes(&message["result"]["events"]);
+                if may_skip && !all_news.is_empty() {
+                    all_news.insert(0, News::CatchUp(revision(&message["result"])));
+                    may_skip = false;
+                }
+                for news in all_news {
                     if sender.send(Ok(news)).await.is_err() {
                         return deaf();
                     }
@@ -301,6 +339,58 @@ impl TargetClient for EtcdClient {
             }
         }
         .boxed()
+    }
+
+    fn claim<'a>(
+        &'a self,
+        session: &'a Session,
+        path: &'a str,
+        value: &'a str,
+        claiming: Claiming,
+    ) -> BoxFuture<'a, Reply<Added>> {
+        match claiming {
+            Claiming::Exclusive => async move {
+                let zxid = self.create(path, value.as_bytes(), lease(session)).await?;
+                Ok(Added { name: name(path).to_owned(), zxid })
+            }
+            .boxed(),
+            Claiming::Sequential => unsupported("sequential keys"),
+            Claiming::Campaign => self.campaign(path, value, lease(session)).boxed(),
+        }
+    }
+
+    fn put<'a>(
+        &'a self,
+        session: Option<&'a Session>,
+        path: &'a str,
+        value: &'a str,
+    ) -> BoxFuture<'a, Reply<()>> {
+        let lease = session.map_or(0, lease).to_string();
+        let body = json!({ "key": encode(path), "value": encode(value), "lease": lease });
+        async move { self.ask("kv/put", body, true).await.map(drop) }.boxed()
+    }
+
+    fn oldest_child<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Reply<Option<String>>> {
+        let (first, end) = below(parent);
+        let body = json!({
+            "key": encode(&first),
+            "range_end": encode(&end),
+            "sort_target": "CREATE",
+            "sort_order": "ASCEND",
+            "limit": "1",
+        });
+        async move {
+            let answer = self.ask("kv/range", body, false).await?;
+            let key = answer["kvs"].get(0).map(|kv| decode(&kv["key"]));
+            Ok(key.map(|key| name(&String::from_utf8_lossy(&key)).to_owned()))
+        }
+        .boxed()
+    }
+
+    fn delete_prefix<'a>(&'a self, parent: &'a str) -> BoxFuture<'a, Reply<()>> {
+        let (first, end) = below(parent);
+        let body = json!({ "key": encode(&first), "range_end": encode(&end) });
+        async move { self.ask("kv/deleterange", body, true).await.map(drop) }.boxed()
     }
 
     fn add<'a>(&'a self, _: &'a str, _: u64) -> BoxFuture<'a, Reply<Added>> {

@@ -8,10 +8,11 @@ use roost::client::model::Registration;
 use roost::jute::{Create, PathWatch, Request, Response, WriteOp};
 
 use super::connection::Connection;
-use super::{SEQUENTIAL, ZkClient, follow, look, text, unexpected};
+use super::{EPHEMERAL, SEQUENTIAL, ZkClient, follow, look, text, unexpected};
 use crate::check::set::Added;
 use crate::client::{
-    Providers, Reply, Session, State, Subscription, TargetClient, Trouble, name, providers_path,
+    Claiming, Providers, Reply, Session, State, Subscription, TargetClient, Trouble, name,
+    providers_path, unsupported,
 };
 use crate::history::kv::{KvAnswer, KvCall, Refusal};
 
@@ -77,6 +78,54 @@ impl TargetClient for ZkClient {
         async move {
             let (connection, _) = self.attached(session).await?;
             Ok(connection.ask(Request::Write(WriteOp::delete(path)), true).await?.0)
+        }
+        .boxed()
+    }
+
+    fn claim<'a>(
+        &'a self,
+        session: &'a Session,
+        path: &'a str,
+        value: &'a str,
+        claiming: Claiming,
+    ) -> BoxFuture<'a, Reply<Added>> {
+        let flags = match claiming {
+            Claiming::Exclusive => EPHEMERAL,
+            Claiming::Sequential => EPHEMERAL | SEQUENTIAL,
+            Claiming::Campaign => return unsupported("campaigns"),
+        };
+
+        async move {
+            let (connection, _) = self.attached(session).await?;
+            let create = WriteOp::Create(Create::open(path, value.as_bytes(), flags));
+            match connection.ask(Request::Write(create), true).await? {
+                (zxid, Response::Path(path)) => Ok(Added { name: name(&path).to_owned(), zxid }),
+                other => Err(unexpected(&other)),
+            }
+        }
+        .boxed()
+    }
+
+    fn put<'a>(
+        &'a self,
+        session: Option<&'a Session>,
+        path: &'a str,
+        value: &'a str,
+    ) -> BoxFuture<'a, Reply<()>> {
+        async move {
+            let Some(session) = session else {
+                let create = WriteOp::Create(Create::open(path, value.as_bytes(), 0));
+                return self.write(create).await.map(drop);
+            };
+
+            let created = self.create_ephemeral(session, path, value.as_bytes()).await;
+            if created != Err(Trouble::Refused(Refusal::NodeExists)) {
+                return created.map(drop);
+            }
+
+            let (connection, _) = self.attached(session).await?;
+            let set = WriteOp::set(path, value.as_bytes(), -1);
+            connection.ask(Request::Write(set), true).await.map(drop)
         }
         .boxed()
     }

@@ -1,0 +1,379 @@
+//! Rounds in which an operator and one instance take turns, while consumers read the service
+//! through every protocol that shows it.
+//!
+//! Each round has a service of its own and stays at one node. It is abandoned when a write has an
+//! unknown outcome, because nothing definite could be said about later reads.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use roost::client::{Client, ReadOptions};
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::endpoints::Protocol;
+use super::instance::{Instance, Layout};
+use super::{Context, operator};
+use crate::check::steering::{Round, STALE_READS_MAX, Step, View};
+use crate::client::{Session, TargetClient};
+
+/// How many rounds run at the same time.
+pub(super) const LANES: usize = 3;
+
+/// Sessions in rounds send no heartbeats, so this also limits the length of a round.
+const SESSION_TIMEOUT_MS: u64 = 40_000;
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+const READ_INTERVAL: Duration = Duration::from_millis(200);
+/// The deadline of a drain that is meant to pass during its round.
+const SHORT_DEADLINE_MS: u64 = 1_500;
+/// How long consumers keep reading to see whether the leader changes something later.
+const AFTERMATH_MS: u64 = 1_000;
+
+/// One line of a script.
+#[derive(Clone, Copy, Debug)]
+enum Action {
+    /// Writes the registration again, in the same session.
+    Register,
+    /// The same, with the instance's own status set to out of service.
+    RegisterOutOfService,
+    /// Registers the same path in a new session.
+    Restart,
+    DrainByPath,
+    DrainByService,
+    OverrideByPattern,
+    OverrideByService,
+    RemoveOverride,
+    DeregisterByService,
+    Undo,
+    /// Reads every view once, and then again until this many ms have passed.
+    ReadFor(u64),
+    /// Reads every view until it shows that the instance gets traffic, or that it gets none.
+    ReadUntil {
+        has_traffic: bool,
+    },
+}
+
+const READ: Action = Action::ReadFor(0);
+const READ_PAST_DEADLINE: Action = Action::ReadFor(SHORT_DEADLINE_MS + AFTERMATH_MS);
+const AWAIT_TRAFFIC: Action = Action::ReadUntil { has_traffic: true };
+const AWAIT_NO_TRAFFIC: Action = Action::ReadUntil { has_traffic: false };
+
+/// What happens after an instance has registered.
+struct Script {
+    name: &'static str,
+    layouts: &'static [Layout],
+    actions: &'static [Action],
+}
+
+static SCRIPTS: [Script; 7] = [
+    Script {
+        name: "a restart ends a drain",
+        layouts: &[Layout::GoZero, Layout::Spring],
+        actions: &[Action::DrainByPath, Action::Restart, READ_PAST_DEADLINE],
+    },
+    Script {
+        name: "a drain lasts as long as the lease",
+        layouts: &[Layout::GoZero],
+        actions: &[Action::DrainByPath, READ_PAST_DEADLINE, Action::Register, READ],
+    },
+    Script {
+        name: "an override applies to a new registration",
+        layouts: &[Layout::Endpoints, Layout::Spring, Layout::Roost],
+        actions: &[
+            Action::OverrideByPattern,
+            AWAIT_NO_TRAFFIC,
+            Action::Register,
+            READ,
+            Action::Restart,
+            READ,
+            Action::RemoveOverride,
+            AWAIT_TRAFFIC,
+        ],
+    },
+    Script {
+        name: "the own status counts after an override",
+        layouts: &[Layout::Spring],
+        actions: &[
+            Action::OverrideByPattern,
+            AWAIT_NO_TRAFFIC,
+            Action::RegisterOutOfService,
+            Action::RemoveOverride,
+            Action::ReadFor(AFTERMATH_MS),
+        ],
+    },
+    Script {
+        name: "drain --service",
+        layouts: &[Layout::Endpoints, Layout::Spring],
+        actions: &[Action::DrainByService, READ],
+    },
+    Script {
+        name: "override set --service",
+        layouts: &[Layout::Endpoints, Layout::Spring],
+        actions: &[Action::OverrideByService, AWAIT_NO_TRAFFIC, Action::RemoveOverride],
+    },
+    Script {
+        name: "deregister --service and undo",
+        layouts: &[Layout::Endpoints, Layout::Spring, Layout::Roost],
+        actions: &[Action::DeregisterByService, READ, Action::Undo, READ],
+    },
+];
+
+/// Why a round was abandoned.
+type Abandoned = Box<dyn Error + Send + Sync>;
+
+/// Runs this lane's share of the scripts in turn. In overtime, it repeats only those that have not
+/// been completed.
+pub(super) async fn run(context: Context, lane: usize) -> Result<(), String> {
+    let all = SCRIPTS.iter().flat_map(|script| script.layouts.iter().map(move |it| (script, *it)));
+    let cases: Vec<(&Script, Layout)> = all.skip(lane).step_by(LANES).collect();
+    let mut problems = vec![Some("it never started".to_owned()); cases.len()];
+
+    for (number, index) in (0..cases.len()).cycle().enumerate() {
+        if context.should_stop(problems.iter().all(Option::is_none)) {
+            break;
+        }
+        if context.should_stop(problems[index].is_none()) {
+            continue;
+        }
+
+        let (script, layout) = cases[index];
+        let round = run_round(&context, script, layout, number * LANES + lane).await?;
+        if problems[index].is_some() {
+            problems[index].clone_from(&round.abandoned);
+        }
+        context.recorded().rounds.push(round);
+        sleep(READ_INTERVAL).await;
+    }
+
+    for ((script, layout), problem) in cases.iter().zip(problems) {
+        if let Some(problem) = problem {
+            context.recorded().uncovered.push(format!("{} ({layout:?}): {problem}", script.name));
+        }
+    }
+    Ok(())
+}
+
+async fn run_round(
+    context: &Context,
+    script: &Script,
+    layout: Layout,
+    number: usize,
+) -> Result<Round, String> {
+    let mut player = Player::new(context, layout, number)?;
+    let result = player.play(script.actions).await;
+
+    // A session that cannot be closed expires.
+    for session in &player.sessions {
+        let _ = player.client.close(session).await;
+    }
+
+    Ok(Round {
+        name: format!("{} ({layout:?})", script.name),
+        steps: player.steps,
+        abandoned: result.err().map(|reason| reason.to_string()),
+    })
+}
+
+/// Plays the instance, the operator and the consumers of one round.
+struct Player<'a> {
+    context: &'a Context,
+    site: u8,
+    instance: Instance,
+    /// Speaks the protocol of the instance.
+    client: Arc<dyn TargetClient>,
+    http: Client,
+    etcd: Arc<dyn TargetClient>,
+    /// The open sessions. The last one is in use.
+    sessions: Vec<Session>,
+    /// The earliest time at which the session in use can expire, in µs.
+    expiry_us: u64,
+    steps: Vec<Step>,
+}
+
+impl<'a> Player<'a> {
+    fn new(context: &'a Context, layout: Layout, number: usize) -> Result<Player<'a>, String> {
+        let site = context.world.site((number + number / LANES) as u32);
+        let http = Client::new(vec![context.endpoints.http_address(site).to_owned()]);
+        let http = http.map_err(|err| err.to_string())?.with_timeout(READ_TIMEOUT).impatient();
+
+        let instance = Instance {
+            layout,
+            service: format!("steered-{number}"),
+            id: format!("9{number:08}"),
+            host: "127.0.2.1".to_owned(),
+            port: 1_024 + (number % 60_000) as u16,
+        };
+        Ok(Player {
+            context,
+            site,
+            instance,
+            client: context.endpoints.client(layout.protocol(), site)?,
+            http,
+            etcd: context.endpoints.client(Protocol::Etcd, site)?,
+            sessions: Vec::new(),
+            expiry_us: 0,
+            steps: Vec::new(),
+        })
+    }
+
+    async fn play(&mut self, actions: &[Action]) -> Result<(), Abandoned> {
+        if self.instance.layout == Layout::Spring {
+            self.client.ensure(&self.instance.directory()).await?;
+        }
+        self.restart().await?;
+        self.read_for(0).await?;
+
+        for action in actions {
+            self.perform(*action).await?;
+
+            // The history already shows a command that did not act. The next one would fail.
+            let is_deregistration = matches!(action, Action::DeregisterByService);
+            if is_deregistration && self.read(View::Http).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn perform(&mut self, action: Action) -> Result<(), Abandoned> {
+        let Instance { service, id, .. } = &self.instance;
+        let parent = self.instance.parent_znode();
+        let out_of_service = "--status out_of_service --ttl 2m --reason chaos --force";
+
+        let (line, step) = match action {
+            Action::Register => return self.register(true).await,
+            Action::RegisterOutOfService => return self.register(false).await,
+            Action::Restart => return self.restart().await,
+            Action::ReadFor(ms) => return self.read_for(ms).await,
+            Action::ReadUntil { has_traffic } => return self.read_until(has_traffic).await,
+            Action::DrainByPath => {
+                let path = self.instance.znode();
+                (format!("drain {path} --deadline {SHORT_DEADLINE_MS}ms --no-wait"), Step::Drained)
+            }
+            Action::DrainByService => {
+                (format!("drain --service {service} {id} --deadline 1m --no-wait"), Step::Drained)
+            }
+            Action::OverrideByPattern => (
+                format!("override set {service} --pattern {parent}/* {out_of_service}"),
+                Step::OverrideSet,
+            ),
+            Action::OverrideByService => (
+                format!("override set {service} --service {service} {out_of_service}"),
+                Step::OverrideSet,
+            ),
+            Action::RemoveOverride => (format!("override rm {service}"), Step::OverrideRemoved),
+            Action::DeregisterByService => {
+                let host = &self.instance.host;
+                (format!("deregister --service {service} --ip {host}"), Step::Deregistered)
+            }
+            Action::Undo => (format!("undo {parent}"), Step::Undone),
+        };
+
+        let names_service = line.contains("--service");
+        match operator::run(&self.context.endpoints, self.site, &line).await {
+            Ok(()) => self.steps.push(step),
+            Err(err) if names_service && err.is_not_found() => {
+                self.steps.push(Step::NotFound(err.to_string()));
+            }
+            Err(err) => return Err(err.to_string().into()),
+        }
+        Ok(())
+    }
+
+    async fn restart(&mut self) -> Result<(), Abandoned> {
+        // An etcd client can put a key that still belongs to its predecessor. In the other
+        // protocols, the old session has to end first.
+        if self.instance.layout.protocol() != Protocol::Etcd
+            && let Some(old) = self.sessions.pop()
+        {
+            self.client.close(&old).await?;
+        }
+
+        let start_us = self.context.now_us();
+        let session = self.client.open(SESSION_TIMEOUT_MS).await?;
+        self.expiry_us = start_us + session.timeout_ms * 1_000;
+        self.sessions.push(session);
+        self.register(true).await
+    }
+
+    async fn register(&mut self, is_up: bool) -> Result<(), Abandoned> {
+        let session = self.sessions.last().ok_or("the instance has no session")?;
+        self.instance.register(&*self.client, session, is_up).await?;
+        self.steps.push(Step::Registered { session: session.id.clone(), is_up });
+        Ok(())
+    }
+
+    /// Returns the views, starting with the one in the instance's own protocol.
+    fn views(&self) -> &'static [View] {
+        match self.instance.layout {
+            Layout::Roost => &[View::Http, View::EtcdResolver],
+            Layout::Spring => &[View::ZooKeeper, View::Http, View::EtcdResolver],
+            Layout::Endpoints | Layout::GoZero => {
+                &[View::EtcdPrefix, View::Http, View::EtcdResolver]
+            }
+        }
+    }
+
+    async fn read_for(&mut self, ms: u64) -> Result<(), Abandoned> {
+        let until_us = self.context.now_us() + ms * 1_000;
+        loop {
+            let is_last = self.context.now_us() >= until_us;
+            for view in self.views() {
+                self.read(*view).await?;
+            }
+            if is_last {
+                return Ok(());
+            }
+            sleep(READ_INTERVAL).await;
+        }
+    }
+
+    /// Gives up after as many reads as the checker needs to report the view.
+    async fn read_until(&mut self, has_traffic: bool) -> Result<(), Abandoned> {
+        for view in self.views() {
+            let mut stale_reads = 0;
+            while self.read(*view).await? != has_traffic {
+                stale_reads += 1;
+                if stale_reads > STALE_READS_MAX {
+                    return Ok(());
+                }
+                sleep(READ_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records and returns whether a view gives the instance traffic.
+    async fn read(&mut self, view: View) -> Result<bool, Abandoned> {
+        let service = &self.instance.service;
+        let directory = self.instance.directory();
+
+        let has_traffic = match view {
+            View::Http => match self.http.service_with(service, ReadOptions::Linearizable).await {
+                Ok(found) => found.providers.iter().any(|it| it.status == "up" && it.weight > 0),
+                Err(err) if err.is("no_node") => false,
+                Err(err) => return Err(err.to_string().into()),
+            },
+            View::EtcdResolver => {
+                !self.etcd.children(&format!("roost/{service}"), false).await?.children.is_empty()
+            }
+            View::EtcdPrefix => !self.etcd.children(&directory, false).await?.children.is_empty(),
+            View::ZooKeeper => {
+                let state = self.client.children(&directory, false).await?;
+                state.children.values().any(|data| is_up_for_spring(data))
+            }
+        };
+
+        if self.context.now_us() >= self.expiry_us {
+            return Err("the session may have expired".into());
+        }
+        self.steps.push(Step::Read { view, has_traffic });
+        Ok(has_traffic)
+    }
+}
+
+fn is_up_for_spring(data: &[u8]) -> bool {
+    let instance: Value = serde_json::from_slice(data).unwrap_or_default();
+    instance["payload"]["metadata"]["instance_status"] == "UP"
+}
