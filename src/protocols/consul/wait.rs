@@ -3,6 +3,9 @@
 //! The index is the zxid of a change, so it is the same on every node. A service also changes in ways that a client does not ask for,
 //! such as instances without the wanted tag. So a node remembers a hash of what it has answered with an index, and answers only when
 //! that differs. If it does not know an index, because another node has answered, it answers at once, which clients accept.
+//!
+//! A query with `?consistent` confirms the leader before it reads and after every wait, so a node
+//! without a quorum responds with an error instead of stale data.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -102,6 +105,7 @@ impl<'a> Query<'a> {
         match ask.question.index {
             None => query.present = Some(latest(&server.node, ask.question.freshness).await?),
             Some(index) => {
+                query.confirm_quorum().await?;
                 query.known.content = server.answered.content(ask.key(&server.node.local()), index);
                 let reading = server.node.access().note_stream(&ask.caller.authority);
                 query._waiting = Some((server.waiting.clone(), reading));
@@ -134,14 +138,27 @@ impl<'a> Query<'a> {
     pub(super) async fn next_change(&self) -> Result<bool, ConsulError> {
         let left = self.deadline.saturating_duration_since(Instant::now());
         let ConsulServer { node, stop, .. } = &*self.ask.server;
-        tokio::select! {
+        let has_changed = tokio::select! {
             biased;
-            () = http_server::ends(node, stop) => Ok(false),
+            () = http_server::ends(node, stop) => false,
             news = self.follower.next(left) => {
                 let news = news.transpose()?;
-                Ok(news.is_some_and(|news| !news.topics.is_empty()))
+                news.is_some_and(|news| !news.topics.is_empty())
             }
+        };
+
+        // A node that has lost its quorum sees no changes, so silence alone proves nothing.
+        self.confirm_quorum().await?;
+        Ok(has_changed)
+    }
+
+    /// If the client asked for `?consistent`, waits until this node has applied every committed
+    /// write. Fails without a quorum.
+    async fn confirm_quorum(&self) -> Result<(), ConsulError> {
+        if self.ask.question.freshness == Freshness::Consistent {
+            self.ask.server.node.read(Consistency::Linearizable, Zxid(0)).await?;
         }
+        Ok(())
     }
 
     /// Returns the answer with what was found. If the client waits and has the same, returns `None` after a change: then it may differ. Error:
@@ -161,7 +178,11 @@ impl<'a> Query<'a> {
                     let why = "the login has ended while the query was waiting";
                     return Err(ServiceError::because(Code::AuthFailed, why).into());
                 }
-                latest(&server.node, Freshness::Stale).await?
+                if self.ask.question.freshness == Freshness::Consistent {
+                    (server.node.local(), confirmed_age(Freshness::Consistent))
+                } else {
+                    latest(&server.node, Freshness::Stale).await?
+                }
             }
         };
         server.answered.note(self.ask.key(&tree), &found);
@@ -266,13 +287,17 @@ pub(super) async fn latest(
         Freshness::Usual => timeout(LEADER_PATIENCE, reading).await.ok().and_then(Result::ok),
     };
     if let Some(view) = read {
-        let age = Age { has_leader: true, age_ms: 0, consistency: freshness.name() };
-        return Ok((view.tree, age));
+        return Ok((view.tree, confirmed_age(freshness)));
     }
     let View { tree, age_ms } = node.read(Consistency::Stale, Zxid(0)).await?;
     let has_leader = node.cluster().present_leader().is_some();
     let consistency = Freshness::Stale.name();
     Ok((tree, Age { has_leader, age_ms: age_ms.unwrap_or(0), consistency }))
+}
+
+/// Returns the age of a state that the leader has confirmed during the request.
+fn confirmed_age(freshness: Freshness) -> Age {
+    Age { has_leader: true, age_ms: 0, consistency: freshness.name() }
 }
 
 #[cfg(test)]
