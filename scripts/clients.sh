@@ -28,7 +28,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual kazoo-login java-login roost-python roost-javascript frameworks eureka nacos nacos:fleet nacos:config dns console consul etcd etcd:programs go xds xds:other)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript frameworks eureka nacos nacos:fleet nacos:config dns console consul etcd etcd:programs etcd:watches go xds xds:other)
 fi
 
 work=$target/clients
@@ -92,6 +92,9 @@ suite() {
     dns) "$python" "$here/python/dns_lookups.py" ;;
     go) "$python" "$here/python/go_programs.py" ;;
     etcd) "$python" "$here/python/etcd_clients.py" ;;
+    # Watches under load and faults, compared with a real etcd. The long tests run only if they are named.
+    etcd:watches) "$python" "$here/python/etcd_watches.py" ComparedWatches GoWatches ;;
+    etcd:watches-long) "$python" "$here/python/etcd_watches.py" LongWatches ;;
     # The clients in Python and JavaScript, Traefik, and a mirror of a real etcd.
     etcd:programs) NODE_PATH=$work/node/node_modules "$python" "$here/python/etcd_programs.py" ;;
     node) NODE_PATH=$work/node/node_modules node "$here/node/suite.js" ;;
@@ -138,6 +141,13 @@ suite() {
             mkdir -p "$work/curator" && javac -nowarn -d "$work/curator" -cp "$classes" "$here"/curator/*.java || return
         fi
         java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$classes" Suite
+        ;;
+    # Locks, leases and watches during removal protection, drains and overrides.
+    guarantees)
+        local classes
+        classes=$work/guarantees:$(java_class_path)
+        mkdir -p "$work/guarantees" && javac -nowarn -d "$work/guarantees" -cp "$classes" "$here/curator/CacheReader.java" &&
+            ROOST_CLASS_PATH=$classes NODE_PATH=$work/node/node_modules "$python" "$here/python/guarantees.py"
         ;;
     java-login)
         local jar classes=$work/java

@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::policy::Pattern;
+pub use crate::policy::pointer_to;
 use crate::registry::Finding;
-use crate::types::{PathError, SessionId, ZnodePath, escaped};
+use crate::types::{PathError, SessionId, ZnodePath, Zxid, escaped, is_below_keys};
 
 /// Defines how notes become the data of their znodes, and the reverse.
 macro_rules! notes {
@@ -100,7 +101,7 @@ pub const DRAINS: &str = "/roost/drains";
 /// An instance is leaving. While the note exists, it is shown as draining, without weight.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The zxid at which its registration was created. A later registration is not affected.
+    /// The zxid at which its registration was created.
     pub czxid: u64,
     /// The session that owns the registration; empty if it has none, or if version 0.1 wrote the note. If the session registers
     /// the same Dubbo provider under another URL, the drain continues.
@@ -112,9 +113,33 @@ pub struct Drain {
     pub reason: String,
     /// When the registration is removed, ms since 1970, for people. The note's TTL decides.
     pub expires_at_ms: u64,
+    /// Whether the deadline has passed and the registration was removed. The note then stays for
+    /// clients that register again as soon as they notice the removal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_overdue: bool,
 }
 
 impl Drain {
+    /// Returns whether the drain applies to the znode at `path`, which was created at `czxid` and
+    /// belongs to `owner`.
+    ///
+    /// A drain belongs to one registration. A restarted instance has another session or lease, so it
+    /// is not affected, although an etcd put keeps the znode of its predecessor.
+    pub fn applies_to(&self, path: &ZnodePath, czxid: Zxid, owner: Option<SessionId>) -> bool {
+        let is_same_znode = czxid.0 == self.czxid;
+        let is_key = is_below_keys(path.as_str());
+
+        match self.session.parse::<SessionId>() {
+            Ok(session) => owner == Some(session) && (is_same_znode || is_key || self.is_overdue),
+            Err(_) => is_same_znode && (owner.is_none() || !is_key),
+        }
+    }
+
+    /// Returns the name of the drain among overrides. No policy can have such a name.
+    pub fn name(&self) -> String {
+        format!("drain/{}", self.czxid)
+    }
+
     /// Returns the path of the note about the registration at this path. Error: it would be too long.
     pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(&format!("{DRAINS}/{}", escaped(target.as_str())))
@@ -157,9 +182,17 @@ pub struct Patched {
     pub by: BTreeMap<String, String>,
 }
 
-/// Returns the JSON pointer to a field of the object at `parent`.
-pub fn pointer_to(parent: &str, key: &str) -> String {
-    format!("{parent}/{}", key.replace('~', "~0").replace('/', "~1"))
+impl Patched {
+    /// Puts the instance's own values back into its JSON.
+    ///
+    /// A value that differs from the operator's has been written since, and is left as it is.
+    pub fn restore(&self, json: &mut Value) {
+        for (pointer, own) in &self.before {
+            if json.pointer(pointer) == self.shown.get(pointer) {
+                put_at(json, pointer, own.clone());
+            }
+        }
+    }
 }
 
 /// Sets the value at a JSON pointer, and creates missing objects on the way. Null removes it.

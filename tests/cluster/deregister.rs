@@ -12,8 +12,10 @@ use crate::ops::{by, create, create_as, done, open_session, refused, request};
 const INSTANCES: usize = 20;
 const DATA: &[u8] = br#"{"host":"10.0.0.5","port":80}"#;
 
+const LIST: &str = "/services/web/providers";
+
 fn instance(at: usize) -> Op {
-    create_as(&format!("/services/{at}"), DATA, CreateMode::Ephemeral)
+    create_as(&format!("{LIST}/{at}"), DATA, CreateMode::Ephemeral)
 }
 
 fn tombstone() -> ZnodePath {
@@ -24,7 +26,7 @@ fn tombstone() -> ZnodePath {
 /// Removes all instances, and blocks them for this time.
 fn deregister(node: &Node, block_ms: u64, key: &str) -> Request {
     let tree = node.local();
-    let chosen = tree.get("/services").unwrap().children();
+    let chosen = tree.get(LIST).unwrap().children();
     let candidates =
         chosen.map(|path| (path.clone(), tree.get(path.as_str()).unwrap().stat().czxid));
     let deregister = Op::Deregister { candidates: candidates.collect() };
@@ -34,7 +36,7 @@ fn deregister(node: &Node, block_ms: u64, key: &str) -> Request {
 }
 
 async fn parents(node: &Node) {
-    for at in ["/services", "/roost", TOMBSTONES] {
+    for at in ["/services", "/services/web", LIST, "/roost", TOMBSTONES] {
         done(node, request(create(at, b""))).await;
     }
 }
@@ -86,8 +88,8 @@ async fn a_batch_deregistration_is_whole_and_done_once_though_the_leader_is_kill
         }
         cluster.boot(leader).await;
         let tree = cluster.settled().await;
-        assert_eq!(tree.get("/services").unwrap().num_children(), 0);
-        let went: Zxid = tree.get("/services").unwrap().stat().pzxid;
+        assert_eq!(tree.get(LIST).unwrap().num_children(), 0);
+        let went: Zxid = tree.get(LIST).unwrap().stat().pzxid;
         assert_eq!(went, retried.zxid, "with one zxid");
     }
 }

@@ -295,12 +295,17 @@ impl Naive {
             // The log settles it before any tree sees it.
             Op::ExpireSession { .. } => Err(Code::BadArguments),
             Op::RaiseLevel { to, .. } => {
+                if self.level < 5 && to.level() >= 5 {
+                    self.opened = self.opened.max(self.wall.wrapping_mul(256) % (1 << 50));
+                }
                 self.level = self.level.max(to.level());
                 Ok(Reply::Checked)
             }
             // These histories do not contain these ops: `health.rs` tests them.
             Op::SetHealth { .. } => Err(Code::NoNode),
-            Op::SetDead { .. } => Ok(Reply::Checked),
+            Op::SetDead { .. } | Op::ApplyOverrides { .. } => Ok(Reply::Checked),
+            // These histories do not contain it: the tree's unit tests cover it.
+            Op::RaiseCounter { .. } => Err(Code::BadArguments),
             // `keys.rs` tests these.
             Op::Keys(_) | Op::Grant { .. } => Err(Code::BadArguments),
             // These histories contain no providers: `protection.rs` tests them.
@@ -492,7 +497,17 @@ impl Naive {
         let parent_acl = self.nodes[parent].acl.as_slice().into();
         let (data, stat) = (node.data.clone(), self.stat(path));
         let path = ZnodePath::parse(path).unwrap();
-        Event { kind, data, stat, acl, parent_acl, path, is_silent: false, former: None }
+        Event {
+            kind,
+            data,
+            stat,
+            acl,
+            parent_acl,
+            path,
+            is_silent: false,
+            former: None,
+            key_states: None,
+        }
     }
 
     fn stat(&self, path: &str) -> Stat {

@@ -1,10 +1,11 @@
 //! Services as consumers that use Curator read them over a real connection.
 
 use roost::jute::{Create, EventType, OpResult, Ops, Request, Response, WriteOp};
-use roost::types::{Feature, ZnodePath};
+use roost::node::Request as NodeRequest;
+use roost::types::{Feature, Op, SessionId, ZnodePath};
 
 use crate::client::{
-    Client, add_watch, children, cluster, create, data as read, delete, exists, get, stat,
+    Client, add_watch, children, cluster, create, data as read, delete, exists, get, set, stat,
 };
 use crate::harness::until;
 
@@ -14,6 +15,7 @@ const SUBSCRIBERS: &str = r#"{"set_by":"a test","reason":"only the shop","patter
     "allow":[{"what":"subscribe","who":["10.0.0.0/8"]}]}"#;
 const EPHEMERAL: i32 = 1;
 const RECURSIVE: i32 = 1;
+const NO_NODE: i32 = -101;
 const AUTH: i32 = -102;
 
 fn write(path: &str, data: &str, flags: i32) -> Request {
@@ -92,4 +94,65 @@ async fn consumers_that_use_curator_count_as_subscribers_and_policies_apply_to_t
     client.ask(write("/roost/policies/admission/shop", SUBSCRIBERS, 0)).await.unwrap();
     assert_eq!(client.ask(children("/services/web", true)).await, Err(AUTH));
     client.ask(children("/services/web", false)).await.unwrap();
+}
+
+/// Returns the types of the events that a client has received since the last call.
+async fn received(client: &mut Client) -> Vec<EventType> {
+    // A response follows all earlier events.
+    client.ask(exists("/", false)).await.unwrap();
+    client.events.drain(..).map(|(_, kind, _)| kind).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
+    use EventType::{NodeCreated, NodeDataChanged, NodeDeleted};
+    const PATH: &str = "/services/web/providers/a";
+
+    let (cluster, servers) = cluster(1).await;
+    let node = cluster.node(1);
+    until("the feature", || node.local().has(Feature::HiddenKeys).then_some(())).await;
+
+    let mut owner = Client::new(servers[0]).await;
+    for path in ["/services", "/services/web", "/services/web/providers"] {
+        owner.ask(create(path, 0)).await.unwrap();
+    }
+    let session = owner.session;
+    let set_dead = async |dead| {
+        let tree = node.local();
+        let czxid = tree.get(PATH).unwrap().stat().czxid;
+        let connection = tree.session(session).unwrap().owner();
+        let instances = vec![(ZnodePath::parse(PATH).unwrap(), czxid, connection)];
+
+        let op = Op::SetDead { instances, dead, term: node.leadership().term };
+        node.submit(NodeRequest::new(SessionId::NONE, Vec::new(), op)).await.unwrap();
+    };
+
+    let mut cache = Client::new(servers[0]).await;
+    let mut reader = Client::new(servers[0]).await;
+    owner.ask(write(PATH, PROVIDER, EPHEMERAL)).await.unwrap();
+    cache.ask(add_watch("/services/web/providers", RECURSIVE)).await.unwrap();
+    reader.ask(get(PATH, true)).await.unwrap();
+    owner.ask(get(PATH, true)).await.unwrap();
+
+    set_dead(true).await;
+    assert_eq!(received(&mut cache).await, [NodeDeleted]);
+    assert_eq!(received(&mut reader).await, [NodeDeleted]);
+    assert_eq!(reader.ask(exists(PATH, true)).await, Err(NO_NODE));
+    assert_eq!(received(&mut owner).await, []);
+
+    // Only the owner hears of changes while the instance is hidden.
+    owner.ask(set(PATH, PROVIDER)).await.unwrap();
+    assert_eq!(received(&mut owner).await, [NodeDataChanged]);
+
+    set_dead(false).await;
+    assert_eq!(received(&mut cache).await, [NodeCreated]);
+    assert_eq!(received(&mut reader).await, [NodeCreated]);
+
+    // The real deletion is not a second one, and does not use up a watch for the creation.
+    set_dead(true).await;
+    assert_eq!(reader.ask(exists(PATH, true)).await, Err(NO_NODE));
+    owner.ask(delete(PATH)).await.unwrap();
+    owner.ask(write(PATH, PROVIDER, EPHEMERAL)).await.unwrap();
+    assert_eq!(received(&mut cache).await, [NodeDeleted, NodeCreated]);
+    assert_eq!(received(&mut reader).await, [NodeCreated]);
 }

@@ -93,3 +93,22 @@ async fn what_a_policy_that_observes_would_shorten_is_noted_and_not_shortened() 
     assert!(sessions.contains(&line.session.clone().unwrap()) && line.path.starts_with("/quick/"));
     assert!(line.why.as_ref().unwrap().contains("200 ms"), "{line:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_for_instances_does_not_shorten_a_session_with_a_lock() {
+    let (cluster, servers) = cluster(1).await;
+    let mut client = Client::new(servers[0]).await;
+    for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick"] {
+        client.ask(create(path, 0)).await.unwrap();
+    }
+    client.ask(policy(POLICY)).await.unwrap();
+
+    let session = client.session;
+    let grace_ms = || roost::node::grace_ms(&cluster.node(1).local(), session);
+
+    client.ask(create("/quick/one", 1)).await.unwrap();
+    assert_eq!(grace_ms(), Some(200));
+
+    client.ask(create("/lock", 1)).await.unwrap();
+    assert_eq!(grace_ms(), None);
+}

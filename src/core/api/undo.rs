@@ -1,3 +1,4 @@
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -107,6 +108,10 @@ pub struct Undo {
     /// Znodes as they were, for example in a backup; at most 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub znodes: Option<Vec<FormerZnode>>,
+    /// With `znodes`: the number of the next sequential child, by the path of its parent; at most
+    /// 2000. A higher counter is never lowered.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub counters: BTreeMap<String, u32>,
     /// The reason, for the audit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -155,8 +160,11 @@ impl FormerZnode {
 pub struct Undone {
     /// The paths of the znodes. Znodes that exist again are left alone.
     pub restored: Vec<String>,
-    /// Znodes that cannot be restored.
+    /// Everything that was skipped or could not be restored, with the reason.
     pub refused: Vec<NotRestored>,
+    /// Znodes that already existed, and whose sequence counter was raised to its former value.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub counters: Vec<String>,
     /// Whether this was a dry run, which changes nothing.
     pub dry_run: bool,
     /// The last transaction; for a dry run, the state that was read.
@@ -171,4 +179,8 @@ pub struct NotRestored {
     pub path: String,
     /// The reason.
     pub message: String,
+    /// True if data is still missing because of an error. False if the znode was skipped on
+    /// purpose, as a released lock is.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
 }

@@ -181,8 +181,9 @@ fn tokens(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
     let ends = tree.access().tokens().filter_map(|(id, token)| {
         let left_ms = token.expires_at_ms.checked_sub(cluster.now_ms)?;
-        let created_ms = tree.get(&format!("{TOKENS}/{id}"))?.stat().ctime_ms;
-        let is_long = token.expires_at_ms.saturating_sub(created_ms) >= TOKEN_LIFE_MS;
+        // The tokens of etcd clients can be old, but are only ever extended by a few minutes.
+        let extended_ms = tree.get(&format!("{TOKENS}/{id}"))?.stat().mtime_ms;
+        let is_long = token.expires_at_ms.saturating_sub(extended_ms) >= TOKEN_LIFE_MS;
         (left_ms <= TOKEN_MS && is_long).then_some((left_ms, &token.user, id))
     });
     let mut ends: Vec<(u64, &String, &str)> = ends.collect();

@@ -89,6 +89,11 @@ pub const TOTALS_KEPT_MAX: usize = 60_000;
 pub const DELETED_BYTES_MAX: usize = 32 << 20;
 /// Most deleted znodes that one transaction restores. More need several; a request that names more is refused with 400.
 pub const RESTORED_AT_ONCE_MAX: usize = 1_000;
+/// Data and paths that one transaction restores, in bytes. More need several transactions.
+pub const RESTORED_BYTES_MAX: usize = 2 << 20;
+/// Memory for the writes that were rejected with `no_node`, in bytes. They tell undo which deleted
+/// locks have been released. Beyond: a node forgets the oldest, and does not restore older locks.
+pub const MISSED_WRITES_BYTES_MAX: usize = 2 << 20;
 /// Samples of its metrics that a node keeps, enough for an hour. Beyond: it forgets the oldest.
 pub const SAMPLES_KEPT_MAX: usize = 360;
 /// Largest encoded transaction in bytes. Larger ones are refused with 413.
@@ -188,6 +193,11 @@ pub const PEER_BACKOFF_MS_MAX: u64 = 500;
 
 /// Memory for the transactions that a node keeps for watch streams that resume, in bytes. The oldest are dropped first.
 pub const RING_BYTES_MAX: usize = 32 << 20;
+/// Entries in each of the three tables that summarize past changes for etcd watches. A full table
+/// evicts its older half, and a watch that needs an evicted entry is canceled as compacted.
+pub const WATCH_HISTORY_ENTRIES_MAX: usize = 65_536;
+/// Bytes of the names in each of these tables. Exceeding them also causes an eviction.
+pub const WATCH_HISTORY_BYTES_MAX: usize = 16 << 20;
 /// Messages that wait for all subscribers of a node. Beyond, subscribers with more than their share get a `reset`.
 pub const MAILBOX_MESSAGES_TOTAL_MAX: usize = 4 << 20;
 /// Messages that a subscriber takes from its mailbox at once. The rest follow immediately.
@@ -289,6 +299,19 @@ pub const HTTP2_REQUESTS_TOTAL_MAX: usize = 131_072;
 pub const HTTP2_HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// Bytes of the requests of one HTTP/2 connection that wait for this node. The client sends more when there is room.
 pub const HTTP2_UNREAD_BYTES_MAX: u32 = 64 << 10;
+/// Small `DATA` frames and cancellations that a node reads from one HTTP/2 connection before it
+/// runs the requests. Further ones wait in the socket. Two batches must fit into h2's budget for
+/// small frames, which is half of [`HTTP2_UNREAD_BYTES_MAX`], at up to 255 bytes per frame.
+pub const HTTP2_FRAMES_PER_BATCH_MAX: usize = 48;
+/// Bytes that a node reads ahead of the handler of one gRPC call: about 280,000 lease renewals.
+/// Beyond that, flow control stops the client, and many more small messages close the connection.
+pub const GRPC_READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+/// How long a node discards messages for a gRPC call that has ended, in milliseconds. After that it
+/// resets the stream.
+pub const GRPC_DISCARD_MS_MAX: u64 = 2_000;
+/// Leases that a node tracks for one connection in order to report a disconnect. A connection that
+/// renews more is treated as a proxy, whose disconnect says nothing about its clients.
+pub const LEASES_TRACKED_PER_CONNECTION_MAX: usize = 64;
 /// How often a node asks the client of an HTTP/2 connection whether it is still there, ms.
 pub const HTTP2_PING_MS: u64 = 30_000;
 /// Time in which the client has to answer that, ms. After that the connection is closed.

@@ -45,7 +45,7 @@ pub use admission::{
 pub use fields::{FieldError, Fields};
 pub use index::Reach;
 pub use notify::{Notify, Urgency};
-pub use overrides::{Overrides, Target};
+pub use overrides::{Overrides, Target, pointer_to};
 pub use pattern::{Pattern, tops};
 pub use probe::{Manner, Probing, Rounds};
 pub use removal::Removal;

@@ -1,6 +1,8 @@
 use std::collections::BTreeMap;
 
-use super::{FieldError, Fields};
+use serde_json::{Value, json};
+
+use super::{FieldError, Fields, Pattern};
 use crate::registry::{Claim, STATUSES};
 use crate::types::{parse_address, says_ip};
 
@@ -63,6 +65,67 @@ impl Overrides {
         self.weight == Some(0) || self.status.as_deref().is_some_and(|status| status != "up")
     }
 
+    /// Returns the values that a drain gives to its instance.
+    pub fn draining() -> Overrides {
+        Overrides {
+            target: Target::All,
+            status: Some("draining".to_owned()),
+            weight: Some(0),
+            labels: BTreeMap::new(),
+        }
+    }
+
+    /// Returns a rank for the override with this name and pattern. If several overrides set the same
+    /// value, the one with the highest rank wins: an override for a single instance, then the more
+    /// specific pattern, then the later name.
+    pub fn precedence<'a>(&self, name: &'a str, pattern: &Pattern) -> impl Ord + use<'a> {
+        let is_for_one_instance = pattern.as_str() == &*pattern.prefix
+            || matches!(self.target, Target::Instance(_) | Target::Address(_, Some(_)));
+
+        (is_for_one_instance, pattern.specificity(), name)
+    }
+
+    /// Returns the values to set in the JSON of a registration, by JSON pointer. Returns `None` if
+    /// its format cannot express any of them.
+    pub fn patch_for(&self, json: &Value) -> Option<BTreeMap<String, Value>> {
+        let mut patch = BTreeMap::new();
+
+        let class = json.pointer("/payload/@class").and_then(Value::as_str);
+        let labels_at = match class {
+            Some(class) if class.contains("springframework") => {
+                patch.extend(self.status_in_payload());
+                Some("/payload/metadata")
+            }
+            // Dubbo's consumers get labels from configurators. They would not notice when a label
+            // is removed from the payload again.
+            Some(class) if class.contains("dubbo") => {
+                patch.extend(self.status_in_payload());
+                None
+            }
+            _ if json.get("host").is_some_and(Value::is_string) && json.get("port").is_some() => {
+                patch.extend(
+                    self.status.as_ref().map(|status| ("/status".to_owned(), json!(status))),
+                );
+                patch.extend(self.weight.map(|weight| ("/weight".to_owned(), json!(weight))));
+                Some("/metadata")
+            }
+            _ => return None,
+        };
+
+        if let Some(parent) = labels_at {
+            for (key, value) in &self.labels {
+                patch.insert(pointer_to(parent, key), json!(value));
+            }
+        }
+        Some(patch).filter(|patch| !patch.is_empty())
+    }
+
+    /// Returns the status as Spring Cloud writes it into the payload of a Curator instance.
+    fn status_in_payload(&self) -> Option<(String, Value)> {
+        let word = if self.status.as_deref()? == "up" { "UP" } else { "OUT_OF_SERVICE" };
+        Some(("/payload/metadata/instance_status".to_owned(), json!(word)))
+    }
+
     pub(super) fn parse(fields: &mut Fields) -> Result<Overrides, FieldError> {
         let instance = fields.text("instance")?;
         let ip = fields.text("ip")?;
@@ -101,6 +164,11 @@ impl Overrides {
         }
         Ok(Overrides { target, status, weight, labels })
     }
+}
+
+/// Returns the JSON pointer to a field of the object at `parent`.
+pub fn pointer_to(parent: &str, key: &str) -> String {
+    format!("{parent}/{}", key.replace('~', "~0").replace('/', "~1"))
 }
 
 /// Does the part of [`check_sense`](super::check_sense) for this kind.

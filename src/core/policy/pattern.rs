@@ -80,6 +80,11 @@ impl Pattern {
         self.rest_after(path).is_some_and(|rest| self.has_rest || !rest.is_empty())
     }
 
+    /// Returns whether the pattern starts with the name of a folder instead of a wildcard.
+    pub fn names_folder(&self) -> bool {
+        &*self.prefix != "/"
+    }
+
     /// Returns a rank by which patterns that match the same path are compared: the more specific one has the greater rank.
     pub fn specificity(&self) -> (usize, usize, bool) {
         let names = self.parts.iter().filter(|part| matches!(part, PathElement::Name(_))).count();

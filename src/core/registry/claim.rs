@@ -1,5 +1,7 @@
-//! Reads the addresses and labels of a registration of any framework. Admission, overrides, deregistration and
-//! protection all use this function, so they agree about an instance.
+//! Reads the addresses and labels in a znode, in the format of any framework.
+//!
+//! An address does not make a znode an instance, because a lock can contain one too.
+//! [`Layouts::role`] decides that.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
@@ -31,7 +33,8 @@ pub struct Claim {
 }
 
 impl Layouts {
-    /// Returns the addresses and labels of the instance at a path, including the address that clients see. `None` if it is no instance.
+    /// Returns the addresses and labels in a znode, including the address that clients see. `None`
+    /// if it has no address, or is a consumer or a rule.
     pub fn claim(&self, path: &str, data: Option<&[u8]>) -> Option<Claim> {
         self.claim_by(Edition::Present, path, data)
     }

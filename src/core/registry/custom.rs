@@ -268,7 +268,13 @@ impl Layouts {
     pub fn list_of<'a>(&'a self, event: &'a Event) -> Option<List<'a>> {
         let (list, _) = self.entry_at(&event.path)?;
         let has = |data: &Option<Data>, stat: &Stat| {
-            list.layout.has(event.path.name(), data.as_deref(), !stat.ephemeral_owner.is_none())
+            let name = event.path.name();
+            list.layout.contains(
+                name,
+                data.as_deref(),
+                stat.ephemeral_owner,
+                event.is_conditional(),
+            )
         };
         let was_one = || event.former.as_deref().is_some_and(|(data, stat)| has(data, stat));
         (has(&event.data, &event.stat) || was_one()).then_some(list)

@@ -1,14 +1,19 @@
 use serde_json::Value;
 
-/// How registrations are read. The tree uses what it reads to count providers and to enforce blocks, so all nodes must read
-/// alike: it uses the first edition until every member knows the present one
-/// ([`Feature::FrameworkReadings`](crate::types::Feature::FrameworkReadings)). Everything else uses the present edition.
+/// How registrations are read.
+///
+/// The tree uses what it reads to count providers and to enforce blocks, so all nodes must read
+/// alike. It therefore uses the edition of the cluster's feature level. Everything else uses the
+/// present edition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edition {
     /// That of version 0.1.0.
     First,
-    /// The present one. It also accepts ports that are text, and data that Java has serialized. It reads Dubbo's rules as Dubbo
-    /// does.
+    /// That of versions 0.2 to 0.5. It also accepts ports that are strings, and data that Java has
+    /// serialized. It reads Dubbo's rules as Dubbo does.
+    Second,
+    /// The present one. It knows more formats of etcd keys, can index into JSON arrays, and does
+    /// not read the znode of a lock as an instance.
     Present,
 }
 
@@ -31,11 +36,11 @@ impl Edition {
         };
         match self {
             Edition::First => Some(data),
-            Edition::Present => Some(text().unwrap_or(data)),
+            Edition::Second | Edition::Present => Some(text().unwrap_or(data)),
         }
     }
 
-    /// Returns a whole number from JSON. The present edition also accepts `"80"` and `80.0`, as Java's JSON readers do.
+    /// Returns a whole number from JSON. Later editions also accept `"80"` and `80.0`, as Java's JSON readers do.
     pub(super) fn whole(self, value: &Value) -> Option<u64> {
         let digits = match value {
             Value::Number(number) if number.is_u64() => return number.as_u64(),

@@ -24,6 +24,7 @@ mod health;
 mod instance;
 mod parse;
 mod place;
+mod role;
 
 pub use checks::{
     CheckRequest, CheckResult, CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE,
@@ -50,3 +51,4 @@ pub use place::{
     Category, DIRECTORIES as OWN_DIRECTORIES, LayoutKind, List, ROOTS, mapped, mapping_path,
     namespaced, offers, own_directory, revision_path, sign,
 };
+pub use role::{EntryRole, StoredEntry, has_sequence_number, sequence_number};

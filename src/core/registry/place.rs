@@ -8,8 +8,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::custom::CustomLayout;
 use super::parse::is_registration;
+use super::role::is_key_instance;
 use crate::limits::MAPPED_APPLICATIONS_MAX;
-use crate::types::{KEYS, PathError, ZnodePath};
+use crate::types::{KEYS, PathError, SessionId, ZnodePath};
 
 /// The roots of the built-in layouts.
 pub const ROOTS: [&str; 6] =
@@ -21,7 +22,8 @@ pub(super) const PROVIDERS: &str = "providers";
 /// The prefix of the names of a serverset's entries.
 const MEMBER: &str = "member_";
 /// Folders for services in the keys of etcd's clients, which are not part of the names.
-const KEY_FOLDERS: [&str; 3] = ["service/", "services/", "microservices/"];
+const KEY_FOLDERS: [&str; 5] =
+    ["service/", "services/", "microservices/", "kitex/registry-etcd/", "micro/registry/"];
 
 /// How a framework arranges a service in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,9 +98,25 @@ impl<'a> LayoutKind<'a> {
         }
     }
 
-    /// Like [`LayoutKind::is_entry`], for a child with these data. Beside the registrations of etcd's clients are locks and other keys.
+    /// Like [`LayoutKind::contains`], for a child that no conditional transaction has created.
     pub fn has(self, name: &str, data: Option<&[u8]>, is_leased: bool) -> bool {
-        self.is_entry(name) && (self != LayoutKind::Etcd || is_registration(name, data, is_leased))
+        self.is_entry(name)
+            && (self != LayoutKind::Etcd || is_registration(name, data, is_leased, false))
+    }
+
+    /// Returns whether a child of a list is one of its entries. Unlike [`LayoutKind::is_entry`],
+    /// this looks at the child itself, because etcd clients keep locks beside their registrations.
+    pub fn contains(
+        self,
+        name: &str,
+        data: Option<&[u8]>,
+        owner: SessionId,
+        is_conditional: bool,
+    ) -> bool {
+        let may_be_lock = self == LayoutKind::Etcd || is_conditional;
+
+        self.is_entry(name)
+            && (!may_be_lock || is_key_instance(self, name, data, owner, is_conditional))
     }
 }
 

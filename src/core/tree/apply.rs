@@ -1,13 +1,14 @@
 use std::sync::Arc;
 
+use super::overriding::Incarnation;
 use super::znode::next_version;
 use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, lists};
 use crate::identity::{fix_up, permits};
 use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
-use crate::registry::{HEALTH, is_health_note};
+use crate::registry::{HEALTH, StoredEntry, is_health_note};
 use crate::types::{
-    Acl, AclId, Code, CreateMode, Data, Event, EventKind, Failure, Feature, NodeId, Op, Perms,
-    Reply, SessionId, Txn, ZnodePath, Zxid,
+    Acl, AclId, Code, CreateMode, Data, Event, EventKind, Failure, Feature, KeyState, NodeId, Op,
+    Perms, Reply, SessionId, Txn, ZnodePath, Zxid,
 };
 
 /// The client of an op.
@@ -15,12 +16,21 @@ use crate::types::{
 pub(super) struct OpClient<'a> {
     pub(super) session: SessionId,
     pub(super) authority: &'a [AclId],
+    /// Whether the op is part of an etcd transaction with conditions, see
+    /// [`KeyState::is_conditional`].
+    pub(super) is_conditional: bool,
+}
+
+impl<'a> OpClient<'a> {
+    pub(super) fn new(session: SessionId, authority: &'a [AclId]) -> OpClient<'a> {
+        OpClient { session, authority, is_conditional: false }
+    }
 }
 
 impl Tree {
     /// Executes the op of a transaction, completely or not at all.
     pub(super) fn carry_out(&mut self, txn: &Txn) -> Result<Reply, Failure> {
-        let client = OpClient { session: txn.session, authority: &txn.authority };
+        let client = OpClient::new(txn.session, &txn.authority);
         match &txn.op {
             Op::Multi(ops) => return self.multi(client, txn.origin.node, ops),
             Op::OpenSession { timeout_ms, password, owner } => {
@@ -44,8 +54,16 @@ impl Tree {
             }
             Op::Keys(txn) => self.change_keys(client, txn),
             Op::Grant { lease, timeout_ms, password } => self.grant(*lease, *timeout_ms, *password),
+            Op::ApplyOverrides { path } if self.has(Feature::OverridesInWrites) => {
+                self.apply_overrides(path);
+                Ok(Reply::Checked)
+            }
             Op::RaiseLevel { to, .. } => {
+                let had_unique_ids = self.has(Feature::UniqueSessionIds);
                 self.level = self.level.max(to.level());
+                if !had_unique_ids && self.has(Feature::UniqueSessionIds) {
+                    self.seed_session_numbers();
+                }
                 self.follow_level();
                 Ok(Reply::Checked)
             }
@@ -78,6 +96,7 @@ impl Tree {
             Op::SetAcl { path, acl, aversion } => self.set_acl(client, path, acl, *aversion),
             Op::Check { path, version } => self.check(client, path, *version),
             Op::CheckDue { path } => self.check_due(client, path),
+            Op::RaiseCounter { path, next } => self.raise_counter(client, path, *next),
             Op::Deregister { candidates } => self.deregister(client, candidates),
             _ => Err(Code::BadArguments),
         }
@@ -113,16 +132,32 @@ impl Tree {
             is_ephemeral && self.is_restarted(&path, present, data, client.session)
         }))?;
         Code::NoChildrenForEphemerals.unless(parent.ephemeral_owner().is_none())?;
-        let tombstone = self.tombstone_of(&path, data, is_ephemeral, client.authority);
-        Code::NoAuth.unless(tombstone.is_none())?;
+
+        let owner = Some(client.session).filter(|_| is_ephemeral);
+        let is_conditional = client.is_conditional && is_ephemeral;
+        let entry = StoredEntry {
+            path: path.as_str(),
+            data: data.map(|data| &data[..]),
+            owner: owner.unwrap_or(SessionId::NONE),
+            is_conditional,
+        };
+        if self.find_tombstone(&path, &entry, is_ephemeral, client.authority).is_some() {
+            return Err(Code::NoAuth);
+        }
+
         let bytes = data.map_or(0, |data| data.len());
         let bytes = bytes.saturating_sub(replaced.map_or(0, |it| it.data_len()));
         self.check_quota(&path, u64::from(replaced.is_none()), bytes as u64)?;
+
         if replaced.is_some() {
             self.unlink(&path);
         }
-        let data = self.data_for(&path, data);
-        let stat = self.make(&path, data, rules, lifetime);
+        let incarnation = Incarnation { path: &path, czxid: self.zxid, owner };
+        let data =
+            self.override_written_data(incarnation, self.data_for(&path, data), client.session);
+        let key_state =
+            is_conditional.then_some(KeyState { is_conditional, ..KeyState::default() });
+        let stat = self.make_with_state(&path, data, rules, lifetime, key_state);
         Ok(Reply::Created { path, stat })
     }
 
@@ -181,7 +216,11 @@ impl Tree {
         let more = data.map_or(0, |data| data.len()).saturating_sub(znode.data_len());
         self.check_quota(path, 0, more as u64)?;
         check_version(version, znode.version)?;
-        self.replace_data(path, self.data_for(path, data), lifetime)
+
+        let incarnation = Incarnation { path, czxid: znode.czxid, owner: znode.ephemeral_owner() };
+        let data =
+            self.override_written_data(incarnation, self.data_for(path, data), client.session);
+        self.replace_data(path, data, lifetime)
     }
 
     /// Sets the data of an existing znode, and its lifetime if there is a new one, without checking permissions.
@@ -202,7 +241,8 @@ impl Tree {
             }
         });
         let (path, before, znode) = changed.ok_or(Code::NoNode)?;
-        let former = path.key().map(|_| Box::new((before.data.clone(), before.stat())));
+        let needs_former = path.key().is_some() || is_health_note(path.as_str());
+        let former = needs_former.then(|| Box::new((before.data.clone(), before.stat())));
         let event = self.event(EventKind::DataChanged, &path, &znode);
         self.events.push(Event { former, ..event });
         Ok(Reply::DataSet { stat: znode.stat() })

@@ -2,7 +2,9 @@
 
 use super::znode::DeletionTime;
 use super::{Lifetime, Tree, Znode, digest, lists};
-use crate::types::{Acl, Data, Event, EventKind, NodeId, SessionId, Stat, ZnodePath};
+use crate::types::{
+    Acl, Data, Event, EventKind, KeyState, KeyTransition, NodeId, SessionId, Stat, ZnodePath,
+};
 use std::sync::Arc;
 
 impl Tree {
@@ -14,7 +16,20 @@ impl Tree {
         rules: Vec<Acl>,
         lifetime: Lifetime,
     ) -> Stat {
+        self.make_with_state(path, data, rules, lifetime, None)
+    }
+
+    /// Like [`Tree::make`], for an etcd key that may start with another state than the default.
+    pub(super) fn make_with_state(
+        &mut self,
+        path: &ZnodePath,
+        data: Option<Data>,
+        rules: Vec<Acl>,
+        lifetime: Lifetime,
+        key_state: Option<KeyState>,
+    ) -> Stat {
         let znode = Znode {
+            key_state: key_state.map(Arc::new),
             data,
             acl: lists::intern(&mut self.acls, rules),
             czxid: self.zxid,
@@ -106,8 +121,13 @@ impl Tree {
         self.follow_policy(path);
         self.follow_access(path);
         self.follow_services(path, before, after);
+        if let Some(before) = before {
+            self.record_replacement(path, before, after);
+        }
         if before.is_some() != after.is_some() {
+            let oldest = if after.is_none() { self.oldest_deleted_keys(path) } else { Vec::new() };
             self.follow_key(path, after.is_some());
+            self.record_forgotten_keys(oldest);
         }
         self.follow_health(path, before, after);
     }
@@ -234,6 +254,10 @@ impl Tree {
             parent_acl: Arc::clone(parent.map_or(&znode.acl, |parent| &parent.acl)),
             is_silent: false,
             former: None,
+            key_states: znode
+                .key_state
+                .as_deref()
+                .map(|state| Box::new(KeyTransition { before: *state, after: *state })),
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use super::apply::{OpClient, check_no_finding, check_permitted};
 use super::{BUILT_IN, Tree};
+use crate::registry::StoredEntry;
 use crate::traffic::{TOMBSTONES, Tombstone, address_prefix, scope_of};
-use crate::types::{AclId, Code, Data, Perms, Reply, ZnodePath, Zxid};
+use crate::types::{AclId, Code, Data, Perms, Reply, SessionId, ZnodePath, Zxid};
 
 impl Tree {
     /// Deletes the candidates that are still what was selected and have no children, or none if the client may not delete one of them.
@@ -37,6 +38,25 @@ impl Tree {
         is_ephemeral: bool,
         authority: &[AclId],
     ) -> Option<&ZnodePath> {
+        let data = data.map(|data| &data[..]);
+        let entry = StoredEntry {
+            path: path.as_str(),
+            data,
+            owner: SessionId::NONE,
+            is_conditional: false,
+        };
+
+        self.find_tombstone(path, &entry, is_ephemeral, authority)
+    }
+
+    /// Like [`Tree::tombstone_of`], for the znode that would be created at `path`.
+    pub(super) fn find_tombstone(
+        &self,
+        path: &ZnodePath,
+        entry: &StoredEntry<'_>,
+        is_ephemeral: bool,
+        authority: &[AclId],
+    ) -> Option<&ZnodePath> {
         let all = self.get(TOMBSTONES).filter(|all| all.num_children() > 0)?;
         let own = Tombstone::Path(path.clone()).path().ok();
         if let Some((own, _)) = own.and_then(|own| self.nodes.get_key_value(own.as_str())) {
@@ -47,8 +67,11 @@ impl Tree {
         if !is_ephemeral || !first.as_str().starts_with(&of_addresses) {
             return None;
         }
-        let claimed =
-            self.layouts().claim_by(self.edition(), path.as_str(), data.map(|data| &data[..]))?;
+
+        // A block on an address must not keep its clients from taking locks.
+        let claimed = self.replicated_claim(entry, true)?;
+        let needs_named_folder = self.replicated_claim(entry, false).is_none();
+
         let hosts = claimed.addresses.iter().map(|(host, _)| address_prefix(host, None));
         let ports = claimed.addresses.iter().filter(|(_, port)| port.is_some());
         let ports = ports.map(|(host, port)| address_prefix(host, *port));
@@ -59,7 +82,9 @@ impl Tree {
                 .children_after(&prefix)
                 .map_while(|it| Some((it, it.as_str().strip_prefix(&prefix)?)));
             let in_force = |(_, scope): &(&ZnodePath, &str)| {
-                scope_of(scope).is_some_and(|scope| scope.matches(path.as_str()))
+                scope_of(scope).is_some_and(|scope| {
+                    scope.matches(path.as_str()) && (!needs_named_folder || scope.names_folder())
+                })
             };
             let mut in_force = found.filter(in_force);
             in_force.next().map(|(tombstone, _)| tombstone)

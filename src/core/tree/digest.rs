@@ -11,7 +11,7 @@ use std::ops::Bound;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{Lifetime, Session, Tree, Znode};
-use crate::types::{Acl, Digest, NodeId, SessionId, TxnTime, ZnodePath, Zxid};
+use crate::types::{Acl, Digest, KeyState, NodeId, SessionId, TxnTime, ZnodePath, Zxid};
 
 /// The hash of a record, or a sum of such hashes.
 pub(super) type RecordHash = Wrapping<u64>;
@@ -54,7 +54,7 @@ fn of_meta_at(path: u64, znode: &Znode) -> RecordHash {
         Lifetime::Ttl { ttl_ms, renewed_ms } => (3, ttl_ms, renewed_ms),
     };
     let acl = if znode.acl.is_empty() { 0 } else { of_acl(&znode.acl) };
-    Wrapping(of_fields([
+    let hash = of_fields([
         1,
         path,
         znode.czxid.0,
@@ -71,7 +71,23 @@ fn of_meta_at(path: u64, znode: &Znode) -> RecordHash {
         znode.num_children() as u64,
         u64::from(znode.data.is_some()),
         acl,
-    ]))
+    ]);
+
+    // Earlier versions do not know the state of a key, and must get the same hash without it.
+    Wrapping(znode.key_state.as_deref().map_or(hash, |state| with_key_state(hash, state)))
+}
+
+fn with_key_state(hash: u64, state: &KeyState) -> u64 {
+    let reappearance = state.reappearance;
+
+    of_fields([
+        0x4b,
+        hash,
+        u64::from(state.is_conditional),
+        state.hidden_at.map_or(0, |zxid| zxid.0),
+        reappearance.map_or(0, |reappearance| reappearance.zxid.0),
+        reappearance.map_or(0, |reappearance| reappearance.version as u64),
+    ])
 }
 
 fn of_acl(rules: &[Acl]) -> u64 {
@@ -134,6 +150,7 @@ impl Tree {
             .chain(
                 self.keys.deleted(Bound::Unbounded).map(|(zxid, key)| of_deleted_key(*zxid, key)),
             )
+            .chain(self.watch_history.hashes())
             .sum();
         self.digest_with(sum)
     }

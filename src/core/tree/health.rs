@@ -106,7 +106,12 @@ impl Tree {
             {
                 self.forget_loss(service, since_ms);
             }
-            self.note_finding(path, finding);
+
+            let is_gone = finding.health() == Health::Gone;
+            let was_gone = known.health() == Health::Gone;
+            if self.note_finding(path, finding).is_some() && is_gone != was_gone {
+                self.record_listing_change(path, was_gone);
+            }
         }
     }
 
@@ -155,7 +160,9 @@ impl Tree {
         }
         let modified = modified.max(self.layouts().read_since(list.layout));
         let since = notes.map(|note| note.map_or(modified, |(since, _)| modified.max(since)));
-        if since[0] != since[1] {
+
+        // If this transaction has also written the instance, the stamp is already up to date.
+        if since[0] != since[1] || gone[0] != gone[1] {
             // The list does not count instances whose programs are gone.
             let counted = |at: usize| (!gone[at]).then_some((created, since[at]));
             self.restamp(&instance, counted(0), counted(1));

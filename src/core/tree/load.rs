@@ -1,4 +1,5 @@
 use std::ops::Bound;
+use std::sync::Arc;
 
 use super::path_set::PathSet;
 use super::sessions::SESSIONS_OPENED_MAX;
@@ -124,8 +125,8 @@ impl Loader {
             Record::Origin { .. } => 2,
             Record::Session { .. } | Record::Source(_) => 3,
             Record::StoredResult { .. } => 4,
-            Record::DeletedKey { .. } => 5,
-            Record::Znode { .. } => 6,
+            Record::DeletedKey { .. } | Record::WatchHistory { .. } => 5,
+            Record::Znode { .. } | Record::KeyState(_) => 6,
             Record::End { .. } => 7,
         };
         let lacks_level = self.format == Some(FORMAT_LEVEL) && self.tree.level == 0;
@@ -177,7 +178,15 @@ impl Loader {
                 );
                 self.tree.rolling += self.tree.keys.add_deleted(zxid, key);
             }
+            Record::WatchHistory { kind, name, zxid } => {
+                self.tree.load_history(kind, name, zxid)?
+            }
             Record::Znode { path, znode } => self.take_znode(path, znode)?,
+            Record::KeyState(state) => {
+                let last = self.open.last_mut().filter(|open| open.path.key().is_some());
+                let last = last.ok_or("the state of a key does not follow a key")?;
+                last.znode.key_state = Some(Arc::new(state));
+            }
             Record::End { digest, znodes, sessions } => {
                 while self.close_one() {}
                 self.end = Some((digest, znodes, sessions));

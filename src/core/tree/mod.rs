@@ -21,14 +21,21 @@
 
 mod apply;
 mod change;
+mod counter;
 mod deregister;
 mod digest;
 mod due;
+#[cfg(test)]
+mod guarantees_test;
 mod health;
+mod hiding;
 mod idempotency;
+mod instances;
+mod key_txn;
 mod keys;
 mod lists;
 mod load;
+mod overriding;
 mod path_set;
 mod path_table;
 mod policies;
@@ -45,6 +52,8 @@ mod snapshot;
 #[cfg(test)]
 mod testing;
 mod visibility;
+mod watch_history;
+mod watch_resume;
 mod writing;
 mod znode;
 
@@ -76,6 +85,7 @@ pub use sessions::Session;
 pub use shown::{ClientEvent, ClientView};
 pub use snapshot::SnapshotWriter;
 pub use visibility::Visibility;
+pub use watch_resume::ServiceRemovals;
 pub use znode::{Lifetime, Znode};
 
 use digest::RecordHash;
@@ -84,6 +94,7 @@ use keys::KeyIndex;
 use lists::AclTable;
 use path_table::PathTable;
 use quota::Quotas;
+use watch_history::WatchHistory;
 use znode::DeletionTime;
 
 /// The znodes that always exist and cannot be deleted, parents first.
@@ -113,6 +124,7 @@ pub struct Tree {
     /// Derived from the znodes in service lists.
     services: Services,
     keys: KeyIndex,
+    watch_history: WatchHistory,
     /// Childless container and TTL znodes, by the time at which they can be deleted.
     due: OrdSet<(DeletionTime, ZnodePath)>,
     zxid: Zxid,
@@ -197,6 +209,7 @@ impl Tree {
             providers: PathTable::default(),
             services: Services::default(),
             keys: KeyIndex::default(),
+            watch_history: WatchHistory::default(),
             due: OrdSet::new(),
             zxid: Zxid(0),
             level: 0,
@@ -260,6 +273,8 @@ impl Tree {
         let result = self.carry_out(txn);
         self.note_source(txn, &result);
         self.settle_health();
+        self.settle_overrides();
+        self.settle_hidden_keys();
         if let Some(key) = key {
             self.rolling += self.results.insert(zxid, txn.session, key, &result);
         }

@@ -19,17 +19,30 @@ impl Tree {
 
     /// Returns how this state reads registrations.
     pub(super) fn edition(&self) -> Edition {
-        if self.has(Feature::FrameworkReadings) { Edition::Present } else { Edition::First }
+        if self.has(Feature::LocksAreNotInstances) {
+            Edition::Present
+        } else if self.has(Feature::FrameworkReadings) {
+            Edition::Second
+        } else {
+            Edition::First
+        }
     }
 
     /// Updates the policies, and everything that depends on them, after the znode at a path was created, changed or deleted.
     pub(super) fn follow_policy(&mut self, path: &ZnodePath) {
         let Some((kind, _)) = policy::at(path.as_str()) else { return };
         self.read_policy(path);
+
+        if kind == Kind::Removal && self.has(Feature::LocksAreNotInstances) {
+            // A removal policy can confirm that the znodes in a folder are instances.
+            self.find_providers();
+        }
+
         if kind == Kind::Layout {
             let before = self.layouts().clone();
             self.policies.follow_layouts(self.layouts_changed(), self.has(Feature::Keys));
             if before != *self.layouts() {
+                self.record_layout_change(&before);
                 self.follow_layouts(&before);
                 // The layout decides whether an entry is a provider.
                 self.find_providers();
@@ -37,7 +50,8 @@ impl Tree {
         }
     }
 
-    /// Updates what depends on the feature level: the layouts, the znodes that count as providers, and the list of deleted keys.
+    /// Updates what depends on the feature level: the layouts, the znodes that count as
+    /// providers, and the deleted and hidden keys.
     pub(super) fn follow_level(&mut self) {
         let before = self.layouts().clone();
         self.find_policies();
@@ -46,6 +60,8 @@ impl Tree {
         }
         self.find_providers();
         self.begin_deleted_keys();
+        self.start_watch_history();
+        self.begin_hiding_keys();
     }
 
     fn read_policy(&mut self, path: &ZnodePath) {

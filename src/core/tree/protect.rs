@@ -1,6 +1,7 @@
 //! Removal protection: a service never loses too many providers at once because they fell silent.
 //!
-//! The sessions beyond the limit become *suspect* and keep everything they hold. A suspect session is a normal one again when
+//! The sessions beyond the limit become *suspect* and keep their instances. A session that also holds a lock, or any other
+//! [coordination data](Tree::holds_coordination_data), is never kept. A suspect session is a normal one again when
 //! it is heard from. It ends when an operator confirms it, when the limit has room for it, or when it has been held for the
 //! maximum time.
 //!
@@ -15,7 +16,7 @@ use super::znode::DeletionTime;
 use super::{Lifetime, Tree, Znode};
 use crate::limits::{EPHEMERALS_SEEN_MAX, SUSPECT_SERVICES_BYTES_MAX};
 use crate::policy::verdict::{Evidence, Fate, ProtectionState, judge};
-use crate::registry::{Absence, Category, HEALTH, Health, LayoutKind, Stay};
+use crate::registry::{Absence, Category, HEALTH, Health, LayoutKind, Stay, StoredEntry};
 use crate::traffic::{LOSSES, Loss, SUSPECTS, Suspect};
 use crate::types::{Code, Data, Feature, Owner, Reply, SessionId, Silence, ZnodePath, Zxid};
 
@@ -181,13 +182,13 @@ impl Tree {
         if !self.has(Feature::RestartsReplaceSuspects) || !is_silent {
             return false;
         }
-        let (layouts, edition) = (self.layouts(), self.edition());
-        let claim = |data: Option<&Data>| {
-            layouts.claim_by(edition, path.as_str(), data.map(|data| &data[..]))
-        };
-        match (claim(present.data()), claim(data)) {
-            (Some(before), Some(now)) => before.addresses == now.addresses,
-            (None, None) => layouts
+
+        let before = present.entry(path);
+        let after = StoredEntry { data: data.map(|data| &data[..]), ..before };
+        match (self.replicated_claim(&before, false), self.replicated_claim(&after, false)) {
+            (Some(before), Some(after)) => before.addresses == after.addresses,
+            (None, None) => self
+                .layouts()
                 .list_at(path.parent_str().unwrap_or_default())
                 .is_some_and(|list| list.category == Category::Consumer),
             _ => false,
@@ -244,15 +245,6 @@ impl Tree {
         }
     }
 
-    /// Returns whether a znode is a provider in the list that is its parent: an ephemeral znode with an address.
-    pub(super) fn is_provider(&self, path: &ZnodePath, znode: &Znode) -> bool {
-        let claim = || {
-            let data = znode.bytes();
-            self.layouts().claim_by(self.edition(), path.as_str(), data)
-        };
-        znode.ephemeral_owner().is_some() && claim().is_some()
-    }
-
     /// Counts all providers again, after a tree was loaded or its layouts have changed. Cost: O(ephemeral znodes).
     pub(super) fn find_providers(&mut self) {
         self.providers = PathTable::default();
@@ -279,6 +271,22 @@ impl Tree {
         providers
     }
 
+    /// Returns whether nothing may postpone the end of a silent session.
+    ///
+    /// Other clients wait for a lock to be released. Its holder learns that it has lost the lock
+    /// only by the end of its session, so the session's instances have to go as well.
+    pub fn must_end_on_time(&self, id: SessionId) -> bool {
+        if self.has(Feature::LocksAreNotInstances) {
+            return self.holds_coordination_data(id);
+        }
+
+        // Older members make this exception only for leases.
+        let is_provider = |path: &ZnodePath| {
+            self.get(path.as_str()).is_some_and(|znode| self.is_provider(path, znode))
+        };
+        id.is_lease() && !self.ephemerals(id).all(is_provider)
+    }
+
     fn fate_of(
         &self,
         stakes: &BTreeMap<ZnodePath, u64>,
@@ -286,13 +294,10 @@ impl Tree {
         why: Silence,
         now_ms: u64,
     ) -> Fate {
-        let is_provider = |path: &ZnodePath| {
-            self.get(path.as_str()).is_some_and(|znode| self.is_provider(path, znode))
-        };
-        // A lock must not outlive its lease.
-        if id.is_lease() && !self.ephemerals(id).all(is_provider) {
+        if self.must_end_on_time(id) {
             return Fate::Ends(None);
         }
+
         let is_latest = self.has(Feature::DeadPrograms);
         let services = stakes.iter().filter_map(|(service, providers)| {
             Some((self.standing(service.as_str(), now_ms)?, *providers))
@@ -402,7 +407,10 @@ mod tests {
 
     /// Returns a tree with two providers, their paths and their sessions.
     fn with_two() -> (Tree, [(ZnodePath, SessionId); 2]) {
-        let mut tree = Tree::new().with_all_features();
+        with_two_in(Tree::new().with_all_features())
+    }
+
+    fn with_two_in(mut tree: Tree) -> (Tree, [(ZnodePath, SessionId); 2]) {
         for folder in ["/services", "/services/web", LIST] {
             let op = create(folder, "", CreateMode::Persistent);
             done(&mut tree, SessionId::NONE, op).unwrap();
@@ -551,8 +559,7 @@ mod tests {
 
     #[test]
     fn earlier_rules_know_no_dead_programs_and_no_addresses_of_clients() {
-        let (mut tree, [(a, session), _]) = with_two();
-        tree.level = 2;
+        let (mut tree, [(a, session), _]) = with_two_in(Tree { level: 2, ..Tree::new() });
         set_dead(&mut tree, &a, true);
         assert_eq!(counts(&tree), (2, 2, 2));
         assert_eq!(tree.session(session).unwrap().source(), None);

@@ -30,7 +30,7 @@ impl Tree {
         self.get(EFFECTS).is_some_and(|notes| notes.num_children() > 0)
     }
 
-    fn patched_by(&self, path: &ZnodePath) -> Option<(ZnodePath, Patched)> {
+    pub(super) fn patched_by(&self, path: &ZnodePath) -> Option<(ZnodePath, Patched)> {
         if !self.has_effects() {
             return None;
         }
@@ -50,13 +50,7 @@ impl Tree {
             return serde_json::to_value(own.ok()?).ok();
         }
         let mut json: Value = serde_json::from_slice(self.get(path.as_str())?.data()?).ok()?;
-        let Patched { shown, before, .. } = self.patched(path);
-        for (pointer, own) in before {
-            // If the program has changed a value since, the new one is its own.
-            if json.pointer(&pointer) == shown.get(&pointer) {
-                put_at(&mut json, &pointer, own);
-            }
-        }
+        self.patched(path).restore(&mut json);
         Some(json)
     }
 
@@ -124,8 +118,11 @@ impl Tree {
 
     /// Returns the data that show a registration with these new data of its program, and what operators have changed. The second value is
     /// the op that notes the new values of the program, if they are not shown.
+    ///
+    /// From [`Feature::OverridesInWrites`] on, the tree does this itself, and the data stay as they
+    /// are.
     pub fn with_patches(&self, path: &ZnodePath, own: &Data) -> (Data, Option<Op>) {
-        let patched = self.patched_by(path);
+        let patched = self.patched_by(path).filter(|_| !self.has(Feature::OverridesInWrites));
         let (Some((note, mut patched)), Ok(mut json)) =
             (patched, serde_json::from_slice::<Value>(own))
         else {

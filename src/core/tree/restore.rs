@@ -13,7 +13,7 @@ use super::sessions::SESSIONS_OPENED_MAX;
 use super::{Session, Tree, digest};
 use crate::limits::{EPHEMERALS_SEEN_MAX, REAPED_BYTES_MAX};
 use crate::traffic::BACKUP;
-use crate::types::{NodeId, Owner, Password, SessionId, ZnodePath, Zxid};
+use crate::types::{Data, NodeId, Owner, Password, SessionId, ZnodePath, Zxid};
 
 /// How far the numbers continue above those of the backup if the clock says less.
 const NUMBERS_SKIPPED: u64 = 1 << 40;
@@ -42,6 +42,7 @@ impl Tree {
         }
         // No client can know the changes that the old cluster made after the backup.
         self.forget_deleted_keys();
+        self.reset_watch_history();
         // This cluster has no backup yet. The record is of an earlier one of the old cluster.
         self.unlink_all(self.subtree(BACKUP).map(|(path, _)| path.clone()).collect());
         let ids: Vec<SessionId> = self.sessions.keys().copied().collect();
@@ -78,6 +79,17 @@ impl Tree {
         }
         let bytes: usize = others.iter().map(|(path, _)| path.as_str().len()).sum();
         (has_providers && bytes <= REAPED_BYTES_MAX).then_some(others)
+    }
+
+    /// Returns the data that a znode should have if it is restored later. An instance returns with
+    /// its own values, because an override or a drain may have ended by then.
+    pub fn restorable_data(&self, path: &ZnodePath) -> Option<Data> {
+        let is_rewritten = path.key().is_none() && !self.patched(path).shown.is_empty();
+        if is_rewritten && let Some(own) = self.registered(path) {
+            return Some(Data::new(own.to_string().as_bytes()));
+        }
+
+        self.get(path.as_str())?.data().cloned()
     }
 
     /// Returns whether nothing was heard from the client of a session: it is suspect, or waits for its client after a restore.

@@ -145,7 +145,8 @@ impl Znode {
 
     /// Returns whether this child of a list is one of its entries.
     pub fn is_entry_of(&self, layout: LayoutKind<'_>, name: &str) -> bool {
-        layout.has(name, self.bytes(), self.ephemeral_owner().is_some())
+        let owner = self.ephemeral_owner().unwrap_or_default();
+        layout.contains(name, self.bytes(), owner, self.key_state().is_conditional)
     }
 }
 

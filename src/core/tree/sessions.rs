@@ -16,6 +16,13 @@ const CHOSEN_LEASE: u64 = 0xa << SESSION_COUNTER_BITS;
 /// The greatest value of the counter.
 pub(super) const SESSIONS_OPENED_MAX: u64 = (1 << SESSION_COUNTER_BITS) - 1;
 
+/// Clusters that are created 1 ms apart start their session counters this far apart. No cluster
+/// opens sessions that fast, so it never reaches the ids of a cluster that was created later.
+const SESSION_NUMBERS_PER_MS: u64 = 256;
+/// The first session number stays below this, whatever the clock says. That leaves room to count,
+/// and keeps clear of restored clusters, which continue at the time in µs since 1970.
+const FIRST_SESSION_NUMBER_MAX: u64 = 1 << 50;
+
 /// The replicated part of a live session. The time of its last sign of life is not replicated.
 #[derive(Clone, Debug)]
 pub struct Session {
@@ -98,6 +105,14 @@ impl Tree {
             }
         }
         Ok(self.add_session(lease, timeout_ms, password, None))
+    }
+
+    /// Moves the session counter to a value that other clusters do not use. A lease has no password,
+    /// so a client that outlives its cluster would otherwise renew or revoke somebody else's lease.
+    pub(super) fn seed_session_numbers(&mut self) {
+        let seed =
+            self.time.wall_ms.wrapping_mul(SESSION_NUMBERS_PER_MS) % FIRST_SESSION_NUMBER_MAX;
+        self.sessions_opened = self.sessions_opened.max(seed);
     }
 
     /// Returns the number of a new session. Error: there are too many.
@@ -234,7 +249,9 @@ mod tests {
     use crate::identity::of_address;
     use crate::tree::Tree;
     use crate::tree::testing::loaded;
-    use crate::types::{Code, Op, Owner, Reply, SessionId, Txn, TxnTime};
+    use crate::types::{
+        Code, Feature, FeatureLevel, Op, Owner, Reply, Requirement, SessionId, Txn, TxnTime,
+    };
 
     #[test]
     fn so_many_sessions_are_open_at_once_and_no_more() {
@@ -284,6 +301,41 @@ mod tests {
         assert_eq!(tree.node_of(moved), Some(2));
         let lease = session(tree.grant(SessionId::NONE, 1_000, [0; 16]));
         assert_eq!(tree.node_of(lease), None, "any node can have granted it");
+    }
+
+    /// Returns the first lease and the first session of a cluster that is created at `wall_ms`.
+    fn first_ids(wall_ms: u64, level: FeatureLevel) -> [SessionId; 2] {
+        let mut tree = Tree::new();
+        let raise = Op::RaiseLevel { to: Requirement::of(level).unwrap(), term: 1 };
+        let time = TxnTime { wall_ms, cluster_ms: 0 };
+        tree.apply(time, &Txn::new(SessionId::NONE, Vec::new(), raise));
+
+        let lease = tree.grant(SessionId::NONE, 1_000, [0; 16]);
+        let session = tree.open_session(1, 1_000, [0; 16], None);
+        assert_eq!(loaded(&tree).digest(), tree.digest());
+        [lease, session].map(|reply| match reply {
+            Ok(Reply::Session { session, .. }) => session,
+            rejected => panic!("{rejected:?}"),
+        })
+    }
+
+    #[test]
+    fn a_rebuilt_cluster_does_not_reuse_ids() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let level = Feature::UniqueSessionIds.level();
+
+        let before = first_ids(NOW_MS, level);
+        let after = first_ids(NOW_MS + 1_000, level);
+        assert!(before.iter().zip(after).all(|(old, new)| new.0 > old.0 + 100_000));
+
+        for wall_ms in [0, NOW_MS, u64::MAX] {
+            let [lease, session] = first_ids(wall_ms, level);
+            assert!(lease.is_lease() && !session.is_lease());
+            assert!(format!("{:x}", lease.lease_number()).starts_with('a'));
+        }
+
+        // Nodes of the previous version count from 1.
+        assert_eq!(first_ids(NOW_MS, level - 1), first_ids(0, level - 1));
     }
 
     #[test]

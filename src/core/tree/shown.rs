@@ -6,8 +6,9 @@
 //! written and watched. The access control list of a directory also applies to what is shown of it. Applications may use the names of the
 //! directories for something else; such a service is shown as it is.
 //!
-//! The instances of dead programs are not in the lists either, so that consumers do not call them. They can still be read and watched, and
-//! their paths are taken until their sessions end. Sequential znodes are always in their lists, because locks and elections rely on it.
+//! Dead instances are hidden, so that consumers do not call them. To every session but its owner, a dead instance looks deleted: it is
+//! not listed, cannot be read, and fires the watches of a deletion. Its path stays taken until its session ends or the same instance
+//! registers again. Sequential znodes are never hidden, because locks and elections rely on their order.
 //!
 //! Policies of the kind `curator` switch this on and off. `by_default` says what applies without one.
 
@@ -19,9 +20,9 @@ use serde_json::{Map, Value};
 use super::{Tree, Znode};
 use crate::policy::{Kind, Mode};
 use crate::registry::{
-    Absence, CheckedService, Finding, Health, LayoutKind, OUT_OF_SERVICE, OWN_DIRECTORIES, OwnPath,
-    Protocol, curator_data, health_notes, instance, is_health_note, noted_at, own_list_of,
-    own_path_of, payload_class,
+    CheckedService, Finding, Health, LayoutKind, OUT_OF_SERVICE, OWN_DIRECTORIES, OwnPath,
+    Protocol, curator_data, has_sequence_number, health_notes, instance, is_health_note, noted_at,
+    own_list_of, own_path_of, payload_class,
 };
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, Op, Stat, ZnodePath, Zxid, bare_host, normal_host,
@@ -30,16 +31,16 @@ use crate::types::{
 /// Number of entries of a directory that are read to find out whether it belongs to roost's own layout.
 const ENTRIES_SEEN_MAX: usize = 8;
 
-/// The length of the number that ZooKeeper appends to the names of sequential znodes.
-const SEQUENCE_DIGITS: usize = 10;
-
 /// A znode as a client sees it.
 pub struct ClientView<'a> {
-    znode: &'a Znode,
+    pub(super) znode: &'a Znode,
     view: View<'a>,
     /// The names of children whose programs are dead, or that are listed under another name.
     hidden: BTreeSet<&'a str>,
-    /// When the latest of them died or came back.
+    /// The number of dead instances among them.
+    dead: usize,
+    /// When the latest of them died or came back. From [`Feature::HiddenKeys`] on, the `pzxid` of
+    /// the list has this.
     dead_since: Zxid,
 }
 
@@ -60,14 +61,10 @@ pub struct ClientEvent<'a> {
     pub hidden_from: Option<&'a str>,
     /// The same change where Curator's consumers see it, or what a probe changes there.
     pub also: Vec<Event>,
-    /// An instance appears in its list or disappears from it, although its znode stays.
+    /// An instance appears or disappears for all sessions but its owner, although its znode stays.
     pub listed: Option<Event>,
-}
-
-/// Returns whether a name can end with a sequence number. Also the text before the number can end with a digit.
-fn is_sequential(name: &str) -> bool {
-    let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
-    digits >= SEQUENCE_DIGITS
+    /// Whether the znode is a hidden instance, which only its owner can see.
+    pub is_owner_only: bool,
 }
 
 impl Tree {
@@ -89,8 +86,13 @@ impl Tree {
         authority: &[AclId],
         by_default: bool,
     ) -> Result<ClientView<'_>, Code> {
-        let shown =
-            |znode, view| ClientView { znode, view, hidden: BTreeSet::new(), dead_since: Zxid(0) };
+        let shown = |znode, view| ClientView {
+            znode,
+            view,
+            hidden: BTreeSet::new(),
+            dead: 0,
+            dead_since: Zxid(0),
+        };
         match self.readable(path, authority) {
             Err(Code::NoNode) => {
                 let (service, own) = own_path_of(path).ok_or(Code::NoNode)?;
@@ -170,20 +172,25 @@ impl Tree {
             let notes = health_notes(list).ok().and_then(|notes| self.get(notes.as_str()));
             let Some(notes) = notes else { continue };
             // Also the return of the last one changes the list.
-            view.dead_since = view.dead_since.max(state.revision);
+            if !self.has(Feature::HiddenKeys) {
+                view.dead_since = view.dead_since.max(state.revision);
+            }
             if self.get(list).is_none_or(|znode| znode.num_children() == state.entries) {
                 continue;
             }
             let is_dead = |note: &&ZnodePath| {
                 let finding = self.get(note.as_str()).and_then(|it| Finding::read(it.data()?));
                 let instance = || self.get(&format!("{list}/{}", note.name()));
-                !is_sequential(note.name())
+                !has_sequence_number(note.name())
                     && finding.is_some_and(|finding| {
                         finding.health() == Health::Gone
                             && instance().is_some_and(|it| it.czxid.0 == finding.czxid)
                     })
             };
-            view.hidden.extend(notes.children().filter(is_dead).map(ZnodePath::name));
+            for note in notes.children().filter(is_dead) {
+                view.hidden.insert(note.name());
+                view.dead += 1;
+            }
         }
         view
     }
@@ -231,7 +238,7 @@ impl Tree {
             let changed = self.probe_changes(event).into_iter();
             let also = changed.flat_map(|event| self.client_event(&event, by_default).also);
             let (also, listed) = (also.collect(), self.listing(event));
-            return ClientEvent { also, listed, hidden_from: None };
+            return ClientEvent { also, listed, ..ClientEvent::default() };
         }
         let at = |path: &str| {
             let path = ZnodePath::parse(path).ok()?;
@@ -247,7 +254,7 @@ impl Tree {
             return ClientEvent {
                 hidden_from: Some(own.service),
                 also: shown_at.and_then(|path| at(&path)).into_iter().collect(),
-                listed: None,
+                ..ClientEvent::default()
             };
         }
         let uncovers = |(service, own): (&str, String)| {
@@ -277,19 +284,6 @@ impl Tree {
         changed.map(|path| Event { kind: EventKind::DataChanged, path, ..event.clone() }).collect()
     }
 
-    /// Returns what the note about an instance changes in its list: it disappears when its program dies, and appears when that is back.
-    fn listing(&self, event: &Event) -> Option<Event> {
-        let finding = Finding::read(event.data.as_deref()?)?;
-        let path = noted_at(event.path.as_str()).filter(|path| !is_sequential(path.name()))?;
-        self.services().list(path.parent_str()?)?;
-        let kind = match (event.kind, finding.absence? != Absence::Back) {
-            (EventKind::Deleted, _) => return None,
-            (_, true) => EventKind::Deleted,
-            (_, false) => EventKind::Created,
-        };
-        Some(Event { kind, path, ..event.clone() })
-    }
-
     /// Returns the op for a client that deletes what it sees at a path, unless that deletes the znode itself: a service is deleted with its
     /// empty directories. Error: `NoAuth` for a provider, because Curator repeats deletions, which must not affect another registration,
     /// and for a service that is not as empty as it looks.
@@ -308,6 +302,18 @@ impl Tree {
             });
             return if is_provider { Err(Code::NoAuth) } else { Ok(None) };
         };
+
+        // A list with only dead instances looks empty. If it could not be deleted, a client that
+        // deletes recursively would retry forever.
+        if znode.num_children() > 0 && znode.children().all(|child| self.is_hidden_instance(child))
+        {
+            let dead = znode
+                .children()
+                .filter_map(|child| Some((child.clone(), self.get(child.as_str())?.czxid)));
+            let dead = Op::Deregister { candidates: dead.collect() };
+            return Ok(Some(Op::Multi(vec![dead, Op::Delete { path: path.clone(), version }])));
+        }
+
         let seems_empty = znode.num_children() > 0
             && znode.children().all(|child| OWN_DIRECTORIES.contains(&child.name()))
             && self.shows_to_curator(path.as_str(), by_default)
@@ -392,7 +398,8 @@ impl<'a> ClientView<'a> {
         };
         Stat {
             mzxid: self.mzxid(),
-            cversion: stat.cversion.wrapping_add(more),
+            // A hidden instance counts as a deleted child.
+            cversion: stat.cversion.wrapping_add(more).wrapping_add(self.dead as i32),
             data_length: self.data().map_or(0, |data| data.len()) as u32,
             num_children: self.num_children() as u32,
             pzxid: self.pzxid(),
@@ -516,13 +523,6 @@ mod tests {
             (names.len(), names.len())
         );
         names
-    }
-
-    #[test]
-    fn a_name_with_a_number_from_the_registry_can_be_a_lock() {
-        let locks = ["lock-0000000001", "lock10000000001", "0000000001"];
-        assert!(locks.into_iter().all(is_sequential));
-        assert!(!is_sequential("10.0.0.7:8080"));
     }
 
     #[test]

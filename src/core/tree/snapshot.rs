@@ -11,13 +11,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::watch_history::HistoryKind;
 use super::znode::Recorded;
 use super::{Session, Tree, Znode};
 use crate::codec;
 use crate::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::types::{
-    Data, Digest, Failure, NodeId, Owner, Password, Reply, Requirement, SessionId, TxnTime,
-    ZnodePath, Zxid,
+    Data, Digest, Failure, KeyState, NodeId, Owner, Password, Reply, Requirement, SessionId,
+    TxnTime, ZnodePath, Zxid,
 };
 
 /// The first bytes of a snapshot, before the format number.
@@ -27,7 +28,7 @@ pub(super) const FORMAT_PLAIN: u8 = 1;
 /// The format that begins with a feature level.
 pub(super) const FORMAT_LEVEL: u8 = 2;
 
-/// A record of a snapshot. They come in the order of the variants, except for the level, which comes first, and the last two.
+/// A record of a snapshot. They come in the order of the variants, except for the level, which comes first, and those after `End`.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Record {
     Clock {
@@ -70,12 +71,20 @@ pub(super) enum Record {
         zxid: Zxid,
         key: Data,
     },
+    // The state of the key before it, from feature level 5 on.
+    KeyState(KeyState),
+    // Follows the deleted keys, from `Feature::WatchHistory` on.
+    WatchHistory {
+        kind: HistoryKind,
+        name: Data,
+        zxid: Zxid,
+    },
 }
 
 /// Writes a tree in chunks, so that the caller can pause in between.
 pub struct SnapshotWriter {
     tree: Tree,
-    /// The last record that it has written, except for addresses.
+    /// The last record that it has written, except for addresses and the states of keys.
     last: Option<Record>,
     /// The rest of a record that did not fit into the last chunk.
     pending: Vec<u8>,
@@ -132,10 +141,13 @@ impl SnapshotWriter {
             (Some(Record::DeletedKey { zxid, key }), _) => {
                 self.after_deleted(Bound::Excluded((*zxid, key.clone())))
             }
+            (Some(Record::WatchHistory { kind, name, .. }), _) => {
+                self.after_history(Some((*kind, name)))
+            }
             (Some(Record::Znode { path, .. }), _) => {
                 self.znode_or_end(self.tree.next_in_preorder(&ZnodePath::root(), path))
             }
-            (Some(Record::End { .. } | Record::Source(_)), _) => return None,
+            (Some(Record::End { .. } | Record::Source(_) | Record::KeyState(_)), _) => return None,
         };
         self.znodes_written += u64::from(matches!(record, Record::Znode { .. }));
         frame(&mut framed, &record);
@@ -143,6 +155,11 @@ impl SnapshotWriter {
             && let Some(source) = self.tree.session(id).and_then(|session| session.source)
         {
             frame(&mut framed, &Record::Source(source));
+        }
+        if let Record::Znode { znode, .. } = &record
+            && let Some(state) = znode.key_state.as_deref()
+        {
+            frame(&mut framed, &Record::KeyState(*state));
         }
         self.last = Some(record);
         Some(framed)
@@ -178,6 +195,13 @@ impl SnapshotWriter {
     fn after_deleted(&self, from: Bound<(Zxid, Data)>) -> Record {
         match self.tree.keys.deleted(from).next() {
             Some((zxid, key)) => Record::DeletedKey { zxid: *zxid, key: key.clone() },
+            None => self.after_history(None),
+        }
+    }
+
+    fn after_history(&self, previous: Option<(HistoryKind, &Data)>) -> Record {
+        match self.tree.watch_history.next_entry(previous) {
+            Some((kind, name, zxid)) => Record::WatchHistory { kind, name, zxid },
             None => self.znode_or_end(Some(&ZnodePath::root())),
         }
     }

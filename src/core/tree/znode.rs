@@ -1,7 +1,9 @@
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::path_set::PathSet;
-use crate::types::{AclList, Data, SessionId, Stat, ZnodePath, Zxid};
+use crate::types::{AclList, Data, KeyState, SessionId, Stat, ZnodePath, Zxid};
 
 /// How long a znode lives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +38,8 @@ pub struct Znode {
     pub(super) lifetime: Lifetime,
     /// `None` until there is a child.
     pub(super) offspring: Option<Box<Offspring>>,
+    /// `None` unless the znode is an etcd key that was created under a condition, or was hidden.
+    pub(super) key_state: Option<Arc<KeyState>>,
 }
 
 /// The fields of a znode that has or had children.
@@ -84,6 +88,8 @@ impl From<Recorded> for Znode {
             aversion: recorded.aversion,
             lifetime: recorded.lifetime,
             offspring: was_parent.then(|| Box::new(Offspring::new(pzxid, created))),
+            // It has a record of its own.
+            key_state: None,
         }
     }
 }
@@ -138,6 +144,11 @@ impl Znode {
             Lifetime::Ephemeral(session) => Some(session),
             _ => None,
         }
+    }
+
+    /// Returns the state of an etcd key. Other znodes have the default state.
+    pub fn key_state(&self) -> KeyState {
+        self.key_state.as_deref().copied().unwrap_or_default()
     }
 
     /// Returns the stat. `cversion` counts creations and deletions of children. Source: ZooKeeper `DataNode.copyStat`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{AclList, SessionId, ZnodePath, Zxid, table};
+use super::{AclList, KeyTransition, SessionId, ZnodePath, Zxid, table};
 
 /// The bytes of a znode. A clone is O(1). Absent data (`None`) are not the same as empty data.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -129,6 +129,8 @@ pub struct Event {
     pub parent_acl: AclList,
     /// For `Deleted`: the owner fell silent. Otherwise it left, or somebody removed the znode.
     pub is_silent: bool,
-    /// For a changed [key](super::KEYS): its data and stat before the change.
+    /// For a changed [key](super::KEYS) or health note: its data and stat before the change.
     pub former: Option<Box<(Option<Data>, Stat)>>,
+    /// For a key whose state is not the default: that state before and after the change.
+    pub key_states: Option<Box<KeyTransition>>,
 }

@@ -22,7 +22,7 @@ use super::table;
 pub type FeatureLevel = u32;
 
 /// The first version of the program that knows a level, for each from 1 on.
-const KNOWN_SINCE: [&str; 4] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const KNOWN_SINCE: [&str; 5] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// The highest level that this program knows.
 pub const FEATURE_LEVEL_MAX: FeatureLevel = KNOWN_SINCE.len() as FeatureLevel;
@@ -73,6 +73,24 @@ table! {
         Keys = 4,
         /// A user's former password can go on working for a time. Earlier versions refuse it.
         FormerPasswords = 4,
+        /// A znode with an address is an instance only if [`Layouts::role`](crate::registry::Layouts::role)
+        /// says so, and removal protection never keeps a session that holds anything else.
+        LocksAreNotInstances = 5,
+        /// The tree records when an instance is hidden from clients or shown again, so that they
+        /// see a valid history: [`KeyState`](super::KeyState).
+        HiddenKeys = 5,
+        /// The tree applies overrides and drains in the transaction that writes an instance, and
+        /// knows the op [`ApplyOverrides`](super::Op::ApplyOverrides).
+        OverridesInWrites = 5,
+        /// The tree summarizes replaced values and removed instances, so that an etcd watch that
+        /// resumes from an old revision either catches up or learns that it cannot.
+        WatchHistory = 5,
+        /// Session and lease ids continue from a number that depends on the time at which this
+        /// feature became active, so that a rebuilt cluster does not reuse them.
+        UniqueSessionIds = 5,
+        /// Undo and restore can raise the sequence counter of a znode with
+        /// [`RaiseCounter`](super::Op::RaiseCounter), and nodes share the counters of deleted znodes.
+        RestoredCounters = 5,
     }
 
     /// Returns the level from which on it is in force.

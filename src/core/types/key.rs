@@ -14,6 +14,11 @@ use super::{Data, PathError, SessionId, ZnodePath, Zxid};
 /// The znode below which all keys are.
 pub const KEYS: &str = "/etcd";
 
+/// Returns whether a path is under [`KEYS`]. Unlike [`ZnodePath::key`], this does not allocate.
+pub fn is_below_keys(path: &str) -> bool {
+    path.strip_prefix(KEYS).is_some_and(|rest| rest.starts_with('/'))
+}
+
 impl ZnodePath {
     /// Returns the path of the znode for a key. Errors: the key is empty, or too long for a path.
     pub fn of_key(key: &[u8]) -> Result<ZnodePath, PathError> {

@@ -9,6 +9,7 @@ mod feature;
 mod hash;
 mod ids;
 mod key;
+mod key_state;
 mod key_txn;
 mod map;
 mod member;
@@ -25,7 +26,8 @@ pub use feature::{FEATURE_LEVEL_MAX, Feature, FeatureLevel, Requirement};
 pub use hash::hash;
 pub use ids::{Digest, NodeId, Origin, Owner, SessionId, Zxid};
 pub(crate) use ids::{SESSION_COUNTER_BITS, SESSION_NODE_AT};
-pub use key::{KEYS, KeyRange, KeyValue};
+pub use key::{KEYS, KeyRange, KeyValue, is_below_keys};
+pub use key_state::{KeyState, KeyTransition, Reappearance};
 pub use key_txn::{
     InvalidKeys, KeyChange, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyReply,
     KeyRequest, KeyTxn, KeysDone, Relation, Wanted,

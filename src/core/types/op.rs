@@ -205,6 +205,18 @@ pub enum Op {
         /// The secret, chosen at random by the origin.
         password: Password,
     },
+    /// Makes the instance at `path` show exactly the overrides and the drain that apply to it. The
+    /// leader proposes this after an override was set or removed. Needs
+    /// [`Feature::OverridesInWrites`](super::Feature::OverridesInWrites).
+    ApplyOverrides {
+        path: ZnodePath,
+    },
+    /// Raises the number that the next sequential child of a znode gets to at least `next`. Needs
+    /// [`Feature::RestoredCounters`](super::Feature::RestoredCounters).
+    RaiseCounter {
+        path: ZnodePath,
+        next: u32,
+    },
 }
 
 impl Op {
@@ -238,6 +250,7 @@ impl Op {
             | Op::Check { path, .. }
             | Op::DeleteOwn { path }
             | Op::SetOwn { path, .. }
+            | Op::RaiseCounter { path, .. }
             | Op::CheckDue { path } => path.as_str().len(),
             Op::Multi(ops) => ops.iter().map(Op::path_bytes).max().unwrap_or(0),
             // They name only znodes that exist, or every node that knows them takes long paths.

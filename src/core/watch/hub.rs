@@ -446,6 +446,7 @@ pub(super) mod tests {
             parent_acl: Arc::from([]),
             is_silent: false,
             former: None,
+            key_states: None,
         }
     }
 

@@ -44,4 +44,6 @@ pub use filter::{Concerned, Filter, ServiceName, WatchKind, Watched};
 pub use hub::Hub;
 pub use ring::{Change, Message, Ring, Selection};
 pub use subscriber::{Bounds, HubMetrics, Start, Subscriber, SubscriberId, Taken, Wake};
-pub use watches::{Notice, WATCH_MODES, WatchMode, WatcherId, Watches, WatchesFull, Whose};
+pub use watches::{
+    Notice, Recipients, WATCH_MODES, WatchMode, WatcherId, Watches, WatchesFull, Whose,
+};

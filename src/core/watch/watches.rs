@@ -134,6 +134,17 @@ impl Watches {
         &mut self,
         event: &Event,
         hidden_from: Option<&str>,
+        tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+    ) {
+        self.fire_for(Recipients::All, event, hidden_from, tell);
+    }
+
+    /// Like [`Watches::fire`], for some connections. The one-time watches of the others stay set.
+    pub fn fire_for(
+        &mut self,
+        recipients: Recipients,
+        event: &Event,
+        hidden_from: Option<&str>,
         mut tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
         let path = &event.path;
@@ -143,17 +154,17 @@ impl Watches {
             EventKind::DataChanged => EventType::NodeDataChanged,
         };
         self.notified_before.clear();
-        self.collect(path.as_str(), |mode| mode != WatchMode::Child, WatchMode::Data);
-        self.add_recursive(path, hidden_from.map_or(0, str::len));
+        self.collect(recipients, path.as_str(), |mode| mode != WatchMode::Child, WatchMode::Data);
+        self.add_recursive(recipients, path, hidden_from.map_or(0, str::len));
         self.pass_on(kind, path, Whose::Own, &mut tell);
         if event.kind == EventKind::Deleted {
             std::mem::swap(&mut self.notified, &mut self.notified_before);
-            self.fire_child(path.as_str());
+            self.fire_child(recipients, path.as_str());
             self.pass_on(kind, path, Whose::Own, &mut tell);
             self.notified_before.clear();
         }
         if event.kind != EventKind::DataChanged {
-            self.fire_parent(path, &mut tell);
+            self.fire_parent(recipients, path, &mut tell);
         }
     }
 
@@ -163,28 +174,40 @@ impl Watches {
         &mut self,
         event: &Event,
         hidden_from: Option<&str>,
+        tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+    ) {
+        self.fire_listed_for(Recipients::All, event, hidden_from, tell);
+    }
+
+    /// Like [`Watches::fire_listed`], for some connections.
+    pub fn fire_listed_for(
+        &mut self,
+        recipients: Recipients,
+        event: &Event,
+        hidden_from: Option<&str>,
         mut tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
         self.notified_before.clear();
         self.notified.clear();
-        self.add_recursive(&event.path, hidden_from.map_or(0, str::len));
+        self.add_recursive(recipients, &event.path, hidden_from.map_or(0, str::len));
         let kind = match event.kind {
             EventKind::Deleted => EventType::NodeDeleted,
             _ => EventType::NodeCreated,
         };
         self.pass_on(kind, &event.path, Whose::Own, &mut tell);
-        self.fire_parent(&event.path, &mut tell);
+        self.fire_parent(recipients, &event.path, &mut tell);
     }
 
     fn fire_parent(
         &mut self,
+        recipients: Recipients,
         path: &ZnodePath,
         tell: &mut impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
         let Some(parent) = path.parent_str() else { return };
         let Some(slot) = self.by_path.get(parent) else { return };
         let parent = self.slots[*slot as usize].path.clone();
-        self.fire_child(parent.as_str());
+        self.fire_child(recipients, parent.as_str());
         self.pass_on(EventType::NodeChildrenChanged, &parent, Whose::Parents, tell);
     }
 
@@ -204,7 +227,7 @@ impl Watches {
     }
 
     /// Adds the recursive watchers of the ancestors of a znode to `notified`, if their path has more than `hidden` bytes.
-    fn add_recursive(&mut self, path: &ZnodePath, hidden: usize) {
+    fn add_recursive(&mut self, recipients: Recipients, path: &ZnodePath, hidden: usize) {
         if self.recursive == 0 {
             return;
         }
@@ -212,20 +235,27 @@ impl Watches {
             let Some(slot) = self.by_path.get(ancestor) else { continue };
             let words = self.slots[*slot as usize].audience.iter().map(|word| unpack(*word));
             let recursive = words.filter(|(_, mode)| *mode == WatchMode::Recursive);
-            self.notified.extend(recursive.map(|(id, _)| WatcherId(id)));
+            let ids = recursive.map(|(id, _)| WatcherId(id));
+            self.notified.extend(ids.filter(|id| recipients.include(*id)));
         }
         self.notified.sort_unstable();
         self.notified.dedup();
     }
 
     /// Collects the watchers of a znode's children and removes one-time watches.
-    fn fire_child(&mut self, path: &str) {
+    fn fire_child(&mut self, recipients: Recipients, path: &str) {
         let wanted = |mode| matches!(mode, WatchMode::Child | WatchMode::Persistent);
-        self.collect(path, wanted, WatchMode::Child);
+        self.collect(recipients, path, wanted, WatchMode::Child);
     }
 
     /// Puts the watchers of this path with a wanted mode into `notified`, in ascending order, and removes one-time watches.
-    fn collect(&mut self, path: &str, wanted: impl Fn(WatchMode) -> bool, once: WatchMode) {
+    fn collect(
+        &mut self,
+        recipients: Recipients,
+        path: &str,
+        wanted: impl Fn(WatchMode) -> bool,
+        once: WatchMode,
+    ) {
         self.notified.clear();
         let Some(slot) = self.by_path.get(path).copied() else { return };
         let Slot { audience, path } = &mut self.slots[slot as usize];
@@ -234,6 +264,10 @@ impl Watches {
         audience.retain(|word| {
             let (index, mode) = unpack(*word);
             let id = WatcherId(index);
+            if !recipients.include(id) {
+                return true;
+            }
+
             if wanted(mode) && notified.last() != Some(&id) {
                 notified.push(id);
             }
@@ -408,6 +442,27 @@ pub struct Notice {
     pub kind: EventType,
     /// The path.
     pub path: ZnodePath,
+}
+
+/// The connections whose watches an event fires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recipients {
+    /// Every connection.
+    All,
+    /// Only this connection.
+    Only(WatcherId),
+    /// Every connection but this one.
+    Except(WatcherId),
+}
+
+impl Recipients {
+    fn include(self, id: WatcherId) -> bool {
+        match self {
+            Recipients::All => true,
+            Recipients::Only(only) => id == only,
+            Recipients::Except(excluded) => id != excluded,
+        }
+    }
 }
 
 /// A watch could not be set: the node or the connection has reached its limit.

@@ -34,7 +34,7 @@ impl<'a> Asker<'a> {
 
     /// Returns what it sees at a path.
     pub(super) fn sees<'t>(&self, tree: &'t Tree, path: &str) -> Result<ClientView<'t>, Code> {
-        tree.client_view(path, self.authority, self.curator_by_default)
+        tree.session_view(path, self.session, self.authority, self.curator_by_default)
     }
 }
 

@@ -23,8 +23,8 @@ use crate::types::{
     AclId, Error, Event, EventType, NodeId, Op, Owner, Perms, Reply, SessionId, ZnodePath, Zxid,
 };
 use crate::watch::{
-    Bounds, Delay, DelayQueue, Moment, Notice, Timing, WatchMode, WatcherId, Watches, Whose,
-    turn_of,
+    Bounds, Delay, DelayQueue, Moment, Notice, Recipients, Timing, WatchMode, WatcherId, Watches,
+    Whose, turn_of,
 };
 
 /// Why a connection has to be closed.
@@ -72,6 +72,15 @@ pub struct Inbox {
     pub notices: VecDeque<Notice>,
     /// Why the connection has to be closed, after it has sent everything else.
     pub ended: Option<CloseReason>,
+}
+
+/// The watches that an event fires.
+#[derive(Clone, Copy)]
+enum FireScope {
+    /// All watches that these connections have on the znode and its ancestors.
+    Znode(Recipients),
+    /// The watches that this connection has on the ancestors of the znode.
+    ListOf(WatcherId),
 }
 
 pub(crate) struct ChannelTable {
@@ -191,8 +200,11 @@ impl ChannelTable {
             return 0;
         }
         let mut count = 0;
-        let ChannelTable { watches, channels, notices, delays, ringing, .. } = self;
-        let mut fire = |index: usize, event: &Event, hidden_from: Option<&str>, is_listed: bool| {
+        let ChannelTable { watches, channels, by_session, notices, delays, ringing } = self;
+        let mut fire = |index: usize,
+                        event: &Event,
+                        hidden_from: Option<&str>,
+                        scope: FireScope| {
             let tell = |id: WatcherId, kind: EventType, path: &ZnodePath, whose: Whose| {
                 let Some(channel) = channels.get_mut(&id).filter(|channel| channel.ended.is_none())
                 else {
@@ -220,19 +232,45 @@ impl ChannelTable {
                     ring(channel, ringing);
                 }
             };
-            match is_listed {
-                true => watches.fire_listed(event, hidden_from, tell),
-                false => watches.fire(event, hidden_from, tell),
+
+            match scope {
+                FireScope::Znode(recipients) => {
+                    watches.fire_for(recipients, event, hidden_from, tell)
+                }
+                FireScope::ListOf(owner) => {
+                    watches.fire_listed_for(Recipients::Only(owner), event, hidden_from, tell)
+                }
             }
         };
+
+        let owner_of = |event: &Event| by_session.get(&event.stat.ephemeral_owner).copied();
         for (index, event) in events.iter().enumerate() {
-            let ClientEvent { hidden_from, also, listed } = shown(event);
-            fire(index, event, hidden_from, false);
-            also.iter().for_each(|event| fire(index, event, None, false));
-            if let Some(listed) = listed {
-                let ClientEvent { hidden_from, also, .. } = shown(&listed);
-                fire(index, &listed, hidden_from, true);
-                also.iter().for_each(|event| fire(index, event, None, true));
+            let ClientEvent { hidden_from, also, listed, is_owner_only } = shown(event);
+
+            let recipients = if is_owner_only {
+                owner_of(event).map(Recipients::Only)
+            } else {
+                Some(Recipients::All)
+            };
+            if let Some(recipients) = recipients {
+                fire(index, event, hidden_from, FireScope::Znode(recipients));
+                for event in &also {
+                    fire(index, event, None, FireScope::Znode(recipients));
+                }
+            }
+
+            // An instance was hidden or shown. Its owner can read it all the time, and sees only the
+            // change of the list.
+            let Some(listed) = listed else { continue };
+            let ClientEvent { hidden_from, also, .. } = shown(&listed);
+            let owner = owner_of(&listed);
+            let others = FireScope::Znode(owner.map_or(Recipients::All, Recipients::Except));
+
+            for scope in [Some(others), owner.map(FireScope::ListOf)].into_iter().flatten() {
+                fire(index, &listed, hidden_from, scope);
+                for event in &also {
+                    fire(index, event, None, scope);
+                }
             }
         }
         count

@@ -52,6 +52,7 @@ fn event(kind: EventKind, path: &str) -> Event {
         parent_acl: Arc::from([]),
         is_silent: false,
         former: None,
+        key_states: None,
     }
 }
 

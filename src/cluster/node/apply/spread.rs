@@ -16,7 +16,9 @@ pub(crate) fn urgency(op: &Op) -> Urgency {
             _ => false,
         })
     };
-    Urgency { is_drain: is_below(DRAINS), is_override: is_below(EFFECTS) }
+    let is_override = matches!(op, Op::ApplyOverrides { .. }) || is_below(EFFECTS);
+
+    Urgency { is_drain: is_below(DRAINS), is_override }
 }
 
 /// Returns the waves of each event at this rate of events. Empty if no policy spreads any of them.
@@ -155,6 +157,7 @@ mod tests {
             parent_acl: std::sync::Arc::from([]),
             is_silent: false,
             former: None,
+            key_states: None,
         }
     }
 

@@ -7,8 +7,8 @@ use crate::access;
 use crate::limits::PACING_MESSAGES_PER_NOTICE;
 use crate::policy::{self, Kind, Urgency};
 use crate::registry::{LayoutKind, Layouts, noted_at};
-use crate::tree::Tree;
-use crate::types::{Event, ZnodePath, Zxid};
+use crate::tree::{ClientEvent, Tree};
+use crate::types::{Event, EventKind, ZnodePath, Zxid};
 use crate::watch::{Ahead, Change, Concerned, Hub, Pacer, Rate, ServiceName, SubscriberId, Timing};
 
 pub(crate) struct Subscribers {
@@ -52,8 +52,15 @@ impl Subscribers {
         };
         let is_turned = events.iter().any(is_turned);
         let by_default = self.curator_by_default;
+        let deleted_while_hidden: HashSet<ZnodePath> =
+            events.iter().filter_map(|event| tree.deleted_hidden_instance(event)).collect();
         let notices = self.channels.fire(zxid, &events, &timing, tree.access(), |event| {
-            tree.client_event(event, by_default)
+            let is_owner_only = match event.kind {
+                EventKind::Created => false,
+                EventKind::DataChanged => tree.is_hidden_instance(&event.path),
+                EventKind::Deleted => deleted_while_hidden.contains(&event.path),
+            };
+            ClientEvent { is_owner_only, ..tree.client_event(event, by_default) }
         });
         if events.iter().any(|event| access::is_own(event.path.as_str())) {
             self.channels.readmit_all(zxid, tree.access());

@@ -259,6 +259,7 @@ mod tests {
             parent_acl: AclList::default(),
             is_silent: true,
             former: None,
+            key_states: None,
         }
     }
 

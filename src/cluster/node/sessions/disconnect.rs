@@ -73,6 +73,13 @@ fn shortest(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &str, &
             _ => None,
         }
     };
+
+    // The holder of a lock relies on its full timeout. A policy for its instances must not release
+    // the lock early, so the lock needs a policy too.
+    if !tree.coordination_data(session).all(|path| of_path(path).is_some()) {
+        return None;
+    }
+
     let graces = tree.ephemerals(session).take(EPHEMERALS_SEEN_MAX).filter_map(of_path);
     graces.min_by_key(|(grace_ms, ..)| *grace_ms)
 }

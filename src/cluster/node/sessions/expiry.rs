@@ -63,7 +63,10 @@ fn has_to_answer(node: &Node, tree: &Tree, session: SessionId) -> bool {
         let expiry = node.inner.applier.expiry.lock();
         expiry.is_postponed(session) || expiry.answers(session).is_some()
     };
-    node.inner.instances.prober.is_some() && is_governed(tree, session) && !is_known()
+    node.inner.instances.prober.is_some()
+        && is_governed(tree, session)
+        && !is_known()
+        && !tree.must_end_on_time(session)
 }
 
 /// Returns what the leader knows of a silent session, the strongest evidence first.

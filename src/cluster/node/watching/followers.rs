@@ -181,5 +181,15 @@ fn sum(answers: impl IntoIterator<Item = (NodeId, Option<Followers>)>) -> Follow
 
 fn change(kind: EventKind, path: ZnodePath) -> Event {
     let (acl, parent_acl, stat) = ([].into(), [].into(), Stat::default());
-    Event { kind, path, data: None, stat, acl, parent_acl, is_silent: false, former: None }
+    Event {
+        kind,
+        path,
+        data: None,
+        stat,
+        acl,
+        parent_acl,
+        is_silent: false,
+        former: None,
+        key_states: None,
+    }
 }

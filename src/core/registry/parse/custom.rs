@@ -33,7 +33,7 @@ pub enum Reading {
     Serverset,
 }
 
-/// The path of a JSON field: nested keys.
+/// The path of a JSON field: nested keys, or indexes into arrays.
 pub type Keys = Vec<String>;
 
 /// The names of JSON fields. All are optional except the host and port, or the address.
@@ -110,7 +110,12 @@ pub(super) fn of_json(
 ) -> Result<Instance, String> {
     let find = |keys: &Keys| {
         let (first, rest) = keys.split_first()?;
-        rest.iter().try_fold(json.get(first)?, |value, key| value.get(key))
+        rest.iter().try_fold(json.get(first)?, |value, key| match value {
+            Value::Array(items) if edition == Edition::Present => {
+                items.get(key.parse::<usize>().ok()?)
+            }
+            _ => value.get(key),
+        })
     };
     let text = |keys: &Keys| find(keys).and_then(Value::as_str).filter(|text| !text.is_empty());
     let said = |keys: &Keys| keys.join("/");

@@ -35,7 +35,7 @@ pub(super) fn texts(object: Option<&Value>) -> BTreeMap<String, String> {
 fn port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, String> {
     match object.get(name) {
         None | Some(Value::Null) => Ok(None),
-        Some(Value::String(text)) if text.is_empty() && edition == Edition::Present => Ok(None),
+        Some(Value::String(text)) if text.is_empty() && edition != Edition::First => Ok(None),
         Some(value) => {
             let port = edition.whole(value).and_then(|port| u16::try_from(port).ok());
             port.map(Some).ok_or_else(|| format!("its {name} is {value}"))

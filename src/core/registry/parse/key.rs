@@ -1,18 +1,36 @@
-//! Reads the registrations of etcd's clients. Go's `endpoints`, go-zero, Kratos and Dubbo-go write them.
+//! Reads the registrations that frameworks store as etcd keys.
+//!
+//! | framework | last part of the key | value |
+//! |---|---|---|
+//! | Go's `endpoints` | anything | `{"Op":0,"Addr":"host:port"}` |
+//! | etcd's naming guide | anything | `{"Addr":"host:port"}` |
+//! | go-zero | a decimal number | `host:port` |
+//! | Kratos | the id | `{"id":…,"endpoints":[…]}` |
+//! | Dubbo-go, by interface | the provider's URL | empty |
+//! | Dubbo-go, by application | anything | `{"ServiceName":…,"Host":…,"Port":…}` |
+//! | Kitex | the address | `{"network":"tcp","address":"host:port","weight":10}` |
+//! | go-micro | the node's id | `{"name":…,"nodes":[{"id":…,"address":"host:port"}]}` |
 
 use std::sync::LazyLock;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::custom::{FieldNames, at, of_json};
 use super::{Instance, json, url};
 use crate::registry::edition::Edition;
-use crate::registry::instance::object;
+use crate::registry::instance::{WEIGHT_DEFAULT, object};
 
-/// The longest JSON that can be a registration, in bytes. Nodes look at the value of each key while they apply transactions.
+/// The longest JSON value that can be a registration, in bytes. Every node inspects the value of
+/// each key while it applies transactions, so this bounds the cost of a write.
 const JSON_BYTES_MAX: usize = 65_536;
-/// The JSON of each framework has one of these names.
-const MARKS: [&str; 3] = ["\"Addr\"", "\"endpoints\"", "\"ServiceName\""];
+
+/// The JSON of each framework contains one of these names. Searching for them is much cheaper than
+/// parsing every value.
+const FIELD_NAMES: [&str; 5] =
+    ["\"Addr\"", "\"endpoints\"", "\"ServiceName\"", "\"network\"", "\"nodes\""];
+
+/// Kitex's default weight, which corresponds to roost's default weight.
+const KITEX_WEIGHT_DEFAULT: u64 = 10;
 
 /// The fields of Go's `endpoints`.
 static ENDPOINT: LazyLock<FieldNames> = LazyLock::new(|| FieldNames {
@@ -20,7 +38,8 @@ static ENDPOINT: LazyLock<FieldNames> = LazyLock::new(|| FieldNames {
     metadata: vec!["Metadata".to_owned()],
     ..FieldNames::default()
 });
-/// The fields of an application of Dubbo-go.
+
+/// The fields of a Dubbo-go application.
 static APPLICATION: LazyLock<FieldNames> = LazyLock::new(|| FieldNames {
     host: vec!["Host".to_owned()],
     port: vec!["Port".to_owned()],
@@ -28,45 +47,142 @@ static APPLICATION: LazyLock<FieldNames> = LazyLock::new(|| FieldNames {
     ..FieldNames::default()
 });
 
-/// Returns whether a key is a registration. Its JSON says so, but an address can also be a setting, unless the key belongs to a lease.
+/// How strongly a key suggests that it is a registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KeyFormat {
+    /// A format that only a framework writes.
+    Framework,
+    /// Just an address, which could also be a setting or the holder of a lock.
+    Address,
+}
+
+/// Returns whether a key is a registration.
 pub(in crate::registry) fn is_registration(
     name: &str,
     data: Option<&[u8]>,
     is_leased: bool,
+    is_conditional: bool,
 ) -> bool {
+    // Most keys are neither JSON nor leased, and need not be parsed.
     let is_json = data.is_some_and(|data| data.starts_with(b"{"));
-    (is_leased || is_json) && instance(Edition::Present, name, data).is_ok()
+    if !is_leased && !is_json {
+        return false;
+    }
+
+    match read(Edition::Present, name, data) {
+        // Dubbo-go's etcd client can create keys with `If(version < 1)`, so a condition does not
+        // rule out a framework.
+        Ok((_, KeyFormat::Framework)) => true,
+        // go-zero and etcd's guide use a plain put with a lease.
+        Ok((_, KeyFormat::Address)) => is_leased && !is_conditional,
+        Err(_) => false,
+    }
 }
 
-/// Reads a key, which has this name in its directory. Error: it is no registration, but a lock or anything else.
+/// Reads the key whose znode has this name. Fails if the key has none of the known formats.
 pub(super) fn instance(
     edition: Edition,
     name: &str,
     data: Option<&[u8]>,
 ) -> Result<Instance, String> {
-    let other = || "it is no registration".to_owned();
-    let name = name.strip_prefix('=').ok_or_else(other)?;
-    let text = str::from_utf8(data.unwrap_or_default()).map_err(|_| other())?;
-    let instance = if text.starts_with('{') {
-        let is_one = text.len() <= JSON_BYTES_MAX && MARKS.iter().any(|mark| text.contains(mark));
-        let json = object(data.filter(|_| is_one)).map_err(|_| other())?;
-        match (json.get("Op"), json.get("id").and_then(Value::as_str)) {
-            (Some(_), _) => of_json(edition, "etcd", &ENDPOINT, &json)?,
-            (None, Some(id)) if id == name => json::kratos(data)?,
-            _ if json.contains_key("ServiceName") => of_json(edition, "etcd", &APPLICATION, &json)?,
-            _ => return Err(other()),
-        }
-    } else if text.is_empty() {
-        let instance = url::dubbo(edition, name)?;
-        // A lock can be named after a URL.
-        instance.metadata.get("interface").ok_or_else(other)?;
-        instance
-    } else {
-        // go-zero's end with a decimal number. Candidates of an election, whose values can be addresses, end with that of their lease in hexadecimal.
-        let is_number = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit());
-        at("etcd", is_number.then_some(text.trim()).ok_or_else(other)?)?
-    };
+    let (instance, _) = read(edition, name, data)?;
     Ok(Instance { layout: "etcd".into(), ..instance })
+}
+
+fn unknown_format() -> String {
+    "it is not a registration".to_owned()
+}
+
+fn read(
+    edition: Edition,
+    name: &str,
+    data: Option<&[u8]>,
+) -> Result<(Instance, KeyFormat), String> {
+    let name = name.strip_prefix('=').ok_or_else(unknown_format)?;
+    let text = str::from_utf8(data.unwrap_or_default()).map_err(|_| unknown_format())?;
+
+    if text.starts_with('{') {
+        return read_json(edition, name, text);
+    }
+
+    if text.is_empty() {
+        let instance = url::dubbo(edition, name)?;
+
+        // A lock can be named after a URL too, but only Dubbo's URLs have an interface.
+        if !instance.metadata.contains_key("interface") {
+            return Err(unknown_format());
+        }
+        return Ok((instance, KeyFormat::Framework));
+    }
+
+    // go-zero ends its keys with the id of the lease, or with a configured number.
+    if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(unknown_format());
+    }
+    Ok((at("etcd", text.trim())?, KeyFormat::Address))
+}
+
+fn read_json(edition: Edition, name: &str, text: &str) -> Result<(Instance, KeyFormat), String> {
+    if text.len() > JSON_BYTES_MAX || !FIELD_NAMES.iter().any(|field| text.contains(field)) {
+        return Err(unknown_format());
+    }
+    let data = Some(text.as_bytes());
+    let json = object(data).map_err(|_| unknown_format())?;
+
+    let instance = if json.contains_key("Op") {
+        of_json(edition, "etcd", &ENDPOINT, &json)?
+    } else if json.get("id").and_then(Value::as_str) == Some(name) {
+        json::kratos(data)?
+    } else if json.contains_key("ServiceName") {
+        of_json(edition, "etcd", &APPLICATION, &json)?
+    } else if edition != Edition::Present {
+        // Nodes of version 0.5 do not know the remaining formats.
+        return Err(unknown_format());
+    } else if json.contains_key("Addr") {
+        return Ok((of_json(edition, "etcd", &ENDPOINT, &json)?, KeyFormat::Address));
+    } else if json.contains_key("nodes") {
+        read_go_micro(name, &json)?
+    } else {
+        read_kitex(name, &json)?
+    };
+
+    Ok((instance, KeyFormat::Framework))
+}
+
+/// go-micro stores a copy of the service for each node, with only that node in `nodes`.
+fn read_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, String> {
+    let node = service.get("nodes").and_then(|nodes| nodes.get(0)).ok_or_else(unknown_format)?;
+
+    // The key is the id with each slash replaced by a dash.
+    let id = node["id"].as_str().ok_or_else(unknown_format)?;
+    if id.replace('/', "-") != name || !service.contains_key("name") {
+        return Err(unknown_format());
+    }
+
+    let mut instance = at("etcd", node["address"].as_str().ok_or_else(unknown_format)?)?;
+    instance.metadata = json::texts(node.get("metadata"));
+
+    let version = service.get("version").and_then(Value::as_str);
+    instance.release = version.filter(|version| !version.is_empty()).map(str::to_owned);
+    Ok(instance)
+}
+
+fn read_kitex(name: &str, json: &Map<String, Value>) -> Result<Instance, String> {
+    let address = json.get("address").and_then(Value::as_str);
+    if address != Some(name) || !json.contains_key("network") {
+        return Err(unknown_format());
+    }
+
+    let mut instance = at("etcd", name)?;
+    instance.metadata = json::texts(json.get("tags"));
+
+    // Kitex's resolver uses its default unless the weight is positive.
+    let weight = json.get("weight").and_then(Value::as_u64).filter(|weight| *weight > 0);
+    if let Some(weight) = weight {
+        let scaled = weight.saturating_mul(u64::from(WEIGHT_DEFAULT)) / KITEX_WEIGHT_DEFAULT;
+        instance.weight = u32::try_from(scaled).unwrap_or(u32::MAX);
+    }
+    Ok(instance)
 }
 
 #[cfg(test)]
@@ -77,40 +193,67 @@ mod tests {
         "=tri%3A%2F%2F10.0.0.7%3A80%2Forg.Demo%3Finterface%3Dorg.Demo%26side%3Dprovider";
     const KRATOS: &str = r#"{"id":"k1","name":"user","version":"v1","metadata":{"a":"b"},"endpoints":["grpc://10.0.0.7:80"]}"#;
     const SHOP: &str = r#"{"ID":"x","ServiceName":"shop","Host":"10.0.0.7","Port":80,"Enable":true,"Metadata":{"a":"b"}}"#;
+    const KITEX: &str = r#"{"network":"tcp","address":"10.0.0.7:80","weight":5,"tags":{"a":"b"}}"#;
+    const GO_MICRO: &str = r#"{"name":"shop","version":"v2","metadata":null,"endpoints":[],"nodes":[{"id":"shop/1","address":"10.0.0.7:80","metadata":{"a":"b"}}]}"#;
 
     #[test]
     fn what_each_framework_registers_is_an_instance() {
-        for (name, value, is_lasting) in [
-            ("=any", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":{"a":"b"}}"#, true),
-            ("=any", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#, true),
-            ("=7587870094321234567", "10.0.0.7:80", false),
-            ("=k1", KRATOS, true),
-            (DUBBO, "", false),
-            ("=10.0.0.7:80", SHOP, true),
+        for (name, value, needs_lease) in [
+            ("=any", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":{"a":"b"}}"#, false),
+            ("=any", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#, false),
+            ("=any", r#"{"Addr":"10.0.0.7:80"}"#, true),
+            ("=7587870094321234567", "10.0.0.7:80", true),
+            ("=k1", KRATOS, false),
+            (DUBBO, "", true),
+            ("=10.0.0.7:80", SHOP, false),
+            ("=10.0.0.7:80", KITEX, false),
+            ("=shop-1", GO_MICRO, false),
         ] {
             let data = Some(value.as_bytes());
             let read = instance(Edition::Present, name, data).unwrap();
             assert_eq!((read.host.as_str(), read.port, &*read.layout), ("10.0.0.7", 80, "etcd"));
-            assert!(is_registration(name, data, true), "{name} {value}");
-            assert_eq!(is_registration(name, data, false), is_lasting, "{name} {value}");
+            assert!(is_registration(name, data, true, false), "{name} {value}");
+            assert_eq!(is_registration(name, data, false, false), !needs_lease, "{name} {value}");
         }
     }
 
     #[test]
-    fn locks_elections_and_settings_are_no_instances() {
+    fn kitex_and_go_micro_instances_keep_their_weight_version_and_labels() {
+        let kitex = instance(Edition::Present, "=10.0.0.7:80", Some(KITEX.as_bytes())).unwrap();
+        assert_eq!((kitex.weight, kitex.metadata["a"].as_str()), (50, "b"));
+
+        let micro = instance(Edition::Present, "=shop-1", Some(GO_MICRO.as_bytes())).unwrap();
+        assert_eq!((micro.release.as_deref(), micro.metadata["a"].as_str()), (Some("v2"), "b"));
+    }
+
+    #[test]
+    fn the_earlier_edition_reads_only_what_version_0_5_reads() {
+        for (name, value) in
+            [("=any", r#"{"Addr":"10.0.0.7:80"}"#), ("=10.0.0.7:80", KITEX), ("=shop-1", GO_MICRO)]
+        {
+            assert!(instance(Edition::Second, name, Some(value.as_bytes())).is_err(), "{value}");
+        }
+    }
+
+    #[test]
+    fn locks_elections_and_settings_are_not_instances() {
         for (name, value) in [
             ("=a0000000000007", ""),
             ("=a0000000000007", "10.0.0.7:80"),
             ("=7", "leader"),
             ("=http%3A%2F%2F10.0.0.7%3A80", ""),
             ("=storage", r#"{"id":"other","endpoints":["http://10.0.0.7:9000"]}"#),
-            ("=a", r#"{"Addr":"10.0.0.7:80"}"#),
+            ("=database", KITEX),
+            ("=cluster", GO_MICRO),
+            ("=a", r#"{"nodes":["10.0.0.7:80"]}"#),
             ("=a", r#"{"Op":1,"Addr":""}"#),
             ("=a", "{"),
             ("a", r#"{"Op":0,"Addr":"10.0.0.7:80"}"#),
         ] {
-            assert!(!is_registration(name, Some(value.as_bytes()), true), "{name} {value}");
+            assert!(!is_registration(name, Some(value.as_bytes()), true, false), "{name} {value}");
         }
-        assert!(!is_registration("=a", None, true) && !is_registration("=7", Some(b"\xff"), true));
+
+        assert!(!is_registration("=a", None, true, false));
+        assert!(!is_registration("=7", Some(b"\xff"), true, false));
     }
 }

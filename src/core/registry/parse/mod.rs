@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use super::edition::Edition;
 use super::instance::Instance;
 use super::place::{Category, LayoutKind, List};
+use super::role::is_contender;
 use crate::api::Endpoint;
 
 pub use custom::{FieldNames as JsonFields, Keys, Reading, ValueSource};
@@ -32,6 +33,10 @@ pub(super) fn instance_by(
     data: Option<&[u8]>,
 ) -> Result<Instance, String> {
     let data = edition.content(data);
+    if edition == Edition::Present && is_contender(list.layout, name, data) {
+        return Err("it belongs to a lock or an election".to_owned());
+    }
+
     let mut instance = match list.layout {
         LayoutKind::Roost => Instance::own(edition, data)?,
         LayoutKind::Dubbo => url::dubbo(edition, name)?,

@@ -191,7 +191,7 @@ pub fn rule(name: &str) -> Result<DubboRule, String> {
 /// themselves, changes nothing here.
 pub fn rule_by(edition: Edition, name: &str) -> Result<DubboRule, String> {
     let mut url = decoded(edition, name)?;
-    if edition == Edition::Present && url.parameters.contains_key("roost") {
+    if edition != Edition::First && url.parameters.contains_key("roost") {
         let parameters = std::mem::take(&mut url.parameters).into_iter();
         url.parameters =
             map_of(parameters.map(|(key, value)| (parameter_text(&key), parameter_text(&value))));
@@ -216,7 +216,7 @@ pub fn rule_by(edition: Edition, name: &str) -> Result<DubboRule, String> {
     let conditions = conditions
         .filter_map(|(key, value)| Some((key.strip_prefix('~')?.to_owned(), value.clone())));
     let addresses = given("providerAddresses").into_iter().flat_map(|all| all.split(','));
-    let is_present = edition == Edition::Present;
+    let is_present = edition != Edition::First;
     Ok(DubboRule {
         edition,
         group: param("group").filter(|it| !it.is_empty()).cloned(),

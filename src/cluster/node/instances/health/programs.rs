@@ -26,7 +26,7 @@ use crate::limits::{EPHEMERALS_SEEN_MAX, PROBED_ADDRESSES_MAX, PROGRAMS_KNOWN_MA
 use crate::policy::{Kind, Manner, Probing, Terms};
 use crate::probe::{Probe, ProbeOutcome, ProbeTarget, Probed, Prober};
 use crate::registry::Claim;
-use crate::tree::Tree;
+use crate::tree::{Tree, Znode};
 use crate::types::{Owner, SessionId, ZnodePath, Zxid};
 
 /// The time between the end of a connection and the question to its program, ms. If the program has died, its port is closed by then.
@@ -86,7 +86,8 @@ pub(super) fn program_at(tree: &Tree, reach: &Reach, path: &ZnodePath) -> Option
     let znode = tree.get(path.as_str())?;
     let session = znode.ephemeral_owner()?;
     let host = tree.session(session)?.source();
-    let claim = tree.layouts().claim(path.as_str(), znode.bytes())?;
+    let claim = probed_claim(tree, path, znode)?;
+
     let mut targets = Vec::new();
     if let Some(probing) = policy_for(tree, path) {
         add_addresses(&mut targets, &claim, probing, reach.prober.as_ref());
@@ -97,6 +98,14 @@ pub(super) fn program_at(tree: &Tree, reach: &Reach, path: &ZnodePath) -> Option
     }
     let czxid = znode.stat().czxid;
     (!targets.is_empty()).then_some(Program { czxid, session, host, targets, is_governed })
+}
+
+/// Returns the addresses of a znode if it is an instance, or if a probe policy names its folder.
+pub(super) fn probed_claim(tree: &Tree, path: &ZnodePath, znode: &Znode) -> Option<Claim> {
+    match tree.policies().prevailing(Kind::Probe, path.parent_str()?) {
+        Some((_, policy)) => tree.selected_claim(path, znode, &policy.pattern),
+        None => tree.instance_claim(path, znode),
+    }
 }
 
 fn policy_for<'a>(tree: &'a Tree, instance: &ZnodePath) -> Option<&'a Probing> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::checks;
-use super::programs::{Reach, add_addresses};
+use super::programs::{Reach, add_addresses, probed_claim};
 use super::rounds::{Asking, Subject};
 use crate::limits::FINDINGS_DROPPED_AT_ONCE_MAX;
 use crate::policy::{Kind, Mode, Policy, Probing, Rounds, Terms, tops};
@@ -68,7 +68,7 @@ fn instances<'a>(
     };
     places(tree).into_iter().flat_map(|top| tree.descendants(top)).map(move |(path, znode)| {
         let (probing, rounds) = governing(path.parent_str()?)?;
-        let claimed = tree.layouts().claim(path.as_str(), znode.bytes())?;
+        let claimed = probed_claim(tree, path, znode)?;
         let mut targets = Vec::new();
         add_addresses(&mut targets, &claimed, probing, prober);
         let czxid = znode.stat().czxid;

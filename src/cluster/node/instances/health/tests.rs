@@ -101,7 +101,7 @@ fn new_programs_are_known_without_a_search_of_all() {
     let (mut tree, session) = with_session();
     let mut inspector = Inspector::new(Some(Arc::new(Idle)));
     (inspector.known, inspector.misses_programs) = (Some(Arc::new(tree.clone())), false);
-    put(&mut tree, session, &instance("/a", 1), "");
+    put(&mut tree, session, &instance("/services/web/providers", 1), "");
     inspector.learn(&Arc::new(tree.clone()), 0);
     assert!(!inspector.programs.is_empty() && !inspector.misses_programs);
     policy(&mut tree, "all", "/a", "");

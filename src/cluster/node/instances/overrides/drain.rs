@@ -5,6 +5,9 @@
 //! remembers which of its clients had to be informed, and answers how many are left ([`NodeInstances::drain_progress`]). A stream is
 //! informed when it has taken the change, a ZooKeeper connection when it has taken its notices. The record has a TTL. When that
 //! is over, the leader removes the registration together with it, also if the leader has changed in between.
+//!
+//! Some clients register again as soon as their registration is removed. The record therefore outlives
+//! the deadline as an *overdue* drain, and such a client stays drained until its session or lease ends.
 
 use std::time::Duration;
 
@@ -14,18 +17,22 @@ use super::configurators::is_same_provider;
 use super::effects::{self, Whereabouts};
 use crate::access::Right;
 use crate::identity::permits;
-use crate::node::apply::drains::is_own;
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances, Request};
 use crate::peer::CallKind;
 use crate::traffic::{DRAINS, Drain};
 use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{
-    AclId, Code, CreateMode, Data, Error, NodeId, Op, Perms, SessionId, ZnodePath, Zxid,
+    AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, ZnodePath, Zxid,
 };
 
 /// How often a drain is planned again if others change the same znodes at the same time.
 const ATTEMPTS_MAX: usize = 6;
+/// How long after the deadline a new registration by the same session continues the drain, in ms.
+///
+/// A session can serve several runs of an application, so a later registration may be a restart.
+/// This limit does not apply to a lease, which belongs to one run.
+const REREGISTRATION_WINDOW_MS: u64 = 5_000;
 const ASK_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A request to drain an instance.
@@ -149,8 +156,10 @@ pub fn drain_of(tree: &Tree, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
         let drain = Drain::read(tree.get(note.as_str())?.data()?)?;
         Some((note, drain))
     };
-    if let Some(named) = Drain::note_of(path).ok().and_then(read) {
-        return Some(named);
+    if let Some((note, drain)) = Drain::note_of(path).ok().and_then(read) {
+        // An overdue drain is invisible unless the instance has registered again.
+        let is_over = drain.is_overdue && !is_registered(tree, path, &drain);
+        return (!is_over).then_some((note, drain));
     }
     if !is_same_provider(path, path) {
         // Instances of other frameworks keep their names.
@@ -181,7 +190,7 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
     if !is_own && !may_drain(tree, &leaving.authority, path) {
         return Err(Code::NoAuth);
     }
-    if !is_registration(tree, path, znode) {
+    if tree.named_claim(path, znode).is_none() {
         return Err(Code::BadArguments);
     }
     let czxid = znode.stat().czxid;
@@ -192,6 +201,7 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
         set_by: leaving.set_by.clone(),
         reason: leaving.reason.clone(),
         expires_at_ms: wall_ms.saturating_add(leaving.deadline_ms),
+        is_overdue: false,
     };
     let mut ops = vec![Op::Check { path: path.clone(), version: Some(znode.stat().version) }];
     let (data, mode) = (Data::new(&drain.to_data()), CreateMode::Ttl(leaving.deadline_ms));
@@ -204,32 +214,101 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
     Ok((draining, Op::Multi(effects::each_once(ops))))
 }
 
-fn is_registration(tree: &Tree, path: &ZnodePath, znode: &Znode) -> bool {
-    let data = znode.bytes();
-    !is_own(path) && tree.layouts().claim(path.as_str(), data).is_some()
+/// Returns whether the instance of a drain that began at `path` is registered.
+fn is_registered(tree: &Tree, path: &ZnodePath, drain: &Drain) -> bool {
+    matches!(effects::whereabouts(tree, path, drain), Whereabouts::At(..))
 }
 
-/// Separates the due znodes into notes of drains, each with the op that ends it, and others.
+/// Returns the target and the content of a drain's note.
+fn read_note(tree: &Tree, note: &ZnodePath) -> Option<(ZnodePath, Drain)> {
+    Some((Drain::target_of(note)?, Drain::read(tree.get(note.as_str())?.data()?)?))
+}
+
+/// Separates the due znodes into the notes of drains, each with the op that handles its deadline,
+/// and the others.
 pub(crate) fn ends(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Vec<ZnodePath>) {
     let mut ops = Vec::new();
-    let others = due.into_iter().filter(|note| {
-        let Some(target) = Drain::target_of(note) else { return true };
-        let drain = tree.get(note.as_str()).and_then(|it| Drain::read(it.data()?));
-        let Some(drain) = drain else { return true };
-        let gone = match effects::whereabouts(tree, &target, &drain) {
-            Whereabouts::At(path, znode) if is_registration(tree, &path, znode) => {
-                Some(Op::Deregister { candidates: vec![(path, znode.stat().czxid)] })
-            }
-            _ => None,
-        };
-        // Meanwhile somebody may set another deadline, with another note of the same version.
-        let is_over = Op::CheckDue { path: note.clone() };
-        let note = Op::Delete { path: note.clone(), version: None };
-        ops.push(Op::Multi([is_over].into_iter().chain(gone).chain([note]).collect()));
-        false
-    });
-    let others = others.collect();
+    let mut others = Vec::new();
+
+    for path in due {
+        match read_note(tree, &path) {
+            Some((target, drain)) => ops.push(at_deadline(tree, &path, &target, drain)),
+            None => others.push(path),
+        }
+    }
     (ops, others)
+}
+
+/// Returns the op for a drain whose note is due.
+fn at_deadline(tree: &Tree, note: &ZnodePath, target: &ZnodePath, drain: Drain) -> Op {
+    // Someone may set another deadline before this is applied. That note has the same version.
+    let mut ops = vec![Op::CheckDue { path: note.clone() }];
+
+    let mut next_mode = None;
+    if let Whereabouts::At(path, znode) = effects::whereabouts(tree, target, &drain)
+        && tree.named_claim(&path, znode).is_some()
+    {
+        next_mode = overdue_lifetime(tree, &path, znode, &drain);
+
+        if !drain.is_overdue {
+            ops.push(Op::Deregister { candidates: vec![(path, znode.stat().czxid)] });
+        }
+    }
+
+    match next_mode {
+        Some(mode) => {
+            let overdue = Drain { is_overdue: true, ..drain };
+            ops.extend(tree.replace_ops(note, Data::new(&overdue.to_data()), mode));
+        }
+        None => ops.push(Op::Delete { path: note.clone(), version: None }),
+    }
+    Op::Multi(ops)
+}
+
+/// Returns how long the note of a drain outlives the deadline that has just passed, or `None` if the
+/// drain ends now. The instance is still registered, at `path`.
+fn overdue_lifetime(
+    tree: &Tree,
+    path: &ZnodePath,
+    znode: &Znode,
+    drain: &Drain,
+) -> Option<CreateMode> {
+    // Older members do not know overdue drains.
+    if !tree.has(Feature::OverridesInWrites) {
+        return None;
+    }
+    let session = tree.session(znode.ephemeral_owner()?)?;
+
+    if drain.is_overdue || path.key().is_some() {
+        return Some(CreateMode::Persistent);
+    }
+
+    // ZooKeeper recipes such as Curator's `PersistentNode` restore a deleted znode, but Dubbo does
+    // not. Over HTTP, a new registration is an explicit request, and it ends the drain.
+    let is_zookeeper_client = session.owner().is_some();
+    let is_dubbo = is_same_provider(path, path);
+    (is_zookeeper_client && !is_dubbo).then_some(CreateMode::Ttl(REREGISTRATION_WINDOW_MS))
+}
+
+/// Yields the ops that delete overdue drains which are no longer needed. Their notes have no TTL.
+pub(super) fn finished(tree: &Tree) -> impl Iterator<Item = Op> {
+    let notes = tree.get(DRAINS).into_iter().flat_map(|all| all.children());
+
+    notes.filter_map(|note| {
+        let znode =
+            tree.get(note.as_str()).filter(|znode| znode.lifetime() == Lifetime::Persistent)?;
+        let (target, drain) = read_note(tree, note).filter(|(_, drain)| drain.is_overdue)?;
+
+        let is_needed = if target.key().is_some() {
+            drain.session.parse().is_ok_and(|lease| tree.session(lease).is_some())
+        } else {
+            is_registered(tree, &target, &drain)
+        };
+
+        // With the zxid, this cannot delete a drain that someone starts in the meantime.
+        (!is_needed)
+            .then(|| Op::Deregister { candidates: vec![(note.clone(), znode.stat().czxid)] })
+    })
 }
 
 #[cfg(test)]
@@ -238,9 +317,12 @@ mod tests {
     use crate::node::Node;
     use crate::node::testing::{create, path};
     use crate::raft::ApplySink;
-    use crate::types::{Failure, Outcome, Reply, Txn, TxnTime};
+    use crate::types::{Failure, Outcome, Owner, Reply, Txn, TxnTime};
 
     const INSTANCE: &str = r#"{"host":"10.0.0.5","port":80,"weight":3,"status":"up"}"#;
+
+    const PROVIDER: &str = "/services/web/providers/a";
+    const CONNECTION: Owner = Owner { node: 1, generation: 1 };
 
     fn leaving(deadline_ms: u64) -> Leaving {
         Leaving {
@@ -280,6 +362,62 @@ mod tests {
         apply(&mut tree, 6_002, ended[0].clone()).unwrap();
         assert!(tree.get("/s/a").is_none());
         assert_eq!(tree.get(DRAINS).unwrap().num_children(), 0);
+    }
+
+    fn register(tree: &mut Tree, session: SessionId, instance: &ZnodePath, data: &str) {
+        let ops =
+            tree.create_ops(instance, Some(Data::new(data.as_bytes())), CreateMode::Ephemeral);
+        let txn = Txn { owner: Some(CONNECTION), ..Txn::new(session, Vec::new(), Op::Multi(ops)) };
+
+        let outcome = tree.apply(TxnTime::default(), &txn);
+        assert!(matches!(&outcome, Outcome::Applied(it) if it.result.is_ok()), "{outcome:?}");
+    }
+
+    /// Drains an instance of this session, and returns the tree after the deadline.
+    fn overdue(open: Op, instance: &ZnodePath, data: &str) -> (Tree, SessionId) {
+        let mut tree = Tree::new().with_all_features();
+        let Ok(Reply::Session { session, .. }) = apply(&mut tree, 0, open) else { panic!() };
+        register(&mut tree, session, instance, data);
+
+        let (_, op) =
+            plan(&tree, &Leaving { path: instance.clone(), ..leaving(1_000) }, 0).unwrap();
+        apply(&mut tree, 0, op).unwrap();
+        pass_deadlines(&mut tree, 1_001);
+
+        assert!(tree.get(instance.as_str()).is_none() && drain_of(&tree, instance).is_none());
+        (tree, session)
+    }
+
+    fn pass_deadlines(tree: &mut Tree, cluster_ms: u64) {
+        for op in ends(tree, tree.reapable(cluster_ms, u64::MAX, 9)).0 {
+            apply(tree, cluster_ms, op).unwrap();
+        }
+        for op in effects::plan(tree) {
+            apply(tree, cluster_ms, op).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_client_that_restores_its_registration_stays_drained_until_its_session_ends() {
+        let connected =
+            Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: Some(CONNECTION) };
+        let lease = Op::Grant { lease: SessionId::NONE, timeout_ms: 1_000, password: [0; 16] };
+
+        for (open, at, data) in
+            [(connected, PROVIDER, INSTANCE), (lease, "/etcd/web/=1", "10.0.0.5:80")]
+        {
+            let instance = path(at);
+            let (mut tree, session) = overdue(open, &instance, data);
+
+            register(&mut tree, session, &instance, data);
+            pass_deadlines(&mut tree, 3_600_000);
+            assert_eq!(tree.patched(&instance).shown["/status"], "draining", "{at}");
+            assert!(drain_of(&tree, &instance).is_some());
+
+            apply(&mut tree, 0, Op::CloseSession { session, unless_moved_from: None }).unwrap();
+            pass_deadlines(&mut tree, 3_600_000);
+            assert_eq!(tree.get(DRAINS).unwrap().num_children(), 0, "{at}");
+        }
     }
 
     #[tokio::test]

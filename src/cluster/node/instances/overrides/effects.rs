@@ -1,11 +1,10 @@
 //! What overrides and drains change in the tree. [`plan`] is a function of the tree alone, and finds whatever is missing or left over. So a
 //! change of leader, a lost proposal or a provider that registers again is corrected by the next run:
 //!
-//! - If an instance is JSON of roost or Spring Cloud, its data is changed to show the override, on condition of the version
-//!   that was read. It still belongs to its session. Every reader, stream and framework sees the change without knowing about
-//!   overrides.
-//! - The data of a key that a client of etcd has registered stay, because they have no status. The note has the other values
-//!   ([`Tree::registered`]), and the key is written again, so that its watchers look.
+//! - If an instance is JSON of roost or Spring Cloud, or an etcd key, the tree applies the override
+//!   itself whenever the instance is written. When an override is set or removed, the plan contains
+//!   an [`Op::ApplyOverrides`] for each instance that is out of date. Older members do not know that
+//!   op, so below [`Feature::OverridesInWrites`] the plan contains the writes themselves.
 //! - A Dubbo provider (`<root>/<interface>/providers/<url>`, also below a namespace) is a name, which cannot change. It gets a
 //!   znode `override://…` below `configurators`, which its consumers watch ([`Configurators`]). That stays while the provider
 //!   is away. The same rules are in the configuration centre, where consumers since Dubbo 3 read them ([`config_center`]).
@@ -19,20 +18,24 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::config_center;
 use super::configurators::{Configurators, Offered, is_same_provider};
+use super::drain;
 use super::selected::{Selected, claimed, overrides, selected, set_at};
 use crate::codec;
 use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
-use crate::policy::{Kind, Mode, Overrides, Target, path_of};
-use crate::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, pointer_to, put_at};
+use crate::policy::{Kind, Mode, Overrides, path_of};
+use crate::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, put_at};
 use crate::tree::{Tree, Znode};
-use crate::types::{CreateMode, Data, Op, SessionId, ZnodePath};
+use crate::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
 
 /// Values by JSON pointer.
 type Patch = BTreeMap<String, Value>;
+
+/// Returns the op that gives an instance these values, which come from these overrides.
+type PatchPlanner = fn(&Tree, &ZnodePath, &Patch, &BTreeMap<String, String>) -> Option<Op>;
 
 #[derive(Default)]
 struct WantedValues {
@@ -52,7 +55,17 @@ pub(crate) fn is_needed(tree: &Tree) -> bool {
 
 /// Returns the ops that make the tree show the effects of its overrides, each independent of the others. What exceeds the limits
 /// is left for the next run. Cost: O(znodes below the patterns of overrides), bounded.
-pub fn plan(tree: &Tree) -> Vec<Op> {
+pub(crate) fn plan(tree: &Tree) -> Vec<Op> {
+    plan_with(tree, patch_op)
+}
+
+/// Like [`plan`], but with the writes that each op leads to, so that they can be shown to an
+/// operator.
+pub fn preview(tree: &Tree) -> Vec<Op> {
+    plan_with(tree, patch_writes)
+}
+
+fn plan_with(tree: &Tree, patch_op: PatchPlanner) -> Vec<Op> {
     let wanted = wanted(tree);
     let made = wanted.configurators.made();
     let make = made.iter().filter_map(|(path, by)| make_op(tree, path, by));
@@ -66,7 +79,8 @@ pub fn plan(tree: &Tree) -> Vec<Op> {
         }
         Effect::Made { policy, set_at } => unmake_op(tree, path, &target, &policy, set_at),
     });
-    wanted.patch_ops(tree).chain(make).chain(left).take(EFFECTS_PER_LOOK_MAX).collect()
+    let ops = wanted.patch_ops(tree, patch_op).chain(make).chain(left).chain(drain::finished(tree));
+    ops.take(EFFECTS_PER_LOOK_MAX).collect()
 }
 
 /// A change that an override in `observe` mode would make: the override, its zxid, the znode and its creation.
@@ -119,7 +133,7 @@ impl WantedValues {
         let Selected { path, znode, claimed, overrides, by } = one;
         self.configurators.add(tree, path, claimed, overrides, *by, is_drain);
         let json = if path.key().is_some() { tree.registered(path) } else { json_of(znode) };
-        if let Some(patch) = json.and_then(|json| patch_of(&json, overrides)) {
+        if let Some(patch) = json.and_then(|json| overrides.patch_for(&json)) {
             let shown = patch.keys().map(|pointer| (pointer.clone(), by.0.to_owned()));
             let (wanted, by) = self.patches.entry((*path).clone()).or_default();
             by.extend(shown);
@@ -127,19 +141,14 @@ impl WantedValues {
         }
     }
 
-    fn patch_ops(&self, tree: &Tree) -> impl Iterator<Item = Op> {
-        self.patches.iter().filter_map(|(path, (patch, by))| patch_op(tree, path, patch, by))
+    fn patch_ops(&self, tree: &Tree, patch_op: PatchPlanner) -> impl Iterator<Item = Op> {
+        self.patches.iter().filter_map(move |(path, (patch, by))| patch_op(tree, path, patch, by))
     }
 
     /// Adds the effects of a drain, until the instance has left.
     fn add_drain(&mut self, tree: &Tree, path: &ZnodePath, drain: &Drain) {
-        let overrides = Overrides {
-            target: Target::All,
-            status: Some("draining".to_owned()),
-            weight: Some(0),
-            labels: BTreeMap::new(),
-        };
-        let name = name_of(drain);
+        let overrides = Overrides::draining();
+        let name = drain.name();
         let by = (name.as_str(), 0);
         match whereabouts(tree, path, drain) {
             Whereabouts::At(path, znode) => {
@@ -167,7 +176,9 @@ pub(crate) enum Whereabouts<'a> {
 /// registration of the same session with the same address, group and version.
 pub(crate) fn whereabouts<'a>(tree: &'a Tree, path: &ZnodePath, drain: &Drain) -> Whereabouts<'a> {
     let present = tree.get(path.as_str());
-    if let Some(znode) = present.filter(|znode| znode.stat().czxid.0 == drain.czxid) {
+    if let Some(znode) = present
+        && drain.applies_to(path, znode.stat().czxid, znode.ephemeral_owner())
+    {
         return Whereabouts::At(path.clone(), znode);
     }
     let session = drain.session.parse::<SessionId>().ok();
@@ -183,11 +194,6 @@ pub(crate) fn whereabouts<'a>(tree: &'a Tree, path: &ZnodePath, drain: &Drain) -
         None if present.is_some() => Whereabouts::Left,
         None => Whereabouts::Away,
     }
-}
-
-/// Returns the name of a drain among overrides. No policy has such a name.
-fn name_of(drain: &Drain) -> String {
-    format!("drain/{}", drain.czxid)
 }
 
 /// Returns the ops that show that an instance is leaving. `None` if that is impossible.
@@ -212,17 +218,23 @@ pub(crate) fn of_drain(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<V
     wanted.add_drain(tree, path, drain);
     // Overrides stay as they are for the moment, and the next run corrects them.
     let mut made = wanted.configurators.made();
-    made.retain(|_, (by, _)| *by == name_of(drain));
+    made.retain(|_, (by, _)| *by == drain.name());
     let make = made.iter().filter_map(|(path, by)| make_op(tree, path, by));
     // If the rules are too large for this transaction, the leader writes them a moment later.
     let mut center = config_center::adding(tree, made.keys().collect());
     if center.iter().map(|op| codec::encode(op).len()).sum::<usize>() > DRAIN_RULES_BYTES_MAX {
         center.clear();
     }
-    let ops = wanted.patch_ops(tree).chain(make).chain(center).flat_map(|op| match op {
-        Op::Multi(ops) => ops,
-        op => vec![op],
-    });
+
+    // From that feature on, writing the drain's note is enough to change the registration.
+    if tree.has(Feature::OverridesInWrites) {
+        wanted.patches.clear();
+    }
+    let ops =
+        wanted.patch_ops(tree, patch_writes).chain(make).chain(center).flat_map(|op| match op {
+            Op::Multi(ops) => ops,
+            op => vec![op],
+        });
     Some(each_once(ops.collect()))
 }
 
@@ -244,41 +256,26 @@ fn json_of(znode: &Znode) -> Option<Value> {
     serde_json::from_slice(znode.data()?).ok()
 }
 
-/// Returns the changes to the data of an instance. `None` if its format is unknown.
-fn patch_of(json: &Value, overrides: &Overrides) -> Option<Patch> {
-    let mut patch = Patch::new();
-    let class = json.pointer("/payload/@class").and_then(Value::as_str);
-    let labels = match class {
-        Some(class) if class.contains("springframework") => {
-            patch.extend(status_in_payload(overrides));
-            "/payload/metadata"
-        }
-        // Dubbo's consumers follow the configurators. They do not notice when further metadata are removed again.
-        Some(class) if class.contains("dubbo") => {
-            patch.extend(status_in_payload(overrides));
-            return (!patch.is_empty()).then_some(patch);
-        }
-        _ if json.get("host").is_some_and(Value::is_string) && json.get("port").is_some() => {
-            patch.extend(overrides.status.as_ref().map(|it| ("/status".to_owned(), json!(it))));
-            patch.extend(overrides.weight.map(|it| ("/weight".to_owned(), json!(it))));
-            "/metadata"
-        }
-        _ => return None,
-    };
-    for (key, value) in &overrides.labels {
-        patch.insert(pointer_to(labels, key), json!(value));
-    }
-    (!patch.is_empty()).then_some(patch)
-}
-
-/// Returns the status as Spring Cloud writes it into the payload of Curator's instances.
-fn status_in_payload(overrides: &Overrides) -> Option<(String, Value)> {
-    let word = if overrides.status.as_deref()? == "up" { "UP" } else { "OUT_OF_SERVICE" };
-    Some(("/payload/metadata/instance_status".to_owned(), json!(word)))
-}
-
-/// Returns the op that makes the data of a znode show exactly this patch, and corrects its note. `None` if nothing is to change.
+/// Returns the op that makes an instance show exactly the values in `wanted`, or `None` if it already
+/// does.
 fn patch_op(
+    tree: &Tree,
+    target: &ZnodePath,
+    wanted: &Patch,
+    by: &BTreeMap<String, String>,
+) -> Option<Op> {
+    // This comparison is cheap, while the tree compares an instance with every override.
+    let writes = patch_writes(tree, target, wanted, by)?;
+    if !tree.has(Feature::OverridesInWrites) {
+        return Some(writes);
+    }
+
+    tree.has_outdated_overrides(target).then(|| Op::ApplyOverrides { path: target.clone() })
+}
+
+/// Returns the writes that change the data of an instance and its note, or `None` if both are up to
+/// date.
+fn patch_writes(
     tree: &Tree,
     target: &ZnodePath,
     wanted: &Patch,

@@ -1,5 +1,7 @@
 use percent_encoding::percent_decode_str;
 
+use serde_json::json;
+
 use super::*;
 use crate::node::testing::{apply, path, put, with_session};
 use crate::types::{Reply, SessionId};
@@ -93,7 +95,14 @@ fn drain(tree: &mut Tree, session: SessionId, at: &str) -> ZnodePath {
     let at = path(at);
     let (set_by, reason) = ("a".to_owned(), "b".to_owned());
     let czxid = tree.get(at.as_str()).unwrap().stat().czxid.0;
-    let drain = Drain { czxid, session: session.to_string(), set_by, reason, expires_at_ms: 0 };
+    let drain = Drain {
+        czxid,
+        session: session.to_string(),
+        set_by,
+        reason,
+        expires_at_ms: 0,
+        is_overdue: false,
+    };
     let ops = of_drain(tree, &at, &drain).unwrap();
     apply(tree, SessionId::NONE, Op::Multi(ops));
     let note = Drain::note_of(&at).unwrap();
@@ -300,7 +309,14 @@ fn of_several_overrides_of_a_dubbo_provider_only_the_one_with_the_last_word_says
     // Who leaves comes behind all of them from the start.
     let czxid = tree.get(&provider).unwrap().stat().czxid.0;
     let (set_by, reason) = ("a".to_owned(), "b".to_owned());
-    let drain = Drain { czxid, session: String::new(), set_by, reason, expires_at_ms: 0 };
+    let drain = Drain {
+        czxid,
+        session: String::new(),
+        set_by,
+        reason,
+        expires_at_ms: 0,
+        is_overdue: false,
+    };
     let ops = of_drain(&tree, &path(&provider), &drain).unwrap();
     apply(&mut tree, SessionId::NONE, Op::Multi(ops));
     let leaves = format!("1000001&{}drain/{czxid}", drains.strip_suffix("one").unwrap());

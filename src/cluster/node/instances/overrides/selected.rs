@@ -75,9 +75,12 @@ pub(super) fn selected(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
             continue;
         }
         let Some(claimed) = claimed(tree, path, znode) else { continue };
+        let is_confirmed = tree.is_instance(path, znode);
+
         for at in candidates.of(path.as_str(), &claimed) {
             let (name, policy, overrides) = candidates.all[at];
             if policy.pattern.matches(path.as_str())
+                && (is_confirmed || policy.pattern.names_folder())
                 && overrides.target.selects(path.as_str(), &claimed)
             {
                 let (claimed, by) = (claimed.clone(), (name, set_at(tree, name)));
@@ -101,7 +104,7 @@ impl NodeInstances<'_> {
         let tree = self.node.local();
         let below = tree.subtree(&policy.pattern.prefix).take(OVERRIDDEN_SEEN_MAX);
         let selected = below.filter(|(path, znode)| {
-            let claimed = || claimed(&tree, path, znode);
+            let claimed = || tree.selected_claim(path, znode, &policy.pattern);
             policy.pattern.matches(path.as_str())
                 && is_seen(&tree, path.as_str())
                 && claimed().is_some_and(|it| overrides.target.selects(path.as_str(), &it))
@@ -110,26 +113,19 @@ impl NodeInstances<'_> {
     }
 }
 
-/// Returns the addresses and labels of the instance in a znode, if it describes one.
+/// Returns the addresses and labels of a znode that an override or a drain may change.
 pub(super) fn claimed(tree: &Tree, path: &ZnodePath, znode: &Znode) -> Option<Arc<Claim>> {
-    tree.layouts().claim(path.as_str(), znode.bytes()).map(Arc::new)
+    tree.named_claim(path, znode).map(Arc::new)
 }
 
-/// Returns the overrides in this mode, lowest precedence first: those of single instances last, then by how specific their patterns are, then by
-/// name.
+/// Returns the overrides in this mode, lowest precedence first.
 pub(super) fn overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrides)> {
     let overrides = tree.policies().iter().filter_map(|(_, (name, policy))| match &policy.terms {
         Terms::Overrides(overrides) if policy.mode == mode => Some((&**name, policy, overrides)),
         _ => None,
     });
     let mut overrides: Vec<_> = overrides.collect();
-    let is_single = |policy: &Policy, overrides: &Overrides| {
-        policy.pattern.as_str() == &*policy.pattern.prefix
-            || matches!(overrides.target, Target::Instance(_) | Target::Address(_, Some(_)))
-    };
-    overrides.sort_by_key(|(name, policy, overrides)| {
-        (is_single(policy, overrides), policy.pattern.specificity(), *name)
-    });
+    overrides.sort_by_key(|(name, policy, overrides)| overrides.precedence(name, &policy.pattern));
     overrides
 }
 

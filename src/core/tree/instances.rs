@@ -1,0 +1,122 @@
+//! Tells the instances in the tree from everything else.
+//!
+//! [`Layouts::role`](crate::registry::Layouts::role) has the definition. This file applies it to
+//! znodes, and adds the one thing that depends on the state: an operator can confirm that the
+//! znodes in a folder are instances by naming that folder in a pattern.
+
+use super::{Tree, Znode};
+use crate::policy::{Kind, Pattern};
+use crate::registry::{Claim, EntryRole, StoredEntry};
+use crate::types::{Feature, SessionId, ZnodePath};
+
+impl Znode {
+    /// Returns what determines the role of this znode, which is stored at `path`.
+    pub fn entry<'a>(&'a self, path: &'a ZnodePath) -> StoredEntry<'a> {
+        StoredEntry {
+            path: path.as_str(),
+            data: self.bytes(),
+            owner: self.ephemeral_owner().unwrap_or(SessionId::NONE),
+            is_conditional: self.key_state().is_conditional,
+        }
+    }
+}
+
+impl Tree {
+    /// Returns whether a znode is an instance of a service.
+    pub fn is_instance(&self, path: &ZnodePath, znode: &Znode) -> bool {
+        self.role(&znode.entry(path)) == EntryRole::Instance
+    }
+
+    /// Returns the addresses and labels of a znode if it is an instance.
+    pub fn instance_claim(&self, path: &ZnodePath, znode: &Znode) -> Option<Claim> {
+        self.claim_of(&znode.entry(path), false)
+    }
+
+    /// Like [`Tree::instance_claim`], for an operator who has given the exact path or its folder.
+    /// This also accepts an [`EntryRole::Unconfirmed`] znode.
+    pub fn named_claim(&self, path: &ZnodePath, znode: &Znode) -> Option<Claim> {
+        self.claim_of(&znode.entry(path), true)
+    }
+
+    /// Like [`Tree::instance_claim`], for a znode that an operator has selected with `pattern`.
+    ///
+    /// A pattern such as `/workers/*` confirms that the znodes there are instances. `/**` does not.
+    pub fn selected_claim(
+        &self,
+        path: &ZnodePath,
+        znode: &Znode,
+        pattern: &Pattern,
+    ) -> Option<Claim> {
+        self.claim_of(&znode.entry(path), pattern.names_folder())
+    }
+
+    /// Returns whether a session owns coordination data: an ephemeral znode that is neither an
+    /// instance nor a consumer's entry. Other clients may be waiting for it to disappear.
+    ///
+    /// Cost: O(ephemeral znodes of the session).
+    pub fn holds_coordination_data(&self, session: SessionId) -> bool {
+        self.coordination_data(session).next().is_some()
+    }
+
+    /// Yields the paths of the coordination data of a session.
+    pub fn coordination_data(&self, session: SessionId) -> impl Iterator<Item = &ZnodePath> {
+        self.ephemerals(session).filter(|path| {
+            let role = self.get(path.as_str()).map(|znode| self.role(&znode.entry(path)));
+            matches!(role, Some(EntryRole::Unconfirmed | EntryRole::Other))
+        })
+    }
+
+    /// Returns the role of a znode. A removal policy for its folder confirms an unconfirmed one.
+    pub fn role(&self, entry: &StoredEntry<'_>) -> EntryRole {
+        let role = self.layouts().role(entry);
+        if role != EntryRole::Unconfirmed {
+            return role;
+        }
+
+        let (folder, _) = entry.path.rsplit_once('/').unwrap_or_default();
+        let mut policies = self.policies().matching(Kind::Removal, folder);
+        if policies.any(|(_, policy)| !policy.is_built_in && policy.pattern.names_folder()) {
+            EntryRole::Instance
+        } else {
+            EntryRole::Unconfirmed
+        }
+    }
+
+    fn claim_of(&self, entry: &StoredEntry<'_>, is_named: bool) -> Option<Claim> {
+        match self.role(entry) {
+            EntryRole::Instance => self.layouts().claim(entry.path, entry.data),
+            EntryRole::Unconfirmed if is_named => self.layouts().claim(entry.path, entry.data),
+            _ => None,
+        }
+    }
+
+    /// Returns the addresses of an instance for use in a replicated rule.
+    ///
+    /// Older members take every znode with an address for an instance. Until all members have been
+    /// upgraded, this node has to agree with them.
+    pub(super) fn replicated_claim(
+        &self,
+        entry: &StoredEntry<'_>,
+        is_named: bool,
+    ) -> Option<Claim> {
+        if self.has(Feature::LocksAreNotInstances) {
+            self.claim_of(entry, is_named)
+        } else {
+            self.layouts().claim_by(self.edition(), entry.path, entry.data)
+        }
+    }
+
+    /// Returns whether a znode is an ephemeral instance, which is what removal protection counts.
+    /// Its parent is the service.
+    pub(super) fn is_provider(&self, path: &ZnodePath, znode: &Znode) -> bool {
+        if znode.ephemeral_owner().is_none() {
+            return false;
+        }
+
+        if self.has(Feature::LocksAreNotInstances) {
+            self.is_instance(path, znode)
+        } else {
+            self.replicated_claim(&znode.entry(path), false).is_some()
+        }
+    }
+}

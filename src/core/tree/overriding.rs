@@ -1,0 +1,293 @@
+//! Applies overrides and drains to a registration, in the transaction that writes it.
+//!
+//! The registration's data show the operator's values, so that consumers of every framework see
+//! them. A note under `/roost/effects` keeps the instance's own values ([`Patched`]), and they
+//! return when the override ends. An etcd key keeps its value, and only the note changes.
+//!
+//! Because the tree does this itself, consumers never see an instance without its override, and
+//! there is no doubt about who wrote a value. When an override is set or removed, the leader finds
+//! the affected instances and proposes [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides).
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::{Lifetime, Tree, Znode};
+use crate::limits::DATA_BYTES_MAX;
+use crate::policy::{Kind, Mode, Overrides, Terms};
+use crate::registry::{EntryRole, StoredEntry};
+use crate::traffic::{DRAINS, Drain, Effect, Patched, put_at};
+use crate::types::{Data, EventKind, Feature, SessionId, ZnodePath, Zxid, is_below_keys};
+
+/// One registration of an instance. A restart creates another one, even at the same path.
+#[derive(Clone, Copy)]
+pub(super) struct Incarnation<'a> {
+    pub(super) path: &'a ZnodePath,
+    pub(super) czxid: Zxid,
+    pub(super) owner: Option<SessionId>,
+}
+
+/// The instance's own registration, and what overrides and drains make of it.
+struct Overlay {
+    /// The JSON with the operator's values.
+    json: Value,
+    /// The note for it, or `None` if nothing applies.
+    effect: Option<Patched>,
+}
+
+impl Tree {
+    /// Returns the data to store when a client writes `data` to a znode, and updates the note about
+    /// the operator's values. The caller must not reject the write afterwards.
+    pub(super) fn override_written_data(
+        &mut self,
+        incarnation: Incarnation<'_>,
+        data: Option<Data>,
+        writer: SessionId,
+    ) -> Option<Data> {
+        let path = incarnation.path;
+        if !self.may_have_overrides() || is_below_keys(path.as_str()) {
+            return data;
+        }
+        let Some(written) = data.as_deref().and_then(parse_object) else { return data };
+
+        // The owner always writes its own values, even if they equal those of an override. Anyone
+        // else has probably read the data and changed a part of it. The same goes for a transaction
+        // that has just written the note, as the leader does below feature level 5.
+        let mut own = written.clone();
+        let is_new = incarnation.czxid == self.zxid;
+        let is_owner = incarnation.owner == Some(writer) && !self.has_written_effect(path);
+        if !is_new && !is_owner {
+            self.patched(path).restore(&mut own);
+        }
+
+        let Overlay { json, effect } = self.overlay(incarnation, own, None);
+        if !self.store_effect(path, effect) || json == written {
+            return data;
+        }
+        Some(Data::new(json.to_string().as_bytes()))
+    }
+
+    /// Applies overrides to the keys that the current transaction has written, and to the instances
+    /// whose drain it has started or ended.
+    pub(super) fn settle_overrides(&mut self) {
+        if !self.may_have_overrides() {
+            return;
+        }
+
+        let mut affected = Vec::new();
+        for event in &self.events {
+            if event.kind != EventKind::Deleted && is_below_keys(event.path.as_str()) {
+                affected.push(event.path.clone());
+            }
+            affected.extend(Drain::target_of(&event.path));
+        }
+
+        for path in affected {
+            self.end_drain_of_predecessor(&path);
+            self.apply_overrides(&path);
+        }
+    }
+
+    /// Returns whether [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides) would change
+    /// anything for the znode at `path`.
+    pub fn has_outdated_overrides(&self, path: &ZnodePath) -> bool {
+        let current = self.patched_by(path).map(|(_, patched)| patched);
+
+        match self.current_overlay(path) {
+            Some(overlay) => overlay.effect != current || self.differs_from(path, &overlay.json),
+            None => current.is_some(),
+        }
+    }
+
+    /// Makes the znode at `path` show exactly the overrides and the drain that apply to it now.
+    pub(super) fn apply_overrides(&mut self, path: &ZnodePath) {
+        if !self.has_outdated_overrides(path) {
+            return;
+        }
+
+        let Some(Overlay { json, effect }) = self.current_overlay(path) else {
+            self.store_effect(path, None);
+            return;
+        };
+        if !self.store_effect(path, effect) {
+            return;
+        }
+
+        if path.key().is_some() {
+            // The value stays, but the service's subscribers need a new revision.
+            self.touch_key(path);
+        } else if self.differs_from(path, &json) {
+            let data = Data::new(json.to_string().as_bytes());
+            let result = self.replace_data(path, Some(data), None);
+            debug_assert!(result.is_ok(), "the instance exists");
+        }
+    }
+
+    /// Returns whether the tree applies overrides, and has any reason to look for them.
+    fn may_have_overrides(&self) -> bool {
+        if !self.has(Feature::OverridesInWrites) {
+            return false;
+        }
+
+        !self.policies().has_none(Kind::Overrides)
+            || self.has_effects()
+            || self.get(DRAINS).is_some_and(|drains| drains.num_children() > 0)
+    }
+
+    /// Returns the overlay for the stored znode, or `None` if it is missing or not a registration.
+    fn current_overlay(&self, path: &ZnodePath) -> Option<Overlay> {
+        let znode = self.get(path.as_str())?;
+        let incarnation = Incarnation { path, czxid: znode.czxid, owner: znode.ephemeral_owner() };
+        let key = is_below_keys(path.as_str()).then_some(&**znode);
+
+        Some(self.overlay(incarnation, self.registered(path)?, key))
+    }
+
+    /// Lays the operator's values over `own`, the JSON that the instance has registered. For an etcd
+    /// key, `own` is only a translation, and `key` has the stored value.
+    fn overlay(&self, incarnation: Incarnation<'_>, own: Value, key: Option<&Znode>) -> Overlay {
+        let own_text = own.to_string();
+        let entry = match key {
+            Some(znode) => znode.entry(incarnation.path),
+            None => StoredEntry {
+                path: incarnation.path.as_str(),
+                data: Some(own_text.as_bytes()),
+                owner: incarnation.owner.unwrap_or(SessionId::NONE),
+                is_conditional: false,
+            },
+        };
+
+        let mut effect = Patched::default();
+        for (name, overrides) in self.overrides_for(incarnation, &entry) {
+            for (pointer, value) in overrides.patch_for(&own).unwrap_or_default() {
+                effect.by.insert(pointer.clone(), name.clone());
+                effect.shown.insert(pointer, value);
+            }
+        }
+
+        let mut json = own.clone();
+        for (pointer, value) in &effect.shown {
+            effect
+                .before
+                .insert(pointer.clone(), own.pointer(pointer).cloned().unwrap_or_default());
+            put_at(&mut json, pointer, value.clone());
+        }
+
+        if effect.shown.is_empty() || !can_store(incarnation.path, &json, &effect) {
+            return Overlay { json: own, effect: None };
+        }
+        Overlay { json, effect: Some(effect) }
+    }
+
+    /// Returns the overrides that select an instance, by name and with the lowest precedence first.
+    /// A drain comes last.
+    fn overrides_for(
+        &self,
+        incarnation: Incarnation<'_>,
+        entry: &StoredEntry<'_>,
+    ) -> Vec<(String, Overrides)> {
+        let role = self.role(entry);
+        if !matches!(role, EntryRole::Instance | EntryRole::Unconfirmed) {
+            return Vec::new();
+        }
+        let claim = self.layouts().read_claim(entry.path, entry.data);
+
+        let mut by_precedence = BTreeMap::new();
+        for (name, policy) in self.policies().matching(Kind::Overrides, entry.path) {
+            let Terms::Overrides(overrides) = &policy.terms else { continue };
+
+            if policy.mode == Mode::Enforce
+                && (role == EntryRole::Instance || policy.pattern.names_folder())
+                && overrides.target.selects(entry.path, &claim)
+            {
+                let precedence = overrides.precedence(name, &policy.pattern);
+                by_precedence.insert(precedence, (name.to_string(), overrides.clone()));
+            }
+        }
+
+        let mut all: Vec<_> = by_precedence.into_values().collect();
+        if let Some((_, drain)) = self.drain_at(incarnation.path)
+            && drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
+        {
+            all.push((drain.name(), Overrides::draining()));
+        }
+        all
+    }
+
+    /// Returns the drain that was started for `path`, and the path of its note.
+    fn drain_at(&self, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
+        let note = Drain::note_of(path).ok()?;
+        let drain = Drain::read(self.get(note.as_str())?.data()?)?;
+        Some((note, drain))
+    }
+
+    /// Ends the drain of a key that now belongs to another lease.
+    ///
+    /// A put keeps the key's znode, so the deadline of the old drain could not tell the successor
+    /// from the instance that was drained.
+    fn end_drain_of_predecessor(&mut self, path: &ZnodePath) {
+        let Some(znode) = self.get(path.as_str()).filter(|_| is_below_keys(path.as_str())) else {
+            return;
+        };
+        let Some((note, drain)) = self.drain_at(path) else { return };
+
+        if !drain.applies_to(path, znode.czxid, znode.ephemeral_owner()) {
+            self.remove_note(&note);
+        }
+    }
+
+    fn has_written_effect(&self, path: &ZnodePath) -> bool {
+        let note = Effect::note_of(path).ok().and_then(|note| self.get(note.as_str()));
+        note.is_some_and(|note| note.mzxid == self.zxid)
+    }
+
+    /// Returns whether the stored data of a registration differ from `json`. The value of a key is
+    /// never changed, so it does not count.
+    fn differs_from(&self, path: &ZnodePath, json: &Value) -> bool {
+        if path.key().is_some() {
+            return false;
+        }
+
+        let stored = self.get(path.as_str()).and_then(|znode| parse_object(znode.bytes()?));
+        stored.is_some_and(|stored| stored != *json)
+    }
+
+    /// Writes or removes the note about the operator's values. Returns false if it cannot be
+    /// written. The registration must then stay as it is, because its own values would be lost.
+    fn store_effect(&mut self, path: &ZnodePath, effect: Option<Patched>) -> bool {
+        match (self.patched_by(path), effect) {
+            (None, None) => true,
+            (Some((_, current)), Some(effect)) if current == effect => true,
+            (Some((note, _)), None) => {
+                self.remove_note(&note);
+                true
+            }
+            (_, Some(effect)) => {
+                let data = Effect::Patched(effect).to_data();
+                Effect::note_of(path)
+                    .is_ok_and(|note| self.put_note(&note, &data, Lifetime::Persistent))
+            }
+        }
+    }
+
+    fn remove_note(&mut self, note: &ZnodePath) {
+        if self.get(note.as_str()).is_some_and(|note| note.num_children() == 0) {
+            self.unlink(note);
+        }
+    }
+}
+
+/// Parses data that are a JSON object. Other data are rejected by their first character.
+fn parse_object(data: &[u8]) -> Option<Value> {
+    if !data.trim_ascii_start().starts_with(b"{") {
+        return None;
+    }
+    serde_json::from_slice(data).ok()
+}
+
+/// Returns whether an overridden registration and its note stay within the limits of a znode.
+fn can_store(path: &ZnodePath, json: &Value, effect: &Patched) -> bool {
+    Effect::note_of(path).is_ok()
+        && json.to_string().len() <= DATA_BYTES_MAX
+        && Effect::Patched(effect.clone()).to_data().len() <= DATA_BYTES_MAX
+}
