@@ -33,10 +33,30 @@ const EFFECTS_INTERVAL: Duration = Duration::from_millis(500);
 /// After each run the leader pauses for this many times its duration, so that the largest cluster costs a tenth of a core.
 const EFFECTS_REST: u32 = 10;
 
+/// Chooses the pause between two runs from the time that planning takes.
+#[derive(Default)]
+struct PlanningPace {
+    previous: Duration,
+}
+
+impl PlanningPace {
+    /// Returns the pause after a run that took this long.
+    ///
+    /// A single slow run is usually a stall of the whole process, and must not delay the next
+    /// override by ten times that stall. Planning is slow only if two runs in a row are.
+    fn pause_after(&mut self, took: Duration) -> Duration {
+        let typical = took.min(self.previous);
+        self.previous = took;
+
+        EFFECTS_INTERVAL.max(typical * EFFECTS_REST)
+    }
+}
+
 /// Runs forever. It acts only while this node leads with a quorum, and only after the tree has changed.
 pub(crate) async fn run(node: Node) {
     let (mut seen, mut observed) = (Zxid(0), BTreeSet::new());
     let (clock, mut pause) = (node.inner.applier.clock.clone(), EFFECTS_INTERVAL);
+    let mut pace = PlanningPace::default();
     loop {
         tokio::time::sleep(pause).await;
         pause = EFFECTS_INTERVAL;
@@ -51,7 +71,7 @@ pub(crate) async fn run(node: Node) {
         });
         let Ok((now_observed, ops)) = looking.await else { return };
         let took = Duration::from_micros(clock.now_micros().saturating_sub(begun_us));
-        pause = pause.max(took * EFFECTS_REST);
+        pause = pace.pause_after(took);
         if leading_term(&node) != term {
             // The new leader does this itself. If it is this node again, the loop continues.
             continue;
@@ -82,6 +102,15 @@ mod tests {
     async fn done(node: &Node, op: Op) -> Reply {
         let request = Request::new(SessionId::NONE, vec![superuser()], op);
         node.submit(request).await.unwrap().result.unwrap()
+    }
+
+    #[test]
+    fn one_stall_does_not_delay_the_next_override() {
+        let mut pace = PlanningPace::default();
+        let mut pause_ms = |took_ms| pace.pause_after(Duration::from_millis(took_ms)).as_millis();
+
+        assert_eq!([1, 2_000, 1].map(&mut pause_ms), [500; 3]);
+        assert_eq!([300, 300].map(&mut pause_ms), [500, 3_000]);
     }
 
     #[tokio::test(flavor = "multi_thread")]
