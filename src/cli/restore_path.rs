@@ -11,10 +11,11 @@ use super::confirm::is_confirmed;
 use super::dump::mode_of;
 use super::output::{CliError, local};
 use super::restore::RestoreArgs;
+use super::undo::check_complete;
 use super::znode::descend;
 use crate::backup::Head;
-use crate::client::model::{FormerZnode, MultiOp, NotRestored, Payload, Undo};
-use crate::client::{Client, ReadOptions};
+use crate::client::model::{FormerZnode, MultiOp, NotRestored, Payload, Stat, Undo};
+use crate::client::{Client, Error, ReadOptions};
 use crate::http::acl_out;
 use crate::limits::RESTORED_AT_ONCE_MAX;
 use crate::tree::{Tree, Znode};
@@ -24,11 +25,14 @@ use crate::types::ZnodePath;
 const REQUEST_BYTES: usize = 1 << 20;
 const PRINTED_MAX: usize = 50;
 
+const COORDINATION_DATA: &str =
+    "it is ephemeral and not an instance, so it may be a lock that has been released";
+
 /// What the paths of policies begin with.
 const POLICIES: &str = "/roost/policies/";
 
-/// What the running cluster has at a path: the data and the version, if the data can be read.
-type Present = BTreeMap<String, Option<(Payload, i32)>>;
+/// What the running cluster has at a path: the data and the stat, if the data can be read.
+type Present = BTreeMap<String, Option<(Payload, Stat)>>;
 
 /// How a path of the running cluster differs from the backup.
 #[derive(Debug, Default, Serialize)]
@@ -37,6 +41,8 @@ struct Difference {
     missing: Vec<String>,
     /// Znodes that are missing in the cluster and cannot be restored.
     refused: Vec<NotRestored>,
+    /// Existing znodes whose sequence counter is lower than it has been.
+    counters: Vec<String>,
     /// Znodes with other data than in the backup.
     changed: Vec<String>,
     /// The number of znodes that only the cluster has.
@@ -63,6 +69,7 @@ impl Difference {
             }
         };
         list("+", &mut self.missing.iter().cloned());
+        list("+", &mut self.counters.iter().map(|path| format!("the sequence counter of {path}")));
         list("!", &mut self.refused.iter().map(|one| format!("{}: {}", one.path, one.message)));
         let fate = if overwrite { "gets its old data" } else { "has changed since: it stays" };
         list("~", &mut self.changed.iter().map(|path| format!("{path} {fate}")));
@@ -87,18 +94,41 @@ pub(super) async fn execute(
     }
     let present = present(&context.client, &tree, &top).await?;
     let wanted = || tree.subtree(path).filter(|(path, _)| is_restorable(path));
-    let missing: Vec<FormerZnode> = wanted()
-        .filter(|(path, _)| !present.contains_key(path.as_str()))
-        .map(|(path, znode)| former(path, znode))
-        .collect();
-    let changes: Vec<_> =
-        wanted().filter_map(|(path, znode)| change(path, znode, &present)).collect();
+
+    // Only the backup knows how its etcd keys were created, which tells a lock from an instance.
+    let mut missing = Vec::new();
+    let mut skipped = Vec::new();
+    for (path, znode) in wanted().filter(|(path, _)| !present.contains_key(path.as_str())) {
+        if znode.ephemeral_owner().is_none() || tree.is_instance(path, znode) {
+            missing.push(former(&tree, path, znode));
+        } else {
+            let message = COORDINATION_DATA.to_owned();
+            skipped.push(NotRestored { path: path.to_string(), message, failed: false });
+        }
+    }
+    let existing =
+        wanted().map(|(path, _)| path.as_str()).filter(|path| present.contains_key(*path));
+    let requests = plan_requests(&tree, existing, &missing);
+
+    let mut changes = Vec::new();
+    for update in wanted().filter_map(|(path, znode)| change(path, znode, &present)) {
+        if let Some(Some((_, stat))) = present.get(&update.0)
+            && stat.ephemeral_owner.is_some()
+        {
+            let message = "it belongs to a session or lease now, so it may be a lock".to_owned();
+            skipped.push(NotRestored { path: update.0, message, failed: false });
+        } else {
+            changes.push(update);
+        }
+    }
+
     let mut difference = Difference {
+        refused: skipped.clone(),
         changed: changes.iter().map(|(path, ..)| path.clone()).collect(),
         newer: present.keys().filter(|path| tree.get(path).is_none()).count(),
         ..Difference::default()
     };
-    send(&context.client, &missing, true, &mut difference).await?;
+    send(&context.client, &requests, true, &mut difference).await?;
     eprintln!("the backup is from {}", super::output::time(head.last_write_ms));
     if head.plain && !missing.is_empty() {
         eprintln!(
@@ -106,15 +136,18 @@ pub(super) async fn execute(
         );
     }
     eprint!("{}", difference.text(overwrite));
-    let has_work = !difference.missing.is_empty() || overwrite && !changes.is_empty();
+    let has_work = !difference.missing.is_empty()
+        || !difference.counters.is_empty()
+        || overwrite && !changes.is_empty();
     if has_work {
         let may = force || stdin().is_terminal() && is_confirmed("Restore this?")?;
         if !may {
             return Err(local("nothing was restored: confirm it on the terminal, or add --force"));
         }
         difference.missing.clear();
-        difference.refused.clear();
-        send(&context.client, &missing, false, &mut difference).await?;
+        difference.counters.clear();
+        difference.refused = skipped;
+        send(&context.client, &requests, false, &mut difference).await?;
         difference.restored = true;
         if overwrite {
             let size =
@@ -134,12 +167,17 @@ pub(super) async fn execute(
     context.output.result(&difference, || {
         let restored = if difference.restored { difference.missing.len() } else { 0 };
         let reset = if difference.overwritten { difference.changed.len() } else { 0 };
-        match (has_work, reset) {
+        let mut summary = match (has_work, reset) {
             (false, _) => "nothing to restore\n".to_owned(),
             (true, 0) => format!("restored {restored} znodes\n"),
             (true, _) => format!("restored {restored} znodes, and the data of {reset}\n"),
+        };
+        for NotRestored { path, message, .. } in &difference.refused {
+            summary += &format!("cannot restore {path}: {message}\n");
         }
-    })
+        summary
+    })?;
+    check_complete(&difference.refused)
 }
 
 async fn read(file: std::path::PathBuf, identity: IdentityArgs) -> Result<(Head, Tree), CliError> {
@@ -163,9 +201,9 @@ async fn present(client: &Client, tree: &Tree, top: &ZnodePath) -> Result<Presen
         Err(error) if error.is("no_node") => return Ok(present),
         Err(error) => return Err(error.into()),
     };
-    present.insert(top.to_string(), Some((first.payload, first.stat.version)));
+    present.insert(top.to_string(), Some((first.payload, first.stat)));
     descend(client, top.as_str(), true, &mut |path, child| {
-        let found = child.stat.map(|stat| (child.payload, stat.version));
+        let found = child.stat.map(|stat| (child.payload, stat));
         present.insert(path.to_owned(), found);
         // What is below a znode that the backup does not have is newer, too.
         tree.get(path).is_some()
@@ -175,7 +213,7 @@ async fn present(client: &Client, tree: &Tree, top: &ZnodePath) -> Result<Presen
 }
 
 /// Returns a znode of the backup as the cluster takes it.
-fn former(path: &ZnodePath, znode: &Znode) -> FormerZnode {
+fn former(backup: &Tree, path: &ZnodePath, znode: &Znode) -> FormerZnode {
     let (mode, ttl_ms) = mode_of(znode);
     let former = FormerZnode {
         path: path.to_string(),
@@ -185,8 +223,8 @@ fn former(path: &ZnodePath, znode: &Znode) -> FormerZnode {
         session: znode.ephemeral_owner().map(|session| session.to_string()),
         ..FormerZnode::default()
     };
-    match znode.data() {
-        Some(data) => former.with_data(data),
+    match backup.restorable_data(path) {
+        Some(data) => former.with_data(&data),
         None => former,
     }
 }
@@ -196,26 +234,78 @@ type ZnodeUpdate = (String, Payload, i32);
 
 /// Returns how a znode gets its old data, if it has others. Registrations change all the time.
 fn change(path: &ZnodePath, znode: &Znode, present: &Present) -> Option<ZnodeUpdate> {
-    let (data, version) = present.get(path.as_str())?.as_ref()?;
+    let (data, stat) = present.get(path.as_str())?.as_ref()?;
     let payload = Payload(znode.data().map(|data| data.to_vec()));
     let is_changed = *data != payload && znode.ephemeral_owner().is_none();
-    is_changed.then(|| (path.to_string(), payload, *version))
+    is_changed.then(|| (path.to_string(), payload, stat.version))
+}
+
+/// Returns the requests that raise the counters of the `existing` znodes and create the `missing`
+/// ones. A folder travels with its counter, so that both return in one transaction.
+fn plan_requests<'a>(
+    backup: &Tree,
+    existing: impl Iterator<Item = &'a str>,
+    missing: &[FormerZnode],
+) -> Vec<Undo> {
+    let counter_of = |path: &str| {
+        let counter = backup.get(path)?.counter().min(i32::MAX.cast_unsigned());
+        (counter > 0).then(|| (path.to_owned(), counter))
+    };
+
+    let mut requests = Vec::new();
+    let counters: Vec<(String, u32)> = existing.filter_map(counter_of).collect();
+    for batch in batches(&counters, |(path, _)| path.len()) {
+        let counters = batch.iter().cloned().collect();
+        requests.push(Undo { znodes: Some(Vec::new()), counters, ..Undo::default() });
+    }
+
+    let size = |znode: &FormerZnode| znode.path.len() + znode.data.as_ref().map_or(0, String::len);
+    for batch in batches(missing, size) {
+        // Without its parent's counter, a node would derive one from the names of the children.
+        let mut counters = BTreeMap::new();
+        for znode in batch {
+            let parent = znode.path.rsplit_once('/').map(|(parent, _)| parent);
+            counters.extend(counter_of(&znode.path));
+            counters.extend(parent.and_then(counter_of));
+        }
+        requests.push(Undo { znodes: Some(batch.to_vec()), counters, ..Undo::default() });
+    }
+    requests
 }
 
 /// Restores znodes, or finds out which of them can be restored, and adds the result.
 async fn send(
     client: &Client,
-    znodes: &[FormerZnode],
+    requests: &[Undo],
     dry_run: bool,
     difference: &mut Difference,
 ) -> Result<(), CliError> {
-    let size = |znode: &FormerZnode| znode.path.len() + znode.data.as_ref().map_or(0, String::len);
-    for some in batches(znodes, size) {
-        let wish = Undo { znodes: Some(some.to_vec()), dry_run, ..Undo::default() };
-        let done = client.undo(&wish).await?;
+    for request in requests {
+        let mut request = Undo { dry_run, ..request.clone() };
+        let done = match client.undo(&request).await {
+            // Nodes before version 0.6.0 reject the field.
+            Err(Error::Refused(refusal))
+                if refusal.code == "bad_request" && refusal.message.contains("counters") =>
+            {
+                for path in std::mem::take(&mut request.counters).into_keys() {
+                    let message = "this node is too old to restore its sequence counter".to_owned();
+                    difference.refused.push(NotRestored { path, message, failed: false });
+                }
+                client.undo(&request).await?
+            }
+            result => result?,
+        };
+
         difference.missing.extend(done.restored);
+        difference.counters.extend(done.counters);
         difference.refused.extend(done.refused);
     }
+
+    // A folder appears in every request that has one of its children.
+    difference.counters.sort();
+    difference.counters.dedup();
+    difference.refused.sort_by(|a, b| a.path.cmp(&b.path));
+    difference.refused.dedup();
     Ok(())
 }
 

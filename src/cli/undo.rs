@@ -2,7 +2,7 @@
 
 use super::output::{CliError, headed, local, time};
 use super::{Context, explain};
-use crate::client::model::{Deletion, Deletions, Undo, Undone};
+use crate::client::model::{Deletion, Deletions, NotRestored, Undo, Undone};
 
 #[derive(Debug, clap::Args)]
 pub struct UndoArgs {
@@ -32,15 +32,30 @@ pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), Cli
         let hint = "`roost undo` lists what this node remembers. `roost restore FILE --path PATH` restores from a backup";
         explain::named(error, &format!("the deletion {deletion}"), hint)
     })?;
-    context.output.result(&done, || lines(&done))
+    context.output.result(&done, || lines(&done))?;
+    if dry_run { Ok(()) } else { check_complete(&done.refused) }
+}
+
+/// Fails if data is still missing after a restore. What was skipped on purpose is not a failure.
+pub(super) fn check_complete(refused: &[NotRestored]) -> Result<(), CliError> {
+    let failures: Vec<&NotRestored> = refused.iter().filter(|znode| znode.failed).collect();
+    let Some(NotRestored { path, message, .. }) = failures.first() else { return Ok(()) };
+
+    let more = match failures.len() - 1 {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    Err(local(format!("not everything was restored: {path}: {message}{more}")))
 }
 
 pub(super) fn lines(done: &Undone) -> String {
     let verb = if done.dry_run { "would restore" } else { "restored" };
     let restored = done.restored.iter().map(|path| format!("{verb} {path}\n"));
+    let counters = done.counters.iter();
+    let counters = counters.map(|path| format!("{verb} the sequence counter of {path}\n"));
     let refused = done.refused.iter();
     let refused = refused.map(|one| format!("cannot restore {}: {}\n", one.path, one.message));
-    let lines: String = restored.chain(refused).collect();
+    let lines: String = restored.chain(counters).chain(refused).collect();
     if lines.is_empty() { "nothing is missing\n".to_owned() } else { lines }
 }
 

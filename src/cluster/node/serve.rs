@@ -139,6 +139,9 @@ impl Handler for Dispatch {
                 at_once(knowing, &payload, |node, change| node.access().dependents_here(&change))
             }
             CallKind::Deletions => at_once(member, &payload, deletions::answer),
+            CallKind::DetailedDeletions => {
+                at_once(member, &payload, deletions::answer_with_details)
+            }
             CallKind::Standing => {
                 let caller = caller.clone();
                 async move { claim::serve(member?, caller, payload).await }.boxed()

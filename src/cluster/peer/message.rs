@@ -61,6 +61,8 @@ table! {
         Owned = 24,
         /// Asks the leader how long a session has left.
         TimeLeft = 25,
+        /// Like `Deletions`, with the sequence counters of the deleted znodes.
+        DetailedDeletions = 26,
     }
 
     /// Returns the byte on the wire.

@@ -1,19 +1,21 @@
 //! Shows what clients have deleted, restores it, and says before a deletion what services would lose.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::dto::{Creation, acl_in, data_in};
-use super::{Asked, HttpResult, Sent, ServiceError, answer, long_read, read};
+use super::{Asked, Caller, HttpResult, Sent, ServiceError, answer, long_read, read};
 use crate::access::Right;
-use crate::api::{Deletion, Deletions, Emptied, FormerZnode, Mode, Undo, Undone};
+use crate::api::{Deletion, Deletions, Emptied, FormerZnode, Mode, NotRestored, Undo, Undone};
 use crate::identity::permits;
 use crate::limits::RESTORED_AT_ONCE_MAX;
-use crate::node::{self, DeletedZnode};
+use crate::node::{self, DeletedZnode, Node};
+use crate::registry::EntryRole;
 use crate::services::follow::view::is_admitted;
-use crate::services::operate::{self, Harm};
+use crate::services::operate::{self, Harm, RestoreRequest};
 use crate::tree::Tree;
 use crate::types::{AclId, Code, Op, Perms, SessionId, ZnodePath, Zxid};
 
@@ -42,7 +44,9 @@ pub(crate) async fn get_deletions(
         let top = deletion.path.as_str();
         below.contains(top) || below.self_and_ancestors().any(|path| path == top)
     };
-    let shown = all.iter().filter_map(|deletion| describe(&tree, &caller.authority, deletion));
+    let shown = all
+        .iter()
+        .filter_map(|deletion| describe(server.node(), &tree, &caller.authority, deletion));
     let shown = shown.filter(is_near);
     let body = Deletions { deletions: shown.take(limit).collect(), since_ms, zxid: tree.zxid().0 };
     answer::ok(tree.zxid(), &body)
@@ -57,19 +61,17 @@ fn may_read(tree: &Tree, authority: &[AclId], znode: &DeletedZnode) -> bool {
 }
 
 /// Returns what a client may know of a deletion. `None` if it may know nothing.
-fn describe(tree: &Tree, authority: &[AclId], deletion: &node::Deletion) -> Option<Deletion> {
+fn describe(
+    node: &Node,
+    tree: &Tree,
+    authority: &[AclId],
+    deletion: &node::Deletion,
+) -> Option<Deletion> {
     let known = deletion.znodes().filter(|znode| may_read(tree, authority, znode));
     let known: Vec<&DeletedZnode> = known.collect();
     known.first()?;
     let is_instance = |znode: &&DeletedZnode| {
-        let entry = tree.layouts().entry_at(&znode.path);
-        entry.is_some_and(|(list, _)| {
-            let (name, data) = (znode.path.name(), znode.data.as_deref());
-            list.category.is_instances() && list.layout.has(name, data, !znode.session.is_none())
-        })
-    };
-    let is_missing = |znode: &&DeletedZnode| {
-        operate::is_missing(tree, znode) && !operate::needs_program(tree, znode)
+        operate::role_of(tree, znode, Some(deletion)) == EntryRole::Instance
     };
     Some(Deletion {
         deletion: deletion.zxid(),
@@ -77,7 +79,7 @@ fn describe(tree: &Tree, authority: &[AclId], deletion: &node::Deletion) -> Opti
         path: ZnodePath::common(known.iter().map(|znode| &znode.path)).to_owned(),
         znodes: known.len() as u64,
         instances: known.iter().copied().filter(is_instance).count() as u64,
-        missing: known.iter().copied().filter(is_missing).count() as u64,
+        missing: operate::count_restorable(node, tree, deletion, &known) as u64,
         partial: deletion.is_partial,
         by: deletion.by(),
         reason: deletion.reason().map(str::to_owned),
@@ -85,43 +87,98 @@ fn describe(tree: &Tree, authority: &[AclId], deletion: &node::Deletion) -> Opti
 }
 
 /// Restores a deletion, or znodes from a backup. Znodes that exist again are left alone. Instances return to their sessions, if these are
-/// still open.
+/// still open. Sequence counters never go back, and a lock never returns from a backup.
 #[utoipa::path(post, path = "/v1/undo", tag = "znodes", request_body = Undo,
     responses((status = 200, description = "What has been restored", body = Undone)))]
 pub(crate) async fn undo(Sent { server, caller, body }: Sent<Undo>) -> HttpResult {
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Register)?;
-    let mut zxids = Vec::new();
-    let znodes = match (body.deletion, body.znodes) {
-        (Some(zxid), None) => {
-            let found = node.monitoring().deletion(zxid).ok_or_else(|| {
-                let why = format!(
-                    "this node does not remember the deletion {zxid}: ask another node, or restore the path from a backup"
-                );
-                ServiceError::because(Code::NoNode, why)
-            })?;
-            zxids.extend(found.zxids());
-            let tree = node.local();
-            let known = found.znodes().filter(|it| may_read(&tree, &caller.authority, it));
-            known.cloned().collect()
-        }
-        (None, Some(znodes)) => {
-            read::in_range("the number of znodes", znodes.len(), 0..=RESTORED_AT_ONCE_MAX)?;
-            let former = |(index, one)| former(one).map_err(|failed| failed.in_item(index));
-            let znodes: Vec<DeletedZnode> =
-                znodes.into_iter().enumerate().map(former).collect::<Result<_, _>>()?;
-            // Nothing proves that the session has had this instance, and admission rules do not apply.
-            for znode in znodes.iter().filter(|znode| !znode.session.is_none()) {
-                let path = znode.path.as_str();
-                node.access().permit_at(caller.session, &caller.authority, path, Right::Operate)?;
-            }
-            znodes
-        }
+
+    let (request, omissions) = match (body.deletion, body.znodes) {
+        (Some(zxid), None) if body.counters.is_empty() => from_deletion(node, &caller, zxid)?,
+        (Some(_), None) => return Err(ServiceError::bad_arguments("counters requires znodes")),
+        (None, Some(znodes)) => (from_backup(node, &caller, znodes, body.counters)?, Vec::new()),
         _ => return Err(ServiceError::bad_arguments("write exactly one of deletion and znodes")),
     };
+
     let caller = caller.saying(body.reason.as_deref())?;
-    let done = operate::restore(node, &caller, znodes, &zxids, body.dry_run).await?;
+    let request = RestoreRequest { dry_run: body.dry_run, ..request };
+    let mut done = operate::restore(node, &caller, request).await?;
+    done.refused.extend(omissions);
     answer::ok(Zxid(done.zxid), &done)
+}
+
+/// Returns the request that undoes a deletion, and the parts of the deletion that it lacks.
+fn from_deletion(
+    node: &Node,
+    caller: &Caller,
+    zxid: u64,
+) -> Result<(RestoreRequest, Vec<NotRestored>), ServiceError> {
+    let deletion = node.monitoring().deletion(zxid).ok_or_else(|| {
+        let why = format!(
+            "this node does not remember the deletion {zxid}: ask another node, or restore the path from a backup"
+        );
+        ServiceError::because(Code::NoNode, why)
+    })?;
+
+    let tree = node.local();
+    let readable = deletion.znodes().filter(|znode| may_read(&tree, &caller.authority, znode));
+    let znodes: Vec<DeletedZnode> = readable.cloned().collect();
+    let paths: BTreeSet<&ZnodePath> = znodes.iter().map(|znode| &znode.path).collect();
+    let counters = deletion.counters().filter(|(path, _)| paths.contains(path));
+    let counters = counters.map(|(path, next)| (path.clone(), next)).collect();
+
+    let mut reasons = Vec::new();
+    if deletion.is_partial {
+        reasons.push("this node has forgotten a part of the deletion: restore it from a backup");
+    }
+    if znodes.len() < deletion.znodes().count() {
+        reasons.push("the deletion includes znodes that you may not read");
+    }
+
+    // A client that may read nothing of a deletion learns nothing about it.
+    let mut omissions = Vec::new();
+    for reason in reasons.into_iter().filter(|_| !paths.is_empty()) {
+        let path = ZnodePath::common(paths.iter().copied()).to_owned();
+        omissions.push(NotRestored { path, message: reason.to_owned(), failed: true });
+    }
+
+    Ok((RestoreRequest { znodes, counters, deletion: Some(deletion), dry_run: false }, omissions))
+}
+
+/// Checks the znodes and counters that a client has sent, and returns the request for them.
+fn from_backup(
+    node: &Node,
+    caller: &Caller,
+    znodes: Vec<FormerZnode>,
+    counters: BTreeMap<String, u32>,
+) -> Result<RestoreRequest, ServiceError> {
+    read::in_range("the number of znodes", znodes.len(), 0..=RESTORED_AT_ONCE_MAX)?;
+    // One for each znode, and one for its parent.
+    read::in_range("the number of counters", counters.len(), 0..=2 * RESTORED_AT_ONCE_MAX)?;
+
+    let former = |(index, one)| former(one).map_err(|failed| failed.in_item(index));
+    let znodes: Vec<DeletedZnode> =
+        znodes.into_iter().enumerate().map(former).collect::<Result<_, _>>()?;
+
+    // Nothing proves that the session has had this instance, and admission rules do not apply.
+    for znode in znodes.iter().filter(|znode| !znode.session.is_none()) {
+        let path = znode.path.as_str();
+        node.access().permit_at(caller.session, &caller.authority, path, Right::Operate)?;
+    }
+
+    let mut checked = BTreeMap::new();
+    for (path, next) in counters {
+        let path = ZnodePath::parse(&path)?;
+        let next = read::in_range("a counter", next, 0..=i32::MAX.cast_unsigned())?;
+
+        // The response would reveal the counter of a znode that the client may not read.
+        if node.local().may(&caller.authority, path.as_str(), Right::Read) {
+            checked.insert(path, next);
+        }
+    }
+
+    Ok(RestoreRequest { znodes, counters: checked, deletion: None, dry_run: false })
 }
 
 fn former(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {

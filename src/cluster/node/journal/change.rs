@@ -9,14 +9,12 @@ use super::Moment;
 use crate::identity::{address_of, called, reason_of};
 use crate::limits::{POLICY_BYTES_MAX, REASON_BYTES_MAX};
 use crate::policy;
-use crate::registry::is_health_note;
+use crate::registry::{is_health_note, sequence_number};
 use crate::tree::Tree;
-use crate::types::{AclId, Applied, Event, EventKind, Op, Txn};
+use crate::types::{AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn};
 
 /// The scheme and the name of [`on_behalf`].
 const ON_BEHALF: (&str, &str) = ("super", "lent");
-/// The number of digits at the end of the name of a sequential znode.
-const SEQUENCE_DIGITS: usize = 10;
 
 pub(crate) struct AppliedChange<'a> {
     /// The state afterwards, which may contain later transactions.
@@ -120,11 +118,27 @@ impl<'a> AppliedChange<'a> {
             return policy::at(path).is_some();
         }
         if !owner.is_none() {
-            return !self.owns(event);
+            // A client deregisters by its exact key. A prefix may include more than it intended.
+            let deletes_range = matches!(&self.txn.op, Op::Keys(txn) if deletes_range(txn));
+            return deletes_range || !self.owns(event);
         }
-        let digits = path.bytes().rev().take_while(u8::is_ascii_digit).count();
-        let is_message = digits >= SEQUENCE_DIGITS && self.tree.layouts().list_of(event).is_none();
-        !is_message && !is_below("/zookeeper")
+        !self.is_consumed_message(event) && !is_below("/zookeeper")
+    }
+
+    /// Returns whether a deleted persistent znode looks like a message that a consumer has taken
+    /// from a queue.
+    fn is_consumed_message(&self, event: &Event) -> bool {
+        let Some(number) = sequence_number(event.path.name()) else { return false };
+
+        // Operators delete a subtree in batches, without a session.
+        let is_batch = self.txn.session.is_none() && self.applied.events.len() > 1;
+        if is_batch || self.tree.layouts().list_of(event).is_some() {
+            return false;
+        }
+
+        // A name can also end with a timestamp, which the parent's counter has not reached.
+        let queue = event.path.parent_str().and_then(|parent| self.tree.get(parent));
+        queue.is_some_and(|queue| number < queue.counter())
     }
 
     /// Returns whether a client has set a policy, so that the former one may have to be restored.
@@ -201,6 +215,15 @@ pub fn on_behalf() -> AclId {
 /// Returns whether this is the authority of a client. The leader has no identity but `super`.
 fn is_client(authority: &[AclId]) -> bool {
     authority.iter().any(|id| id.scheme != "super")
+}
+
+/// Returns whether an etcd transaction contains the deletion of a range, as opposed to single keys.
+fn deletes_range(txn: &KeyTxn) -> bool {
+    txn.then.iter().chain(&txn.otherwise).any(|request| match request {
+        KeyRequest::Delete { range, .. } => !range.end.is_empty(),
+        KeyRequest::Txn(inner) => deletes_range(inner),
+        _ => false,
+    })
 }
 
 fn deregisters(op: &Op) -> bool {

@@ -1,12 +1,12 @@
 //! What clients have deleted within the last hours, as this node has applied it, so that it can be restored.
 //!
-//! It contains persistent znodes, ephemeral ones that their session did not delete itself, and policies that were replaced. It lacks znodes
-//! with a sequence number, which queues create and delete all the time, and everything that only the registry writes.
+//! It contains persistent znodes, ephemeral ones that their session did not delete itself, and policies that were replaced. It lacks the
+//! messages that consumers take from queues, and everything that only the registry writes.
 //!
 //! After a restart, a node gets the deletions that it has not seen from the other members. So they can be undone at each node for the same
 //! time, also after an upgrade of all nodes.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::peer::CallKind;
 use crate::registry::CheckedService;
 use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{
-    AclId, AclList, CreateMode, Data, Event, EventKind, NodeId, Op, SessionId, ZnodePath,
+    AclId, AclList, CreateMode, Data, Event, EventKind, Feature, NodeId, Op, SessionId, ZnodePath,
 };
 
 /// How long deletions are remembered, ms.
@@ -50,6 +50,29 @@ pub struct DeletedZnode {
     pub session: SessionId,
 }
 
+/// What a [`DeletedZnode`] lacks, because released versions exchange it in a fixed format.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct DeletionDetails {
+    /// The sequence counters of the deleted znodes that have had children.
+    counters: BTreeMap<ZnodePath, u32>,
+    /// The deleted etcd keys that were created by a conditional transaction.
+    conditional_keys: BTreeSet<ZnodePath>,
+}
+
+impl DeletionDetails {
+    fn add(&mut self, event: &Event) {
+        if event.is_conditional() {
+            self.conditional_keys.insert(event.path.clone());
+        }
+
+        // `cversion` counts both the creation and the deletion of each child, and none is left.
+        let counter = event.stat.cversion.cast_unsigned() / 2;
+        if event.kind == EventKind::Deleted && counter > 0 {
+            self.counters.insert(event.path.clone(), counter);
+        }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TxnDeletions {
     at: Moment,
@@ -57,6 +80,9 @@ pub(crate) struct TxnDeletions {
     session: SessionId,
     znodes: Vec<DeletedZnode>,
     pub(super) bytes: usize,
+    /// Empty if the record came from a node before [`Feature::RestoredCounters`].
+    #[serde(skip)]
+    details: DeletionDetails,
 }
 
 impl TxnDeletions {
@@ -101,6 +127,17 @@ impl Deletion {
         self.parts.iter().flat_map(|part| &part.znodes)
     }
 
+    /// Yields the sequence counters of the deleted znodes that have had children.
+    pub fn counters(&self) -> impl Iterator<Item = (&ZnodePath, u32)> {
+        let counters = self.parts.iter().flat_map(|part| &part.details.counters);
+        counters.map(|(path, counter)| (path, *counter))
+    }
+
+    /// Returns whether a conditional transaction created the deleted etcd key at `path`.
+    pub fn is_conditional(&self, path: &ZnodePath) -> bool {
+        self.parts.iter().any(|part| part.details.conditional_keys.contains(path))
+    }
+
     /// Yields its transactions.
     pub fn zxids(&self) -> impl Iterator<Item = u64> {
         self.parts.iter().map(|part| part.at.zxid)
@@ -134,13 +171,20 @@ pub(super) fn lost(
     let mut lost = applied.events.iter().filter(is_lost).peekable();
     lost.peek()?;
     let before = before();
-    let znodes: Vec<DeletedZnode> = lost.map(|event| deleted_znode(&before, event)).collect();
+
+    let mut znodes = Vec::new();
+    let mut details = DeletionDetails::default();
+    for event in lost {
+        znodes.push(deleted_znode(&before, event));
+        details.add(event);
+    }
+
     let size = |znode: &DeletedZnode| {
         ZNODE_BYTES + znode.path.as_str().len() + znode.data.as_ref().map_or(0, |it| it.len())
     };
     let (at, bytes) = (change.at(), znodes.iter().map(size).sum());
     let (authority, session) = (txn.authority.clone(), txn.session);
-    Some(TxnDeletions { at, authority, session, znodes, bytes })
+    Some(TxnDeletions { at, authority, session, znodes, bytes, details })
 }
 
 impl Ring<TxnDeletions> {
@@ -192,13 +236,36 @@ pub(crate) async fn recollect(node: Node) {
 async fn ask(node: &Node, other: NodeId) -> Option<bool> {
     let journal = &node.inner.applier.journal;
     let before = journal.kept.lock().deletions.since?.zxid;
-    let asked = node.inner.peers.ask(other, CallKind::Deletions, &before, ASK_PATIENCE);
-    let (parts, since): Known = asked.await.ok()?;
+    let peers = &node.inner.peers;
+    let (parts, since): Known = if node.local().has(Feature::RestoredCounters) {
+        let asked = peers.ask(other, CallKind::DetailedDeletions, &before, ASK_PATIENCE);
+        let (known, details) = asked.await.ok()?;
+        attach_details(known, details)
+    } else {
+        peers.ask(other, CallKind::Deletions, &before, ASK_PATIENCE).await.ok()?
+    };
     Some(journal.kept.lock().deletions.add(parts, since?, node.wall_ms()))
 }
 
 pub(crate) fn answer(node: &Node, before: u64) -> Known {
     node.inner.applier.journal.kept.lock().deletions.before(before, ANSWER_BYTES)
+}
+
+/// Like [`answer`], with the details of each transaction in the same order.
+pub(crate) fn answer_with_details(node: &Node, before: u64) -> (Known, Vec<DeletionDetails>) {
+    let known = answer(node, before);
+    let details = known.0.iter().map(|part| part.details.clone()).collect();
+    (known, details)
+}
+
+/// Joins the two halves of a response from [`answer_with_details`] that has just been decoded.
+fn attach_details((mut parts, since): Known, details: Vec<DeletionDetails>) -> Known {
+    for (part, details) in parts.iter_mut().zip(details) {
+        if let Some(part) = Arc::get_mut(part) {
+            part.details = details;
+        }
+    }
+    (parts, since)
 }
 
 fn deleted_znode(before: &Tree, event: &Event) -> DeletedZnode {
@@ -207,7 +274,14 @@ fn deleted_znode(before: &Tree, event: &Event) -> DeletedZnode {
     let (present, data) = match event.kind {
         EventKind::Deleted => {
             let is_same = |znode: &&Arc<Znode>| znode.stat().czxid == event.stat.czxid;
-            (present.filter(is_same), event.data.clone())
+            let present = present.filter(is_same);
+
+            // `before` lacks the changes of earlier transactions in the same batch.
+            if present.is_some_and(|znode| znode.stat().version == event.stat.version) {
+                (present, before.restorable_data(&event.path))
+            } else {
+                (present, event.data.clone())
+            }
         }
         _ => (present, present.and_then(|znode| znode.data().cloned())),
     };
@@ -338,7 +412,7 @@ mod tests {
         bed.delete("10.0.0.1", &["/a/b/e", "/a/b/d", "/a/q-0000000001"]);
         bed.delete("10.0.0.1", &["/a/b/c"]);
         bed.delete("10.0.0.1", &["/a/b", "/a"]);
-        assert_eq!(bed.all(), [("/a".to_owned(), 5), ("/a/x".to_owned(), 1)]);
+        assert_eq!(bed.all(), [("/a".to_owned(), 6), ("/a/x".to_owned(), 1)]);
         bed.apply("10.0.0.2", SessionId::NONE, create("/a", ""));
         bed.apply("10.0.0.2", SessionId::NONE, create("/a/b", ""));
         bed.delete("10.0.0.2", &["/a/b"]);
@@ -383,6 +457,18 @@ mod tests {
                 .collect()
         };
         assert_eq!((zxids(&late), zxids(&late).len()), (zxids(&whole.journal), 4));
+    }
+
+    #[test]
+    fn only_a_consumed_message_is_left_out_because_of_its_number() {
+        let (mut bed, session) = bed();
+        let paths = ["/queue/n-0000000000", "/queue/day-1766500000", "/etcd/jobs/=0000000000"];
+        for at in paths {
+            put(&mut bed.tree, SessionId::NONE, at, "data");
+            bed.apply("10.0.0.1", session, Op::Delete { path: path(at), version: None });
+        }
+
+        assert_eq!(bed.all(), [(paths[2].to_owned(), 1), (paths[1].to_owned(), 1)]);
     }
 
     #[test]

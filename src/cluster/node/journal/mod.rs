@@ -8,6 +8,7 @@
 //! | `history`, `totals` | the changes of services within the last hour, and their numbers within the last week |
 //! | `departures` | the instances that are no longer registered |
 //! | `deletions` | what clients have deleted within the last hours, so that it can be restored |
+//! | `missed_writes` | writes to missing znodes, which show that a deleted lock was released |
 //!
 //! Applying an entry must not wait, and most transactions concern none of the questions. Of the others, the journal keeps only what the
 //! answers need. Each kind of record has its own limits, so that many of one kind push out nothing of another.
@@ -18,6 +19,7 @@ pub(super) mod change;
 pub(super) mod deletions;
 pub(super) mod departures;
 pub(super) mod history;
+pub(super) mod missed_writes;
 pub(super) mod totals;
 
 use std::collections::VecDeque;
@@ -30,6 +32,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{
     AUDIT_BYTES_MAX, AUDIT_DELETIONS_PER_S_MAX, AUDIT_LINES_MAX, AUDIT_PROGRAMS_PER_S_MAX,
     DELETED_BYTES_MAX, DEPARTURES_BYTES_MAX, DEPARTURES_KEPT_MAX, HISTORY_KEPT_MAX,
+    MISSED_WRITES_BYTES_MAX,
 };
 use crate::peer::NodeIdentity;
 use crate::tree::Tree;
@@ -40,6 +43,7 @@ use change::AppliedChange;
 use deletions::TxnDeletions;
 use departures::Departure;
 use history::Happening;
+use missed_writes::MissedWrite;
 use totals::Totals;
 
 /// The place of a transaction: its zxid, and its time by the leader's clock, ms since 1970.
@@ -92,7 +96,10 @@ impl<T> Ring<T> {
                 || at.at_ms.saturating_add(age_ms_max) < now_ms)
         {
             self.bytes -= bytes;
-            self.since = Some(at.after());
+            // After a snapshot was installed, older records say nothing about completeness.
+            if self.since.is_none_or(|since| since.zxid <= at.zxid) {
+                self.since = Some(at.after());
+            }
             self.forgotten = self.all.pop_front().map(|(.., record)| record);
         }
     }
@@ -115,6 +122,7 @@ struct Records {
     totals: Totals,
     departures: Ring<Departure>,
     deletions: Ring<TxnDeletions>,
+    missed_writes: Ring<MissedWrite>,
 }
 
 pub(crate) struct Journal {
@@ -151,6 +159,7 @@ impl Journal {
                 departures::LATELY_IF_EMPTY_MS,
             ),
             deletions: Ring::new(usize::MAX, DELETED_BYTES_MAX, deletions::KEPT_MS),
+            missed_writes: Ring::new(usize::MAX, MISSED_WRITES_BYTES_MAX, deletions::KEPT_MS),
         };
         let (dropped, full_second) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
         Journal { identity, file, dropped, full_second, begun: Once::new(), kept: Mutex::new(kept) }
@@ -161,6 +170,10 @@ impl Journal {
     pub(crate) fn note(&self, change: &AppliedChange<'_>, before: impl FnOnce() -> Arc<Tree>) {
         let at = change.at();
         self.begun.call_once(|| self.begin(at));
+        for write in MissedWrite::from_change(change) {
+            self.kept.lock().missed_writes.push(at, write.bytes(), Arc::new(write));
+        }
+
         let is_full = self.full_second.load(Ordering::Relaxed) == at.at_ms / 1_000;
         let lines = audit::lines(change, !is_full);
         let (happenings, departures) = history::changes(change);
@@ -188,6 +201,7 @@ impl Journal {
         let mut kept = self.kept.lock();
         kept.totals.since_ms = kept.history.since.get_or_insert(at).at_ms;
         kept.deletions.since.get_or_insert(at);
+        kept.missed_writes.since.get_or_insert(at);
     }
 
     /// Notes that this node has installed a whole state, and does not know the transactions before.
@@ -197,6 +211,7 @@ impl Journal {
         self.add_line(&mut kept, LineKind::Done, line);
         kept.history.since = Some(Moment { zxid: zxid.0, at_ms }.after());
         kept.deletions.since = kept.history.since;
+        kept.missed_writes.since = kept.history.since;
         kept.totals.since_ms = at_ms;
     }
 

@@ -10,7 +10,7 @@ import { SPAN, spanNote, within } from './span.js';
 import { decoded, plainName, text } from './text.js';
 import { deeds, whoDid } from './timeline.js';
 import { againAs, drainUrl, policyUrl } from './traffic.js';
-import { takeBack } from './undo.js';
+import { checkRestored, takeBack } from './undo.js';
 
 const words = text.changes;
 const LINES = 500;
@@ -73,7 +73,9 @@ const restore = (what, deletion) => ({
     return { lines: [words.restores(restored.length), ...shown, ...refused.slice(0, NAMED_MAX).map(({ path, message }) => `${path}: ${message}`)] };
   },
   async run({ reason }) {
-    await send('POST', '/v1/undo', { deletion, reason });
+    const { refused } = await send('POST', '/v1/undo', { deletion, reason });
+    // The dialog has already listed what is skipped on purpose.
+    checkRestored(refused.filter(({ failed }) => failed));
     return { done: words.reverted };
   },
 });

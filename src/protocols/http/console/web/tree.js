@@ -155,7 +155,9 @@ const remove = (path, { data, version }, stat, acl) => ({
     go(href('tree', { path: path.slice(0, path.lastIndexOf('/')) }));
     const rules = acl?.map(({ scheme, id, perms }) => `${scheme}:${id}:${perms}`).join(',');
     const anew = rules && { method: 'POST', path: znodeUrl('znodes', path), base64: base64Of(data), params: { acl: rules } };
-    const back = stat.ephemeral_owner ? { method: 'POST', path: '/v1/undo', json: { deletion: zxid } } : anew;
+    // Creating a folder again would reset its sequence counter.
+    const needsUndo = stat.ephemeral_owner || (stat.cversion !== 0 && !path.startsWith('/roost/'));
+    const back = needsUndo ? { method: 'POST', path: '/v1/undo', json: { deletion: zxid } } : anew;
     return { done: text.actions.znode.deleted(path), undo: back && { requests: [back] } };
   },
 });

@@ -16,13 +16,23 @@ export function base64Of(bytes) {
  * replaces theirs: it is in the body, or among the parameters. */
 export async function takeBack(requests, reason) {
   const saying = (fields) => fields && reason ? { ...fields, reason } : fields;
+  const skipped = [];
   for (const { method, path, params, more, json, text, base64 } of requests) {
     const isRaw = text !== undefined || base64 !== undefined;
     const options = { params: saying(params), more };
     const sent = isRaw ? sendRaw(method, path, text ?? bytesOf(base64), options) : send(method, path, saying(json), options);
-    await sent.catch((error) => {
+    const answer = await sent.catch((error) => {
       // It has ended by itself meanwhile, or somebody else has taken it back.
       if (method !== 'DELETE' || error.status !== 404) throw error;
     });
+    if (path === '/v1/undo') skipped.push(...answer.refused);
   }
+  checkRestored(skipped);
+}
+
+/** Throws an error that names what an undo has not restored, so that the console does not report a complete success. */
+export function checkRestored(refused) {
+  if (!refused.length) return;
+  const [{ path, message }] = refused;
+  throw new Error(`${path} was not restored: ${message}${refused.length > 1 ? ` (and ${refused.length - 1} more)` : ''}`);
 }

@@ -1,0 +1,366 @@
+//! Restores deleted znodes and replaced policies, from the node's journal or from a client's backup.
+//!
+//! A restore must not weaken a lock: `counters` keeps sequence numbers from being used twice, and
+//! `ephemerals` decides which ephemeral znodes may return. Whatever does not return is reported.
+
+mod counters;
+mod ephemerals;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::access::Right;
+use crate::api::{NotRestored, Undone};
+use crate::limits::{RESTORED_AT_ONCE_MAX, RESTORED_BYTES_MAX};
+use crate::node::{Consistency, DeletedZnode, Deletion, Node};
+use crate::policy;
+use crate::services::{Caller, ServiceError, write};
+use crate::tree::{Tree, permits};
+use crate::types::{CreateMode, Feature, Op, Perms, SessionId, ZnodePath, Zxid};
+use counters::Counters;
+pub(crate) use ephemerals::role_of;
+use ephemerals::{EphemeralRules, reason_to_deny};
+
+const COUNTER_NEEDS_UPGRADE: &str = "its sequence counter cannot be restored until every member runs \
+    roost 0.6.0 or later, so numbers will be used again";
+const NUMBER_NEEDS_UPGRADE: &str = "its sequence number would be used again: repeat this when every \
+    member runs roost 0.6.0 or later";
+
+/// What to restore.
+pub(crate) struct RestoreRequest {
+    pub(crate) znodes: Vec<DeletedZnode>,
+    /// The sequence counters that folders had.
+    pub(crate) counters: BTreeMap<ZnodePath, u32>,
+    /// The deletion that removed the znodes, or `None` if they come from a backup.
+    pub(crate) deletion: Option<Deletion>,
+    pub(crate) dry_run: bool,
+}
+
+/// Returns whether a znode is not as it was: a policy may have been replaced, and others do not exist.
+fn is_missing(tree: &Tree, znode: &DeletedZnode) -> bool {
+    let present = tree.get(znode.path.as_str());
+    match policy::at(znode.path.as_str()) {
+        Some(_) => present.and_then(|present| present.data()) != znode.data.as_ref(),
+        None => present.is_none(),
+    }
+}
+
+/// Returns how many of `znodes`, which belong to `deletion`, an undo would create or change.
+pub(crate) fn count_restorable(
+    node: &Node,
+    tree: &Tree,
+    deletion: &Deletion,
+    znodes: &[&DeletedZnode],
+) -> usize {
+    let rules = EphemeralRules::new(node, Some(deletion));
+    let known = deletion.counters().map(|(path, next)| (path.clone(), next)).collect();
+    let lagging = Counters::new(known, &[], &[]).find_lagging(tree, &[]);
+
+    let is_restorable = |znode: &DeletedZnode| {
+        if is_missing(tree, znode) {
+            rules.reason_to_skip(tree, znode).is_none()
+        } else {
+            tree.has(Feature::RestoredCounters) && lagging.binary_search(&znode.path).is_ok()
+        }
+    };
+    znodes.iter().filter(|znode| is_restorable(znode)).count()
+}
+
+/// Creates the znodes that do not exist, parents first, restores former policies and raises
+/// sequence counters. Blocks that the undone deletion created are lifted. This can be repeated.
+///
+/// # Errors
+///
+/// Fails only if nothing was changed. Later errors are reported for each znode.
+pub(crate) async fn restore(
+    node: &Node,
+    caller: &Caller,
+    request: RestoreRequest,
+) -> Result<Undone, ServiceError> {
+    let RestoreRequest { mut znodes, counters, deletion, dry_run } = request;
+    let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
+
+    // As text, parents come before their children.
+    znodes.sort_by(|a, b| a.path.cmp(&b.path));
+    znodes.dedup_by(|a, b| a.path == b.path);
+
+    let (history, _) = node.monitoring().deletions();
+    let mut restorer = Restorer {
+        node,
+        caller: caller.again(),
+        deletion: deletion.as_ref(),
+        counters: Counters::new(counters, &znodes, &history),
+        done: Undone {
+            restored: Vec::new(),
+            refused: Vec::new(),
+            counters: Vec::new(),
+            dry_run,
+            zxid: tree.zxid().0,
+        },
+    };
+
+    let mut znodes = restorer.select_znodes(&tree, znodes);
+    let folders = restorer.select_counters(&tree, &mut znodes);
+    if dry_run {
+        restorer.record_restored(&znodes, tree.zxid());
+        restorer.done.counters = folders.iter().map(ZnodePath::to_string).collect();
+    } else {
+        restorer.raise_counters(&folders).await?;
+        restorer.create_all(znodes).await?;
+    }
+
+    restorer.done.restored.sort();
+    Ok(restorer.done)
+}
+
+/// One restore in progress.
+struct Restorer<'a> {
+    node: &'a Node,
+    caller: Caller,
+    deletion: Option<&'a Deletion>,
+    counters: Counters,
+    done: Undone,
+}
+
+impl Restorer<'_> {
+    /// Returns the znodes to create, and reports the others unless they are already as they were.
+    fn select_znodes(&mut self, tree: &Tree, znodes: Vec<DeletedZnode>) -> Vec<DeletedZnode> {
+        let rules = EphemeralRules::new(self.node, self.deletion);
+
+        let mut selected = Vec::new();
+        for znode in znodes {
+            // A policy is replaced only by its predecessor, never by what a client sends.
+            let may_replace = self.deletion.is_some() && policy::at(znode.path.as_str()).is_some();
+            if let Some(current) = tree.get(znode.path.as_str()).filter(|_| !may_replace) {
+                // Comparing with a client's data would let it guess what it may not read.
+                let former = znode.data.as_deref().unwrap_or_default();
+                if self.deletion.is_some() && current.bytes().unwrap_or_default() != former {
+                    self.skip(&znode.path, "it exists again with other data, which was kept");
+                }
+                continue;
+            }
+            if !is_missing(tree, &znode) {
+                continue;
+            }
+
+            if let Some(reason) = rules.reason_to_skip(tree, &znode) {
+                self.skip(&znode.path, &reason);
+            } else if let Some(reason) = reason_to_deny(tree, &self.caller, &znode, self.deletion) {
+                self.fail(&znode.path, &reason);
+            } else {
+                selected.push(znode);
+            }
+        }
+        selected
+    }
+
+    /// Returns the existing folders whose counter has to be raised. Where a counter cannot be
+    /// raised, removes the numbered children from `znodes`, because new ones would collide with them.
+    fn select_counters(&mut self, tree: &Tree, znodes: &mut Vec<DeletedZnode>) -> Vec<ZnodePath> {
+        let mut folders = Vec::new();
+        let mut stuck: BTreeMap<ZnodePath, &str> = BTreeMap::new();
+
+        if tree.has(Feature::RestoredCounters) {
+            // Missing folders get their counter when they are created.
+            let lagging = self.counters.find_lagging(tree, &[]);
+            for path in lagging {
+                let Some(folder) = tree.get(path.as_str()) else { continue };
+                let authority = &self.caller.authority;
+                if folder.ephemeral_owner().is_some() {
+                    continue;
+                }
+
+                if permits(folder.acl(), authority, Perms::CREATE)
+                    && tree.may(authority, path.as_str(), Right::Write)
+                {
+                    folders.push(path);
+                } else {
+                    self.skip(&path, "you may not restore its sequence counter");
+                    stuck.insert(path, "you may not restore the sequence counter of its folder");
+                }
+            }
+        } else {
+            for path in self.counters.find_lagging(tree, znodes) {
+                self.skip(&path, COUNTER_NEEDS_UPGRADE);
+                stuck.insert(path, NUMBER_NEEDS_UPGRADE);
+            }
+        }
+
+        znodes.retain(|znode| {
+            let reason = znode.path.parent().and_then(|parent| stuck.get(&parent));
+            match reason {
+                Some(reason) if self.counters.has_numbered(&znode.path) => {
+                    self.fail(&znode.path, reason);
+                    false
+                }
+                _ => true,
+            }
+        });
+        folders
+    }
+
+    async fn raise_counters(&mut self, folders: &[ZnodePath]) -> Result<(), ServiceError> {
+        for batch in folders.chunks(RESTORED_AT_ONCE_MAX) {
+            let plan = |tree: &Tree| {
+                let existing = batch.iter().filter(|path| tree.get(path.as_str()).is_some());
+                Ok(existing.filter_map(|path| self.counters.raise_op(tree, path)).collect())
+            };
+
+            self.done.zxid = write::change(self.node, &self.caller, plan).await?.0;
+            self.done.counters.extend(batch.iter().map(ZnodePath::to_string));
+        }
+        Ok(())
+    }
+
+    async fn create_all(&mut self, znodes: Vec<DeletedZnode>) -> Result<(), ServiceError> {
+        // Znodes without a session come first, because the others can be below them.
+        let mut by_session: BTreeMap<SessionId, Vec<DeletedZnode>> = BTreeMap::new();
+        for znode in znodes {
+            by_session.entry(znode.session).or_default().push(znode);
+        }
+
+        let mut error: Option<ServiceError> = None;
+        for (session, znodes) in &by_session {
+            for batch in split_into_batches(znodes) {
+                if error.is_none() {
+                    let result = match *session {
+                        SessionId::NONE => self.create(batch).await,
+                        session => self.give_back(session, batch).await,
+                    };
+                    error = result.err();
+                }
+
+                let Some(error) = &error else { continue };
+                if self.done.restored.is_empty() && self.done.counters.is_empty() {
+                    return Err(error.clone());
+                }
+                for znode in batch {
+                    self.fail(&znode.path, &error.reason().message);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates znodes that belong to no session.
+    async fn create(&mut self, znodes: &[DeletedZnode]) -> Result<(), ServiceError> {
+        let plan = |tree: &Tree| Ok(create_ops(tree, znodes, &self.counters));
+        let zxid = write::change(self.node, &self.caller, plan).await?;
+
+        self.record_restored(znodes, zxid);
+        Ok(())
+    }
+
+    fn record_restored(&mut self, znodes: &[DeletedZnode], zxid: Zxid) {
+        self.done.zxid = self.done.zxid.max(zxid.0);
+        self.done.restored.extend(znodes.iter().map(|znode| znode.path.to_string()));
+    }
+
+    /// Reports something that is left out on purpose.
+    fn skip(&mut self, path: &ZnodePath, reason: &str) {
+        let message = reason.to_owned();
+        self.done.refused.push(NotRestored { path: path.to_string(), message, failed: false });
+    }
+
+    /// Reports a znode that should have returned.
+    fn fail(&mut self, path: &ZnodePath, reason: &str) {
+        let message = reason.to_owned();
+        self.done.refused.push(NotRestored { path: path.to_string(), message, failed: true });
+    }
+}
+
+/// Splits znodes into batches that each fit into one transaction.
+fn split_into_batches(znodes: &[DeletedZnode]) -> Vec<&[DeletedZnode]> {
+    let mut batches = Vec::new();
+    let mut start = 0;
+    let mut batch_bytes = 0;
+
+    for (index, znode) in znodes.iter().enumerate() {
+        let bytes = znode.path.as_str().len() + znode.data.as_ref().map_or(0, |data| data.len());
+        let is_full =
+            index - start == RESTORED_AT_ONCE_MAX || batch_bytes + bytes > RESTORED_BYTES_MAX;
+        if is_full && index > start {
+            batches.push(&znodes[start..index]);
+            start = index;
+            batch_bytes = 0;
+        }
+        batch_bytes += bytes;
+    }
+
+    if start < znodes.len() {
+        batches.push(&znodes[start..]);
+    }
+    batches
+}
+
+/// Returns the ops that create the missing znodes and their missing parents, with their counters.
+fn create_ops(tree: &Tree, znodes: &[DeletedZnode], counters: &Counters) -> Vec<Op> {
+    let (mut ops, mut made) = (Vec::new(), BTreeSet::new());
+    for znode in znodes.iter().filter(|znode| is_missing(tree, znode)) {
+        if tree.get(znode.path.as_str()).is_some() {
+            ops.push(Op::Delete { path: znode.path.clone(), version: None });
+        }
+        if znode.data.is_none() && policy::at(znode.path.as_str()).is_some() {
+            continue;
+        }
+        let above = znode.path.self_and_ancestors().skip(1);
+        let missing = above.take_while(|path| tree.get(path).is_none() && !made.contains(*path));
+        let mut missing: Vec<&str> = missing.collect();
+        missing.reverse();
+        // The directories of etcd's keys vanish when they are empty.
+        let is_key = znode.path.key().is_some();
+        let mode = if is_key { CreateMode::Container } else { CreateMode::Persistent };
+        for path in missing {
+            made.insert(path);
+            if let Ok(path) = ZnodePath::parse(path) {
+                ops.push(tree.create_op(&path, None, mode));
+            }
+        }
+        let is_ephemeral = !znode.session.is_none();
+        let block = tree.tombstone_of(&znode.path, znode.data.as_ref(), is_ephemeral, &[]);
+        if let Some(block) = block.filter(|block| made.insert(block.as_str())) {
+            ops.push(Op::Delete { path: block.clone(), version: None });
+        }
+        made.insert(znode.path.as_str());
+        ops.push(Op::Create {
+            parent: znode.path.parent().unwrap_or_else(ZnodePath::root),
+            name: znode.path.name().to_owned(),
+            data: znode.data.clone(),
+            acl: znode.acl.to_vec(),
+            mode: znode.mode,
+        });
+    }
+
+    // In the same transaction, so that no client ever gets a number from the new counter.
+    for path in made.into_iter().filter_map(|path| ZnodePath::parse(path).ok()) {
+        ops.extend(counters.raise_op(tree, &path));
+    }
+    ops
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::testing::{path, put, with_session};
+
+    #[test]
+    fn missing_parents_are_created_once_and_what_exists_is_left_alone() {
+        let (mut tree, _) = with_session();
+        put(&mut tree, SessionId::NONE, "/a/there", "new");
+        let lost = |at: &str| DeletedZnode {
+            path: path(at),
+            data: None,
+            acl: [].into(),
+            mode: CreateMode::Persistent,
+            session: SessionId::NONE,
+        };
+        let all = ["/a/b/c/1", "/a/b/c/2", "/a/there"].map(lost);
+        let created: Vec<String> = create_ops(&tree, &all, &Counters::default())
+            .iter()
+            .map(|op| match op {
+                Op::Create { parent, name, .. } => format!("{parent}/{name}"),
+                other => panic!("{other:?}"),
+            })
+            .collect();
+        assert_eq!(created, ["/a/b", "/a/b/c", "/a/b/c/1", "/a/b/c/2"]);
+    }
+}
