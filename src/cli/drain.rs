@@ -28,9 +28,12 @@ pub struct DrainArgs {
     /// All instances with this metadata. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::pair)]
     pub selector: Vec<(String, String)>,
-    /// Name of the service.
+    /// Name of the service, in any layout.
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
+    /// Namespace of the service. Without it, the default namespace is used.
+    #[arg(long, value_name = "NAME", requires = "service")]
+    pub namespace: Option<String>,
     /// Time after which the instance is removed, even if some consumers were not notified.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "30s")]
     pub deadline: Duration,
@@ -49,6 +52,11 @@ pub struct DrainArgs {
 }
 
 impl DrainArgs {
+    /// Returns a client for the namespace of the service.
+    fn client(&self, context: &Context) -> Client {
+        context.client.in_namespace(self.namespace.as_deref().unwrap_or_default())
+    }
+
     fn drain(&self) -> Drain {
         let deadline_ms = millis(self.deadline);
         let wait = if self.no_wait { "none" } else { "all_subscribers" }.to_owned();
@@ -85,12 +93,13 @@ pub(super) async fn execute(context: &Context, args: DrainArgs) -> Result<(), Cl
 async fn drain(context: &Context, args: &DrainArgs, instance: &str) -> Result<(), CliError> {
     let service = args.service.as_deref();
     // The drain itself explains better what is wrong with the instance. Nodes of earlier versions know no warning.
-    let warning = context.client.drain_warning(service, instance).await;
+    let client = args.client(context);
+    let warning = client.drain_warning(service, instance).await;
     if let Ok(Some(warning)) = warning {
         confirm::confirm(&warning, "Drain it nevertheless?", args.force)?;
     }
     let drain = args.drain();
-    let client = patient(context, args.deadline);
+    let client = patient(&client, args.deadline);
     let done = match service {
         Some(service) => client.drain(service, instance, &drain).await,
         None => client.drain_instance(instance, &drain).await,
@@ -100,9 +109,9 @@ async fn drain(context: &Context, args: &DrainArgs, instance: &str) -> Result<()
 }
 
 /// Returns a client for requests whose answer may wait for this time.
-fn patient(context: &Context, wait: Duration) -> Client {
+fn patient(client: &Client, wait: Duration) -> Client {
     let wait = wait.min(Duration::from_millis(POLL_WAIT_MS_MAX));
-    context.client.with_timeout(context.client.timeout() + wait)
+    client.with_timeout(client.timeout() + wait)
 }
 
 /// Returns the failure of a command on one instance.
@@ -130,16 +139,20 @@ fn silent(done: &Drained) -> String {
 
 /// Announces the drains of all instances first, and waits then.
 async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
-    let trial = context.client.drain_all(&args.selection(true)).await?;
+    let client = args.client(context);
+    let trial = client.drain_all(&args.selection(true)).await?;
     if !trial.unserved.is_empty() {
         let warning = format!("no other instance of {} gets traffic", trial.unserved.join(", "));
         confirm::confirm(&warning, "Drain them nevertheless?", args.force)?;
     }
     let began = Instant::now();
-    let done = context.client.drain_all(&args.selection(false)).await?;
+    let done = client.drain_all(&args.selection(false)).await?;
+    if done.instances.is_empty() && done.refused.is_empty() {
+        explain::warn_no_match(args.service.as_slice(), client.namespace());
+    }
     let progress = stream::iter(&done.instances).map(async |path| {
         let left = args.deadline.saturating_sub(began.elapsed());
-        patient(context, left).drain_progress(path, left).await
+        patient(&client, left).drain_progress(path, left).await
     });
     let mut drained = Vec::new();
     if !args.no_wait {
@@ -172,12 +185,15 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
 }
 
 async fn end(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
-    let client = &context.client;
+    let client = args.client(context);
     let paths = match (&args.instance, &args.service) {
         (Some(instance), Some(service)) => {
             let listed = client.service(service).await;
             let listed = listed.map_err(|error| unknown(error, Some(service), instance))?;
-            let found = listed.providers.into_iter().find(|one| one.id == *instance);
+            let found = listed.providers.into_iter().find(|one| {
+                let etcd_id = one.id.strip_prefix('=').filter(|_| one.layout == "etcd");
+                one.id == *instance || etcd_id == Some(instance)
+            });
             let missing = || local(format!("{service} has no instance {instance}"));
             vec![found.ok_or_else(missing)?.path]
         }
@@ -193,6 +209,9 @@ async fn end(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
             Err(error) if args.instance.is_none() && error.code() == "no_node" => {}
             Err(error) => return Err(error.into()),
         }
+    }
+    if ended.is_empty() {
+        eprintln!("roost: warning: no draining instance matches, so nothing was changed");
     }
     context.output.result(&json!({ "ended": ended }), || {
         ended.iter().map(|path| format!("{path} gets traffic again\n")).collect::<String>()

@@ -106,6 +106,17 @@ fn explain(error: Error, object: &str, better: &dyn Fn(&str) -> Option<String>) 
     CliError::Client(Error::Refused(Refusal { message, ..refusal }))
 }
 
+/// Warns that a command has selected no instance. This is not a failure, so that scripts can repeat
+/// the command.
+pub(super) fn warn_no_match(services: &[String], namespace: &str) {
+    let command = match (services, namespace) {
+        ([service], "") => format!("roost service get {service}"),
+        ([service], _) => format!("roost service get {service} --namespace {namespace}"),
+        _ => "roost services".to_owned(),
+    };
+    eprintln!("roost: warning: no instance matches: `{command}` lists what is registered");
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Error, Refusal, named, session, system, znode};

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::output::CliError;
 use super::parse;
 use super::policy::{self, PolicyCommand};
-use super::{Context, confirm, fleet};
+use super::{Context, confirm, explain, fleet};
+use crate::client::Error;
 use crate::client::model::Deregistration;
 use crate::types::map_of;
 
@@ -29,9 +30,12 @@ pub struct DeregisterArgs {
     /// All registrations with this metadata or these URL parameters. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::pair)]
     pub selector: Vec<(String, String)>,
-    /// Only instances of this service, in roost's layout and the default namespace. Can be repeated.
+    /// Only instances of this service, in any layout. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub service: Vec<String>,
+    /// Namespace of the service. Without it, the default namespace is used.
+    #[arg(long, value_name = "NAME", requires = "service")]
+    pub namespace: Option<String>,
     /// Only registrations whose path matches: `*` stands for one element, `**` at the end for any number.
     #[arg(long)]
     pub pattern: Option<String>,
@@ -50,6 +54,7 @@ pub struct DeregisterArgs {
 }
 
 pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Result<(), CliError> {
+    let client = context.client.in_namespace(args.namespace.as_deref().unwrap_or_default());
     let wish = Deregistration {
         instance: args.instance,
         session: args.session,
@@ -66,18 +71,21 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
     if !wish.dry_run && stdin().is_terminal() {
         let trial = Deregistration { dry_run: true, ..wish.clone() };
         let preview = async {
-            let answer = context.client.deregister_all(&trial).await;
+            let answer = client.deregister_all(&trial).await;
             answer.map(|answer| json!(answer))
         };
         confirm::before(preview, "Remove them nevertheless?", args.force).await?;
     }
-    let mut done = context.client.deregister_all(&wish).await?;
+    let mut done = client.deregister_all(&wish).await?;
     let mut is_partial = wish.session.is_some() && !wish.dry_run && !done.removed.is_empty();
     while is_partial && !done.session_closed {
-        let more = context.client.deregister_all(&wish).await?;
+        let more = client.deregister_all(&wish).await?;
         is_partial = !more.removed.is_empty();
         done.removed.extend(more.removed);
         (done.session_closed, done.zxid) = (more.session_closed, more.zxid);
+    }
+    if done.removed.is_empty() && wish.session.is_none() {
+        explain::warn_no_match(wish.services.as_deref().unwrap_or_default(), client.namespace());
     }
     context.output.result(&done, || {
         let [removed, blocked] = match done.dry_run {
@@ -118,9 +126,12 @@ pub enum OverrideCommand {
 pub struct OverrideArgs {
     /// Name of the override. An existing one with this name is replaced.
     pub name: String,
-    /// Apply to the instances of this service.
+    /// Apply to the instances of this service, in all layouts that it currently uses.
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
+    /// Namespace of the service. Without it, the default namespace is used.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["dubbo", "pattern"])]
+    pub namespace: Option<String>,
     /// Apply to the instances of this Dubbo interface.
     #[arg(long, value_name = "INTERFACE")]
     pub dubbo: Option<String>,
@@ -158,16 +169,16 @@ pub struct OverrideArgs {
 
 impl OverrideArgs {
     fn policy(&self) -> Value {
-        let pattern = match (&self.service, &self.dubbo, &self.pattern) {
-            (Some(service), ..) => format!("/services/{service}/providers/*"),
-            (_, Some(interface), _) => format!("/dubbo/{interface}/providers/*"),
-            (.., pattern) => pattern.clone().unwrap_or_default(),
+        let pattern = match &self.dubbo {
+            Some(interface) => Some(format!("/dubbo/{interface}/providers/*")),
+            None => self.pattern.clone(),
         };
         let texts = |pairs: &[(String, String)]| {
             let all: BTreeMap<String, String> = map_of(pairs.iter().cloned());
             (!all.is_empty()).then_some(all)
         };
         let mut policy = json!({
+            "service": self.service, "namespace": self.namespace,
             "pattern": pattern, "reason": self.reason, "instance": self.instance, "ip": self.ip,
             "selector": texts(&self.selector), "status": self.status, "weight": self.weight,
             "labels": texts(&self.label), "ttl_s": self.ttl,
@@ -179,11 +190,24 @@ impl OverrideArgs {
 
 const OVERRIDES: &str = "overrides";
 
+async fn set_override(context: &Context, mut args: OverrideArgs) -> Result<(), CliError> {
+    let result = policy::set(context, (OVERRIDES, &args.name), &args.policy(), args.force).await;
+
+    // Nodes before version 0.6.0 require a pattern, so they only support roost's own layout.
+    if let Err(CliError::Client(Error::Refused(refusal))) = &result
+        && refusal.message == "pattern: it is missing"
+        && args.namespace.is_none()
+        && let Some(service) = args.service.take()
+    {
+        args.pattern = Some(format!("/services/{service}/providers/*"));
+        return policy::set(context, (OVERRIDES, &args.name), &args.policy(), args.force).await;
+    }
+    result
+}
+
 pub(super) async fn overrides(context: &Context, command: OverrideCommand) -> Result<(), CliError> {
     match command {
-        OverrideCommand::Set(args) => {
-            policy::set(context, (OVERRIDES, &args.name), &args.policy(), args.force).await
-        }
+        OverrideCommand::Set(args) => set_override(context, *args).await,
         OverrideCommand::Ls => {
             policy::execute(context, &PolicyCommand::Ls { kind: Some(OVERRIDES.to_owned()) }).await
         }
@@ -207,7 +231,7 @@ mod tests {
         for (words, policy) in [
             (
                 "--service web --ip 10.0.0.5 --weight 0 --ttl 2h",
-                json!({"pattern": "/services/web/providers/*", "ip": "10.0.0.5", "weight": 0, "ttl_s": 7200}),
+                json!({"service": "web", "ip": "10.0.0.5", "weight": 0, "ttl_s": 7200}),
             ),
             (
                 "--dubbo com.a.Demo --instance 10.0.0.5:20880 --status out_of_service",

@@ -66,6 +66,12 @@ async fn overridden(shell: &Shell) {
     is_no_usage(shell, "override set x --weight 0 --reason r").await;
 }
 
+async fn matches_nothing(shell: &Shell, line: &str) {
+    let ran = shell.run(line).await;
+    assert!(ran.code == 0 && ran.out.is_empty(), "{line}: {ran:?}");
+    assert!(ran.err.contains("no instance matches"), "{line}: {ran:?}");
+}
+
 async fn drained(shell: &Shell) {
     let drain = "drain --service web 10.0.0.6:80 --deadline 1h --reason 'a restart'";
     assert_eq!(shell.ok(drain).await, "0 consumers notified, 0 not yet\n");
@@ -89,7 +95,7 @@ async fn drained(shell: &Shell) {
     assert_eq!(drained, format!("draining {path}: 0 consumers notified, 0 not yet\n"));
     eventually("that it is draining", async || (status().await == "draining").then_some(())).await;
     assert_eq!(shell.ok("drain --selector zone=b --end --reason 'it is back'").await, ended);
-    assert_eq!(shell.ok("drain --ip 10.0.0.99").await, "");
+    matches_nothing(shell, "drain --ip 10.0.0.99").await;
     is_no_usage(shell, "drain --service web").await;
     shell.fails(2, "drain 10.0.0.6:80 --end", &["--service"]).await;
     is_no_usage(shell, "drain --ip 10.0.0.6 --end --no-wait").await;
@@ -111,7 +117,7 @@ async fn taken_out(shell: &Shell, token: &str) {
     let by_label = "deregister --selector zone=b --service web --reason 'the zone is closed'";
     let done = shell.json(by_label).await;
     assert_eq!(done["removed"], json!(["/services/web/providers/10.0.0.6:80"]), "{done}");
-    assert_eq!(shell.ok(&format!("{by_label} --dry-run")).await, "");
+    matches_nothing(shell, &format!("{by_label} --dry-run")).await;
     let opened = shell.json("session open --timeout-ms 600000").await;
     let (session, token) = (opened["session"].as_str().unwrap(), opened["token"].as_str().unwrap());
     let register = |port| format!("service register web --addr 10.0.0.8:{port} --session {token}");

@@ -94,13 +94,25 @@ impl Client {
     /// Deregisters the selected instances in one transaction, and refuses new registrations of them for a while if requested. Errors:
     /// `bad_arguments`, `no_auth` (then nothing is gone).
     pub async fn deregister_all(&self, wish: &Deregistration) -> Result<Deregistered, Error> {
-        self.send(&Call::write(Method::POST, "/v1/deregister").json(wish)).await
+        let body = self.add_namespace(wish)?;
+        self.send(&Call::write(Method::POST, "/v1/deregister").json(&body)).await
     }
 
     /// Drains the selected instances, or only returns what would happen. Does not wait for subscribers. Errors: `bad_arguments`, `no_auth`
     /// (for all of them).
     pub async fn drain_all(&self, wish: &DrainMany) -> Result<DrainedMany, Error> {
-        self.send(&Call::write(Method::POST, "/v1/drains").json(wish)).await
+        let body = self.add_namespace(wish)?;
+        self.send(&Call::write(Method::POST, "/v1/drains").json(&body)).await
+    }
+
+    /// Returns a selection of instances as JSON. Its `services` are in the client's namespace.
+    fn add_namespace(&self, selection: &impl serde::Serialize) -> Result<serde_json::Value, Error> {
+        let mut body =
+            serde_json::to_value(selection).map_err(|err| Error::Invalid(err.to_string()))?;
+        if !self.namespace().is_empty() && body.get("services").is_some() {
+            body["namespace"] = self.namespace().into();
+        }
+        Ok(body)
     }
 
     /// Ends the drain of the instance at this path before its deadline, so that it gets traffic again. Errors: `no_node` if it is not

@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
 use super::policy_trial::{PolicyTested, ReadableTree};
+use super::service_override::{expand, find_additional_parts};
 use super::{
     Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Read, ReadParams, RemoveParams,
     Sent, ServiceError, Url, answer, error, fields, read,
@@ -15,6 +16,7 @@ use crate::blocking::work_on;
 use crate::identity::{called, of_address, superuser};
 use crate::limits::{POLICY_TEST_ZNODES_MAX, TTL_MS_MAX};
 use crate::policy::{self, FieldError, Kind, Mode, Policy, Proposed, Terms};
+use crate::registry;
 use crate::services::operate::{no_traffic, shown_harm, unserved};
 use crate::services::write;
 use crate::tree::{Lifetime, Tree, Znode};
@@ -121,59 +123,123 @@ pub(crate) async fn get_policy(
 
 /// A policy that a client wants to set, completed and checked.
 pub(super) struct PolicyDraft {
+    pub(super) name: String,
     pub(super) policy: Policy,
     pub(super) data: Data,
     ttl_ms: Option<u64>,
-    /// What it does to the registered instances, and possible problems.
-    pub(super) effect: PolicyTested,
 }
 
 impl PolicyDraft {
-    /// Finds out what the policy does to the registered instances, as far as the client may see them. Who may take traffic from instances
-    /// learns from which, even without the permission to list them.
-    pub(super) fn examine(&mut self, server: &HttpServer, authority: &[AclId], name: &str) {
-        let tree = server.node().local();
-        let may_steer = tree.access().covers(authority, &self.policy.pattern, Right::Steer);
-        let registry = [superuser()];
-        let is_override = matches!(self.policy.terms, Terms::Overrides(_));
-        let authority: &[AclId] = if is_override && may_steer { &registry } else { authority };
-        let (effect, is_enforced) = (&mut self.effect, self.policy.mode == Mode::Enforce);
-        match &self.policy.terms {
-            Terms::Overrides(overrides) => {
-                let is_seen =
-                    |tree: &Tree, path: &str| ReadableTree { tree, authority }.of_data(path);
-                let paths = server.node().instances().overridden(&self.policy, is_seen);
-                effect.instances = Some(paths.len());
-                if paths.is_empty() {
-                    let none = "the override applies to no registered instance: GET /v1/services/{name} shows the paths of all";
-                    effect.warnings.push(none.to_owned());
-                }
-                if is_enforced && overrides.take_traffic_away() {
-                    effect.harmed = shown_harm(&tree, authority, &paths).harmed;
-                    effect.unserved = unserved(&effect.harmed);
-                }
-                effect.warnings.extend(effect.unserved.iter().map(|service| no_traffic(service)));
-            }
-            Terms::Admission(_) if is_enforced => {
-                let refused =
-                    refused_by(&ReadableTree { tree: &tree, authority }, name, &self.policy);
-                effect.harmed = shown_harm(&tree, authority, &refused).harmed;
-                let warning = |service: &HarmedService| {
-                    format!(
-                        "the policy refuses instances that are registered now, judged by their addresses: {service}"
-                    )
-                };
-                effect.warnings.extend(effect.harmed.iter().map(warning));
-            }
-            Terms::Probe(probing) if !server.node().instances().may_probe(&probing.networks) => {
-                effect.warnings.push(format!(
-                    "networks: while node {} is the leader, it does not probe these networks, because [probe] networks in its configuration does not include them",
-                    server.node().id()
-                ));
-            }
-            _ => {}
+    fn path(&self, kind: Kind) -> Result<ZnodePath, ServiceError> {
+        Ok(ZnodePath::parse(&policy::path_of(kind, &self.name))?)
+    }
+
+    /// Returns the ops that store the policy at `path`. With `is_new`, they fail if it exists.
+    fn plan(&self, tree: &Tree, path: &ZnodePath, is_new: bool) -> Vec<Op> {
+        let data = self.data.clone();
+        let mode = self.ttl_ms.map_or(CreateMode::Persistent, CreateMode::Ttl);
+        if is_new {
+            return tree.create_ops(path, Some(data), mode);
+        }
+
+        let current_ttl_ms = tree.get(path.as_str()).map(|znode| match znode.lifetime() {
+            Lifetime::Ttl { ttl_ms, .. } => Some(ttl_ms),
+            _ => None,
+        });
+        if current_ttl_ms == Some(self.ttl_ms) {
+            tree.put_ops(path, data)
+        } else {
+            tree.replace_ops(path, data, mode)
         }
     }
+}
+
+/// Returns what a policy does to the registered instances, as far as the client may see them, and
+/// possible problems. Only an override can consist of several `drafts`.
+pub(super) fn examine(
+    server: &HttpServer,
+    authority: &[AclId],
+    drafts: &[PolicyDraft],
+) -> PolicyTested {
+    let mut effect = PolicyTested::default();
+    let Some(PolicyDraft { name, policy, .. }) = drafts.first() else { return effect };
+    let tree = server.node().local();
+    let is_enforced = policy.mode == Mode::Enforce;
+
+    match &policy.terms {
+        Terms::Overrides(overrides) => {
+            let removes_traffic = is_enforced && overrides.take_traffic_away();
+            return examine_override(server, authority, drafts, removes_traffic);
+        }
+        Terms::Admission(_) if is_enforced => {
+            let refused = refused_by(&ReadableTree { tree: &tree, authority }, name, policy);
+            effect.harmed = shown_harm(&tree, authority, &refused).harmed;
+            let warning = |service: &HarmedService| {
+                format!(
+                    "the policy refuses instances that are registered now, judged by their addresses: {service}"
+                )
+            };
+            effect.warnings.extend(effect.harmed.iter().map(warning));
+        }
+        Terms::Probe(probing) if !server.node().instances().may_probe(&probing.networks) => {
+            effect.warnings.push(format!(
+                "networks: while node {} is the leader, it does not probe these networks, because [probe] networks in its configuration does not include them",
+                server.node().id()
+            ));
+        }
+        _ => {}
+    }
+    effect
+}
+
+fn examine_override(
+    server: &HttpServer,
+    authority: &[AclId],
+    drafts: &[PolicyDraft],
+    removes_traffic: bool,
+) -> PolicyTested {
+    let tree = server.node().local();
+
+    // A client that may take traffic from instances learns which ones, even if it may not list them.
+    let may_steer = drafts
+        .iter()
+        .all(|draft| tree.access().covers(authority, &draft.policy.pattern, Right::Steer));
+    let registry = [superuser()];
+    let authority: &[AclId] = if may_steer { &registry } else { authority };
+
+    let is_seen = |tree: &Tree, path: &str| ReadableTree { tree, authority }.of_data(path);
+    let mut paths = Vec::new();
+    for draft in drafts {
+        paths.extend(server.node().instances().overridden(&draft.policy, is_seen));
+    }
+
+    let mut effect = PolicyTested::default();
+    effect.instances = Some(paths.len());
+    if paths.is_empty() {
+        let warning = "the override applies to no registered instance: GET /v1/services/{name} shows the paths of all";
+        effect.warnings.push(warning.to_owned());
+    }
+    if let Some(path) = paths.iter().find(|path| has_fixed_format(&tree, path)) {
+        effect.warnings.push(format!(
+            "the override cannot change {path}, because its layout has no status, weight or labels: use `roost deregister`"
+        ));
+    }
+
+    if removes_traffic {
+        effect.harmed = shown_harm(&tree, authority, &paths).harmed;
+        effect.unserved = unserved(&effect.harmed);
+    }
+    effect.warnings.extend(effect.unserved.iter().map(|service| no_traffic(service)));
+    effect
+}
+
+/// Returns whether the instance at `path` uses a format that cannot express an override.
+fn has_fixed_format(tree: &Tree, path: &ZnodePath) -> bool {
+    let Some((list, _)) = tree.layouts().entry_at(path) else { return false };
+    let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+    registry::instance(&list, path.name(), data).is_ok_and(|instance| {
+        matches!(&*instance.layout, "curator" | "motan" | "kratos" | "serverset")
+    })
 }
 
 /// Returns the instances that could not register again because of an admission policy. Nobody knows the logins of all programs, so their
@@ -204,9 +270,23 @@ fn refused_by(readable: &ReadableTree<'_>, name: &str, policy: &Policy) -> Vec<Z
 
 const TTL_S_MAX: u64 = TTL_MS_MAX / 1000;
 
+/// Returns the policies that a request sets, completed and checked.
+pub(super) async fn prepare_drafts(
+    server: &HttpServer,
+    caller: &Caller,
+    (kind, name): (Kind, &str),
+    fields: Map<String, Value>,
+) -> Result<Vec<PolicyDraft>, ServiceError> {
+    let mut drafts = Vec::new();
+    for (name, fields) in expand(server, kind, name, fields).await? {
+        drafts.push(complete(server, caller, (kind, &name), fields)?);
+    }
+    Ok(drafts)
+}
+
 /// Completes a client's policy: with the time at which it is set, the client's name if `set_by` is missing, and the time at which
 /// it ends if it has a `ttl_s`.
-pub(super) fn complete(
+fn complete(
     server: &HttpServer,
     caller: &Caller,
     (kind, name): (Kind, &str),
@@ -239,8 +319,7 @@ pub(super) fn complete(
     let (policy, data) = parse(kind, fields)?;
     policy::check_sense(kind, name, &data)?;
     policy::check_end(kind, &policy, ttl_ms.is_some())?;
-    let (data, effect) = (Data::new(&data), PolicyTested::default());
-    Ok(PolicyDraft { policy, data, ttl_ms, effect })
+    Ok(PolicyDraft { name: name.to_owned(), policy, data: Data::new(&data), ttl_ms })
 }
 
 /// Reads a policy, and returns the data of its znode. Numbers may be written as text, and words in capitals, as in all requests.
@@ -281,7 +360,7 @@ fn plainer(value: &Value) -> Option<Value> {
 /// Sets a policy, with `ttl_s` for a limited time. From the zxid of the answer on it applies on every node.
 #[utoipa::path(put, path = "/v1/policies/{kind}/{name}", tag = "policies",
     params(("If-None-Match" = Option<String>, Header, description = "`*`: only if no policy of this name is set")),
-    request_body(content = serde_json::Value, description = "The policy. docs/PROTECTION.md explains the fields"),
+    request_body(content = serde_json::Value, description = "The policy. docs/PROTECTION.md explains the fields. An override can have `service` and `namespace` instead of `pattern`"),
     responses((status = 200, description = "The policy is in force", body = PolicySet)))]
 pub(crate) async fn set_policy(
     Url((kind, name)): Url<(String, String)>,
@@ -293,23 +372,32 @@ pub(crate) async fn set_policy(
     let is_new = if_none_match.is_for_new()?;
     let kind = Kind::parse(&kind)?;
     let path = ZnodePath::parse(policy::ROOT)?.child(kind.name())?.child(&name)?;
-    let mut draft = complete(&server, &caller, (kind, &name), body)?;
-    let set = Op::SetData { path: path.clone(), data: Some(draft.data.clone()), version: None };
-    server.node().access().permit(caller.session, &caller.authority, &set)?;
-    work_on(POLICY_TEST_ZNODES_MAX, || draft.examine(&server, &caller.authority, &name));
-    let PolicyDraft { data, ttl_ms, effect, .. } = draft;
+    let drafts = prepare_drafts(&server, &caller, (kind, &name), body).await?;
+
+    let mut paths = Vec::new();
+    for draft in &drafts {
+        let path = draft.path(kind)?;
+        let set = Op::SetData { path: path.clone(), data: Some(draft.data.clone()), version: None };
+        server.node().access().permit(caller.session, &caller.authority, &set)?;
+        paths.push(path);
+    }
+    let effect = work_on(POLICY_TEST_ZNODES_MAX, || examine(&server, &caller.authority, &drafts));
+
     let plan = |tree: &Tree| {
-        let ttl = tree.get(path.as_str()).map(|znode| match znode.lifetime() {
-            Lifetime::Ttl { ttl_ms, .. } => Some(ttl_ms),
-            _ => None,
-        });
-        let (data, mode) = (data.clone(), ttl_ms.map_or(CreateMode::Persistent, CreateMode::Ttl));
-        Ok(write::together(match ttl == Some(ttl_ms) {
-            // If the policy must be new, the tree refuses to create it over a present one.
-            _ if is_new => tree.create_ops(&path, Some(data), mode),
-            true => tree.put_ops(&path, data),
-            false => tree.replace_ops(&path, data, mode),
-        }))
+        let mut ops = Vec::new();
+        for (draft, path) in drafts.iter().zip(&paths) {
+            // Each part creates the missing parents, which must happen only once.
+            let mut part_ops = draft.plan(tree, path, is_new);
+            part_ops.retain(|op| !ops.contains(op));
+            ops.append(&mut part_ops);
+        }
+
+        for path in find_additional_parts(tree, kind, &name) {
+            if !paths.contains(&path) {
+                ops.push(Op::Delete { path, version: None });
+            }
+        }
+        Ok(write::together(ops))
     };
     let settle = error::settle(is_new, &path);
     let (_, zxid) = write::submit_planned(server.node(), &caller, plan, settle).await?;
@@ -334,7 +422,14 @@ pub(crate) async fn remove_policy(
     }
     let path = ZnodePath::parse(&policy::path_of(kind, &name))?;
     let caller = caller.saying(params.reason.as_deref())?;
-    let removed = write::submit(server.node(), caller, Op::Delete { path, version: None }).await;
+
+    let mut paths = vec![path];
+    if kind == Kind::Overrides {
+        paths.extend(find_additional_parts(&server.latest().await?.tree, kind, &name));
+    }
+    let ops = paths.into_iter().map(|path| Op::Delete { path, version: None }).collect();
+
+    let removed = write::submit(server.node(), caller, write::together(ops)).await;
     match removed {
         Ok((_, zxid)) => answer::done(zxid),
         Err(failed) => Err(failed.explained(Code::NoNode, || is_none(kind, &name))),

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use super::policies::{PolicyDraft, complete};
+use super::override_trial::{OverrideChange, changes};
+use super::policies::{PolicyDraft, examine, prepare_drafts};
 use super::protection::ProtectedService;
 use super::{HttpResult, HttpServer, Sent, ServiceError, answer, watch};
 use crate::access::Right;
@@ -133,24 +134,26 @@ pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>)
     }
     let kind = Kind::parse(&body.kind)?;
     let name = body.name.as_deref().unwrap_or("test");
-    let tried = body.policy.map(|fields| complete(&server, &caller, (kind, name), fields));
-    let mut tried = tried.transpose()?;
-    if let Some(wanted) = &mut tried {
-        work_on(POLICY_TEST_ZNODES_MAX, || wanted.examine(&server, &caller.authority, name));
-    }
+    let drafts = match body.policy {
+        Some(fields) => prepare_drafts(&server, &caller, (kind, name), fields).await?,
+        None => Vec::new(),
+    };
+    let mut answer =
+        work_on(POLICY_TEST_ZNODES_MAX, || examine(&server, &caller.authority, &drafts));
     let view = server.latest().await?;
     let tree = &view.tree;
     let readable = ReadableTree { tree, authority: &caller.authority };
     let mut policies: Policies = tree.policies().clone();
-    let mut answer = PolicyTested::default();
-    if let Some(PolicyDraft { policy, data, effect, .. }) = tried {
-        answer = effect;
+    for PolicyDraft { name, policy, data, .. } in drafts {
+        let name = name.as_str();
         let (matches, more, examples) = matched(&readable, &policy.pattern);
-        (answer.matches, answer.more, answer.examples) = (Some(matches), Some(more), examples);
+        *answer.matches.get_or_insert(0) += matches;
+        *answer.more.get_or_insert(false) |= more;
+        answer.examples.extend(examples);
         let set = (&policy, &data);
         let Policy { pattern, mode, terms, .. } = &policy;
         match terms {
-            Terms::Overrides(_) => answer.changes = changes(&readable, name, set)?,
+            Terms::Overrides(_) => answer.changes.extend(changes(&readable, name, set)?),
             Terms::Disconnect { .. } => {
                 answer.sessions = graces(&readable, &with_policy(tree, (kind, name), set)?)
             }
@@ -220,20 +223,7 @@ fn denial_body(denial: Denial) -> DenialBody {
 }
 
 const EXAMPLES_MAX: usize = 10;
-const CONCERNED_MAX: usize = 100;
-
-/// What overrides would change in a znode.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct OverrideChange {
-    /// The path of the znode.
-    path: String,
-    /// `set`, `create` or `delete`.
-    op: &'static str,
-    /// Its present data, as text; null if there are none.
-    before: Option<String>,
-    /// Its data afterwards.
-    after: Option<String>,
-}
+pub(super) const CONCERNED_MAX: usize = 100;
 
 /// How a registration would be read in a layout.
 #[derive(Debug, Serialize, ToSchema)]
@@ -310,7 +300,7 @@ impl ReadableTree<'_> {
 
     /// Returns whether the client may learn about a znode that would be created. A Dubbo rule contains the address of a provider, so
     /// the client must be allowed to list the providers.
-    fn of_created(&self, path: &ZnodePath) -> bool {
+    pub(super) fn of_created(&self, path: &ZnodePath) -> bool {
         match path.as_str().rsplit_once("/configurators") {
             Some((service, _)) => self.of_children(&format!("{service}/providers")),
             None => self.of_name(path.as_str()),
@@ -340,7 +330,7 @@ fn matched(readable: &ReadableTree<'_>, pattern: &Pattern) -> (usize, bool, Vec<
 }
 
 /// Returns the state as it would be with a policy. A policy in the mode `observe` is enforced in it.
-fn with_policy(
+pub(super) fn with_policy(
     tree: &Tree,
     (kind, name): (Kind, &str),
     (policy, data): (&Policy, &Data),
@@ -359,45 +349,6 @@ fn with_policy(
     let mut tried = tree.clone();
     tried.apply(tree.time(), &txn);
     Ok(tried)
-}
-
-/// Returns what overrides would change, as far as the client may see it.
-fn changes(
-    readable: &ReadableTree<'_>,
-    name: &str,
-    wanted: (&Policy, &Data),
-) -> Result<Vec<OverrideChange>, ServiceError> {
-    let tree = readable.tree;
-    let tried = with_policy(tree, (Kind::Overrides, name), wanted)?;
-    let planned = |tree: &Tree| {
-        let ops = node::planned_effects(tree).into_iter().flat_map(|op| match op {
-            Op::Multi(ops) => ops,
-            op => vec![op],
-        });
-        ops.collect::<Vec<Op>>()
-    };
-    // Pending changes of the present policies are not caused by the new one.
-    let anyway = planned(tree);
-    let ops = planned(&tried).into_iter().filter(|op| !anyway.contains(op));
-    let text = |data: &[u8]| String::from_utf8_lossy(data).into_owned();
-    let change = |op| {
-        let (op, path, after) = match op {
-            Op::SetData { path, data, .. } => ("set", path, data),
-            Op::Delete { path, .. } => ("delete", path, None),
-            Op::Create { parent, name, data, .. } => ("create", parent.child(&name).ok()?, data),
-            _ => return None,
-        };
-        let before = tree.get(path.as_str()).and_then(|znode| znode.data());
-        let is_shown = !path.as_str().starts_with("/roost/")
-            && if op == "create" {
-                readable.of_created(&path)
-            } else {
-                readable.of_data(path.as_str())
-            };
-        let (before, after) = (before.map(|data| text(data)), after.map(|data| text(&data)));
-        is_shown.then(|| OverrideChange { path: path.to_string(), op, before, after })
-    };
-    Ok(ops.filter_map(change).take(CONCERNED_MAX).collect())
 }
 
 /// Returns the sessions to which a `disconnect` policy applies. The client must be able to read one of their registrations.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
-use super::ServiceUrl;
+use super::{ServiceUrl, split_namespace};
 use crate::api::{Done, Drain, DrainMany, Drained, DrainedMany};
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, Json, Sent, ServiceError, Url, answer, extract, read,
@@ -68,7 +68,7 @@ pub(crate) async fn drain_provider(
     Asked { server, caller, params }: Asked<DrainParams>,
     Json(body): Json<Drain>,
 ) -> HttpResult {
-    let path = url.provider(&server.node().local())?;
+    let path = url.find_provider(&server, &caller).await?;
     drain(&server, &params, &caller, path, body).await
 }
 
@@ -95,7 +95,7 @@ pub(crate) async fn get_drain(
     Url(url): Url<ServiceUrl>,
     caller: Caller,
 ) -> HttpResult {
-    let path = url.provider(&server.node().local())?;
+    let path = url.find_provider(&server, &caller).await?;
     progress(&server, &caller, &path, 0).await
 }
 
@@ -138,11 +138,24 @@ async fn progress(
     progress_answer(&server.node().local(), &draining, progress)
 }
 
+/// The instances to drain together.
+// This type only describes the body in the OpenAPI document.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct DrainInNamespace {
+    /// The namespace of `services`. Default: the default namespace.
+    namespace: Option<String>,
+    #[serde(flatten)]
+    selection: DrainMany,
+}
+
 /// Drains all selected instances, in any layout.
-#[utoipa::path(post, path = "/v1/drains", tag = "services", request_body = DrainMany,
+#[utoipa::path(post, path = "/v1/drains", tag = "services", request_body = DrainInNamespace,
     responses((status = 200, description = "The instances that are draining, and the refused ones", body = DrainedMany)))]
-pub(crate) async fn drain_many(Sent { server, caller, body }: Sent<DrainMany>) -> HttpResult {
-    let done = operate::drain_many(server.node(), caller, body).await?;
+pub(crate) async fn drain_many(
+    Sent { server, caller, body }: Sent<Map<String, Value>>,
+) -> HttpResult {
+    let (namespace, body) = split_namespace(body)?;
+    let done = operate::drain_many(server.node(), caller, &namespace, body).await?;
     answer::ok(Zxid(done.zxid), &done)
 }
 

@@ -14,14 +14,15 @@ pub(crate) mod subscribers;
 pub(crate) mod versions;
 
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 use utoipa::IntoParams;
 
 use super::error::ServiceError;
-use super::{HttpServer, fields};
+use super::{Caller, HttpServer, extract, fields};
 use crate::api::Registration;
 use crate::registry::own_directory;
-use crate::services::offer::provider_path;
-use crate::tree::Tree;
+use crate::services::operate::find_instance;
 use crate::types::{PathError, ZnodePath};
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -46,8 +47,22 @@ impl ServiceUrl {
         own_directory(&self.namespace, &self.name, "providers")
     }
 
-    fn provider(&self, tree: &Tree) -> Result<ZnodePath, PathError> {
-        provider_path(tree, &self.namespace, &self.name, &self.id)
+    /// Returns the path of the instance that the URL names, in any layout.
+    async fn find_provider(
+        &self,
+        server: &HttpServer,
+        caller: &Caller,
+    ) -> Result<ZnodePath, ServiceError> {
+        let ServiceUrl { namespace, name, id } = self;
+        let tree = server.node().local();
+        let found = find_instance(&tree, &caller.authority, namespace, name, id);
+        if found.as_ref().is_ok_and(|path| tree.get(path.as_str()).is_some()) {
+            return found;
+        }
+
+        // The instance may have just registered through another node.
+        let latest = server.latest().await?;
+        find_instance(&latest.tree, &caller.authority, namespace, name, id)
     }
 
     fn consumer(&self) -> Result<ZnodePath, PathError> {
@@ -75,6 +90,34 @@ async fn check_fields(server: &HttpServer, wanted: &Registration) -> Result<(), 
         }
         _ => Ok(()),
     }
+}
+
+/// Splits the body of a request that selects instances into the namespace of its `services` and
+/// the remaining fields.
+fn split_namespace<T: DeserializeOwned>(
+    mut body: Map<String, Value>,
+) -> Result<(String, T), ServiceError> {
+    let namespace = match body.remove("namespace") {
+        None | Some(Value::Null) => String::new(),
+        Some(Value::String(namespace)) => namespace,
+        Some(other) => {
+            let reason = format!("namespace is {other}: expected a string");
+            return Err(ServiceError::bad_request(reason));
+        }
+    };
+
+    // Ignoring the namespace would select instances in all namespaces.
+    let services = body.get("services");
+    let has_services = services.is_some_and(|services| {
+        !services.is_null() && services.as_array().is_none_or(|names| !names.is_empty())
+    });
+    if !namespace.is_empty() && !has_services {
+        return Err(ServiceError::bad_arguments(
+            "namespace requires services: to select a whole namespace, use a pattern such as /ns/NAME/**",
+        ));
+    }
+
+    Ok((namespace, extract::read(Value::Object(body))?))
 }
 
 /// Returns the namespace of a request. The query or body may only repeat the one that the URL names.

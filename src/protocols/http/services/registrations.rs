@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{ServiceUrl, check_fields};
+use super::{ServiceUrl, check_fields, split_namespace};
 use crate::api::{Deregistered, Deregistration, Done, Registered, Registration};
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Sent, ServiceError, Url, answer,
@@ -167,7 +168,7 @@ pub(crate) async fn deregister_provider(
     asked: Asked<DeregisterParams>,
     if_match: IfMatch,
 ) -> HttpResult {
-    let path = url.provider(&asked.server.node().local())?;
+    let path = url.find_provider(&asked.server, &asked.caller).await?;
     deregister_one(asked, &if_match, path).await
 }
 
@@ -192,10 +193,23 @@ async fn deregister_one(
     answer::done(offer::deregister(server.node(), caller, path, params.force).await?)
 }
 
+/// The registrations to remove.
+// This type only describes the body in the OpenAPI document.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct DeregisterInNamespace {
+    /// The namespace of `services`. Default: the default namespace.
+    namespace: Option<String>,
+    #[serde(flatten)]
+    selection: Deregistration,
+}
+
 /// Removes several registrations in one transaction: registrations of the session itself, or selected ones of any session.
-#[utoipa::path(post, path = "/v1/deregister", tag = "services", request_body = Deregistration,
+#[utoipa::path(post, path = "/v1/deregister", tag = "services", request_body = DeregisterInNamespace,
     responses((status = 200, description = "The registrations have been removed", body = Deregistered)))]
-pub(crate) async fn deregister(Sent { server, caller, body }: Sent<Deregistration>) -> HttpResult {
-    let done = operate::deregister_many(server.node(), caller, body).await?;
+pub(crate) async fn deregister(
+    Sent { server, caller, body }: Sent<Map<String, Value>>,
+) -> HttpResult {
+    let (namespace, body) = split_namespace(body)?;
+    let done = operate::deregister_many(server.node(), caller, &namespace, body).await?;
     answer::ok(Zxid(done.zxid), &done)
 }

@@ -1,23 +1,16 @@
 //! Operators remove registrations of any session, and may keep the instances from registering again.
 
-use std::str::FromStr;
-
-use serde_json::json;
-
+use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone};
 use crate::access::Right;
 use crate::api::{Deregistered, Deregistration, ProviderName};
-use crate::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX, MULTI_OPS_MAX};
+use crate::limits::{DEREGISTER_ZNODES_MAX, MULTI_OPS_MAX};
 use crate::node::{Consistency, Node};
-use crate::policy::{Pattern, Target};
 use crate::registry::own_directory;
 use crate::services::offer::not_deregistered;
 use crate::services::operate::{Harm, Which, check_endable, end_others, shown_harm};
 use crate::services::{Caller, ServiceError, write};
-use crate::traffic::{TOMBSTONES, Tombstone};
-use crate::tree::{Tree, Znode};
-use crate::types::{
-    Code, CreateMode, Data, Failure, Op, PathError, Reply, SessionId, ZnodePath, Zxid,
-};
+use crate::tree::Tree;
+use crate::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
 
 /// How often to look again for instances that registered while the tombstones were created, or to retry if others change the
 /// same tombstones.
@@ -28,9 +21,11 @@ const ROUNDS_MAX: usize = 6;
 const REMOVED_AT_ONCE_MAX: usize = 4 * DEREGISTER_ZNODES_MAX;
 
 /// Removes several registrations in one transaction: named ones of the caller's session, or selected ones of any session.
+/// `namespace` applies to `body.services`.
 pub(crate) async fn deregister_many(
     node: &Node,
     caller: Caller,
+    namespace: &str,
     mut body: Deregistration,
 ) -> Result<Deregistered, ServiceError> {
     let named = body.providers.take();
@@ -48,7 +43,7 @@ pub(crate) async fn deregister_many(
     let caller = caller.saying(body.reason.as_deref())?;
     match named {
         Some(named) => own(node, &caller, &named, &body).await,
-        None => selected(node, &caller, &RemovalRequest::new(body)?).await,
+        None => selected(node, &caller, RemovalRequest::new(namespace, body)?).await,
     }
 }
 
@@ -158,231 +153,14 @@ fn others_interfere() -> ServiceError {
     ServiceError::busy("other clients keep changing the same tombstones: retry", 50)
 }
 
-/// Returns the path of the tombstone that keeps this registration from coming back.
-fn tombstone(path: &ZnodePath) -> Result<ZnodePath, PathError> {
-    Tombstone::Path(path.clone()).path()
-}
-
-/// For how long removed instances cannot register again.
-#[derive(Debug)]
-struct Block {
-    ms: u64,
-    reason: String,
-}
-
-impl Block {
-    fn new(body: &Deregistration) -> Result<Option<Block>, ServiceError> {
-        let Some(ms) = body.block_ms else { return Ok(None) };
-        if !(1..=BLOCK_MS_MAX).contains(&ms) {
-            let why = format!("block_ms is {ms}: it must be 1 to {BLOCK_MS_MAX}");
-            return Err(ServiceError::bad_arguments(why));
-        }
-        Ok(Some(Block { ms, reason: body.reason.clone().unwrap_or_default() }))
-    }
-
-    fn ops(
-        &self,
-        tree: &Tree,
-        tombstones: &[ZnodePath],
-        now_ms: u64,
-    ) -> Result<Vec<Op>, PathError> {
-        if tombstones.is_empty() {
-            return Ok(Vec::new());
-        }
-        let parent = ZnodePath::parse(TOMBSTONES)?;
-        let mut ops = tree.missing([&parent]);
-        let note = json!({
-            "reason": self.reason,
-            "set_at_ms": now_ms,
-            "expires_at_ms": now_ms.saturating_add(self.ms),
-        });
-        let data = Data::new(note.to_string().as_bytes());
-        for path in tombstones {
-            // The TTL of a znode cannot change, so an older tombstone is replaced.
-            if tree.get(path.as_str()).is_some() {
-                ops.push(Op::Delete { path: path.clone(), version: None });
-            }
-            ops.push(tree.create_op(path, Some(data.clone()), CreateMode::Ttl(self.ms)));
-        }
-        Ok(ops)
-    }
-}
-
-/// Which registrations to remove.
-#[derive(Debug)]
-enum RegistrationFilter {
-    Path(ZnodePath),
-    Id(String),
-    Session(SessionId),
-    Instances(Target),
-}
-
-#[derive(Debug)]
-struct RemovalRequest {
-    wanted: RegistrationFilter,
-    /// Only registrations that match one of these patterns; if empty, all.
-    scope: Vec<Pattern>,
-    block: Option<Block>,
-    reason: String,
-    dry_run: bool,
-}
-
-impl RemovalRequest {
-    fn new(body: Deregistration) -> Result<RemovalRequest, ServiceError> {
-        let block = Block::new(&body)?;
-        let is_narrowed = body.services.is_some() || body.pattern.is_some();
-        let scope = scope(body.services, body.pattern)?;
-        let Deregistration { instance, session, ip, selector, dry_run, .. } = body;
-        let wanted = if let Some(session) = session {
-            if is_narrowed {
-                let why = "services and pattern cannot be combined with session, because a session is closed as a whole";
-                return Err(ServiceError::bad_arguments(why));
-            }
-            RegistrationFilter::Session(
-                SessionId::from_str(&session).map_err(ServiceError::bad_arguments)?,
-            )
-        } else if let Some(ip) = ip {
-            // Also an IPv6 address in brackets without a port, as in a URL.
-            let bare = ip.trim().strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
-            let bare = bare.unwrap_or(ip.trim());
-            RegistrationFilter::Instances(Target::at(bare).ok_or_else(|| {
-                ServiceError::bad_arguments(format!(
-                    "ip is {ip:?}: expected an IP address, with or without a port"
-                ))
-            })?)
-        } else if let Some(labels) = selector {
-            if labels.is_empty() {
-                return Err(ServiceError::bad_arguments(
-                    "selector is empty, which would select everything",
-                ));
-            }
-            RegistrationFilter::Instances(Target::Selector(labels))
-        } else {
-            match instance.unwrap_or_default() {
-                path if path.starts_with('/') => RegistrationFilter::Path(ZnodePath::parse(&path)?),
-                id if id.is_empty() => {
-                    return Err(ServiceError::bad_arguments("instance is empty"));
-                }
-                id => RegistrationFilter::Id(id),
-            }
-        };
-        let reason = body.reason.unwrap_or_default();
-        Ok(RemovalRequest { wanted, scope, block, reason, dry_run })
-    }
-
-    /// Returns the selected registrations, sorted by path. Cost: O(ephemerals), except for a path or a session.
-    fn candidates(&self, tree: &Tree) -> Result<Vec<(ZnodePath, Zxid)>, ServiceError> {
-        let chosen = |path: &ZnodePath| {
-            let znode = tree.get(path.as_str())?;
-            self.means(tree, path, znode).then(|| (path.clone(), znode.stat().czxid))
-        };
-        let mut found: Vec<_> = match &self.wanted {
-            RegistrationFilter::Path(path) => chosen(path).into_iter().collect(),
-            RegistrationFilter::Session(session) => {
-                tree.ephemerals(*session).filter_map(chosen).collect()
-            }
-            _ => {
-                let all = tree.sessions().flat_map(|(_, session)| session.ephemerals());
-                all.filter_map(chosen).take(DEREGISTER_ZNODES_MAX + 1).collect()
-            }
-        };
-        let is_session = matches!(self.wanted, RegistrationFilter::Session(_));
-        if is_session && self.block.is_some() && found.len() > DEREGISTER_ZNODES_MAX {
-            let why = format!(
-                "the session has {} registrations, and block_ms can block at most {DEREGISTER_ZNODES_MAX}: leave it out",
-                found.len()
-            );
-            return Err(ServiceError::bad_arguments(why));
-        }
-        if !is_session && found.len() > DEREGISTER_ZNODES_MAX {
-            let why = format!(
-                "the request selects more than {DEREGISTER_ZNODES_MAX} registrations: add services or a pattern to select fewer"
-            );
-            return Err(ServiceError::bad_arguments(why));
-        }
-        found.sort();
-        Ok(found)
-    }
-
-    fn means(&self, tree: &Tree, path: &ZnodePath, znode: &Znode) -> bool {
-        let in_scope = |scope: &Pattern| scope.matches(path.as_str());
-        if !self.scope.is_empty() && !self.scope.iter().any(in_scope) {
-            return false;
-        }
-        let claimed = || tree.layouts().claim(path.as_str(), znode.bytes());
-        match &self.wanted {
-            RegistrationFilter::Path(_) | RegistrationFilter::Session(_) => true,
-            // Without a scope, other znodes than registrations may have this name.
-            RegistrationFilter::Id(id) => {
-                path.name() == id && (!self.scope.is_empty() || claimed().is_some())
-            }
-            RegistrationFilter::Instances(target) => {
-                claimed().is_some_and(|claim| target.selects(path.as_str(), &claim))
-            }
-        }
-    }
-
-    /// Returns the tombstones that keep these instances from registering again.
-    fn tombstones(&self, candidates: &[(ZnodePath, Zxid)]) -> Result<Vec<ZnodePath>, ServiceError> {
-        if self.block.is_none() {
-            return Ok(Vec::new());
-        }
-        let paths = match &self.wanted {
-            RegistrationFilter::Instances(Target::Address(host, port)) => {
-                let everywhere = [Pattern::parse("/**").map_err(ServiceError::bad_arguments)?];
-                let scope = if self.scope.is_empty() { &everywhere[..] } else { &self.scope };
-                let (host, port) = (host.clone(), *port);
-                let one = |scope: &Pattern| {
-                    Tombstone::Address { host: host.clone(), port, scope: scope.clone() }.path()
-                };
-                scope.iter().map(one).collect::<Result<Vec<_>, _>>()?
-            }
-            // Even if nothing is registered there now.
-            RegistrationFilter::Path(path) => vec![tombstone(path)?],
-            _ => candidates.iter().map(|(path, _)| tombstone(path)).collect::<Result<_, _>>()?,
-        };
-        Ok(paths)
-    }
-
-    /// Returns the op that does everything in this state of the tree.
-    fn op(
-        &self,
-        tree: &Tree,
-        candidates: Vec<(ZnodePath, Zxid)>,
-        tombstones: &[ZnodePath],
-        now_ms: u64,
-    ) -> Result<Op, ServiceError> {
-        let mut ops = match &self.block {
-            Some(block) => block.ops(tree, tombstones, now_ms)?,
-            None => Vec::new(),
-        };
-        ops.push(Op::Deregister { candidates });
-        Ok(Op::Multi(ops))
-    }
-}
-
-fn scope(
-    services: Option<Vec<String>>,
-    pattern: Option<String>,
-) -> Result<Vec<Pattern>, ServiceError> {
-    let mut scope = Vec::new();
-    for service in services.into_iter().flatten() {
-        let providers = own_directory("", &service, "providers")?;
-        scope.push(Pattern::parse(&format!("{providers}/*")).map_err(ServiceError::bad_arguments)?);
-    }
-    if let Some(pattern) = pattern {
-        scope.push(Pattern::parse(&pattern).map_err(ServiceError::bad_arguments)?);
-    }
-    Ok(scope)
-}
-
 /// Returns the registrations that a request would remove, as far as the caller may read them.
 pub(super) async fn selected_by(
     node: &Node,
     caller: &Caller,
+    namespace: &str,
     body: Deregistration,
 ) -> Result<Vec<ZnodePath>, ServiceError> {
-    let wish = RemovalRequest::new(body)?;
+    let wish = RemovalRequest::new(namespace, body)?;
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
     let candidates = wish.candidates(&tree)?.into_iter().map(|(path, _)| path);
     let may_read = |path: &ZnodePath| tree.may(&caller.authority, path.as_str(), Right::Read);
@@ -394,12 +172,13 @@ pub(super) async fn selected_by(
 async fn selected(
     node: &Node,
     caller: &Caller,
-    wish: &RemovalRequest,
+    mut wish: RemovalRequest,
 ) -> Result<Deregistered, ServiceError> {
     if matches!(wish.wanted, RegistrationFilter::Session(session) if session != caller.session) {
         node.access().permit_at(caller.session, &caller.authority, "/", Right::Operate)?;
     }
     let mut view = node.read(Consistency::Linearizable, Zxid(0)).await?;
+    wish.resolve_services(&view.tree)?;
     if let RegistrationFilter::Session(session) = wish.wanted {
         check_endable(&view.tree, caller, session)?;
     }

@@ -108,9 +108,11 @@ fn within(name: &str, value: u64, max: u64) -> Result<u64, ServiceError> {
 const AT_ONCE: usize = 16;
 
 /// Drains all selected instances separately, because some layouts cannot show that an instance is leaving.
+/// `namespace` applies to `body.services`.
 pub(crate) async fn drain_many(
     node: &Node,
     caller: Caller,
+    namespace: &str,
     body: DrainMany,
 ) -> Result<DrainedMany, ServiceError> {
     let DrainMany { instances, ip, selector, services, pattern, deadline_ms, reason, dry_run } =
@@ -127,7 +129,7 @@ pub(crate) async fn drain_many(
             // The same registrations as for a deregistration.
             let selection =
                 Deregistration { ip, selector, services, pattern, ..Deregistration::default() };
-            selected_by(node, &caller, selection).await?
+            selected_by(node, &caller, namespace, selection).await?
         }
     };
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;

@@ -1,0 +1,291 @@
+//! A checked request to deregister: which registrations it selects, and which blocks it sets.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use serde_json::json;
+
+use super::listed::{
+    has_id, is_list_entry, is_registration, list_patterns, list_registrations, match_children,
+};
+use crate::api::Deregistration;
+use crate::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX};
+use crate::policy::{Pattern, Target};
+use crate::registry::own_directory;
+use crate::services::ServiceError;
+use crate::traffic::{TOMBSTONES, Tombstone};
+use crate::tree::{Tree, Znode};
+use crate::types::{CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
+
+/// Returns the path of the tombstone that keeps this registration from coming back.
+pub(super) fn tombstone(path: &ZnodePath) -> Result<ZnodePath, PathError> {
+    Tombstone::Path(path.clone()).path()
+}
+
+/// For how long removed instances cannot register again.
+#[derive(Debug)]
+pub(super) struct Block {
+    pub(super) ms: u64,
+    reason: String,
+}
+
+impl Block {
+    pub(super) fn new(body: &Deregistration) -> Result<Option<Block>, ServiceError> {
+        let Some(ms) = body.block_ms else { return Ok(None) };
+        if !(1..=BLOCK_MS_MAX).contains(&ms) {
+            let why = format!("block_ms is {ms}: it must be 1 to {BLOCK_MS_MAX}");
+            return Err(ServiceError::bad_arguments(why));
+        }
+        Ok(Some(Block { ms, reason: body.reason.clone().unwrap_or_default() }))
+    }
+
+    pub(super) fn ops(
+        &self,
+        tree: &Tree,
+        tombstones: &[ZnodePath],
+        now_ms: u64,
+    ) -> Result<Vec<Op>, PathError> {
+        if tombstones.is_empty() {
+            return Ok(Vec::new());
+        }
+        let parent = ZnodePath::parse(TOMBSTONES)?;
+        let mut ops = tree.missing([&parent]);
+        let note = json!({
+            "reason": self.reason,
+            "set_at_ms": now_ms,
+            "expires_at_ms": now_ms.saturating_add(self.ms),
+        });
+        let data = Data::new(note.to_string().as_bytes());
+        for path in tombstones {
+            // The TTL of a znode cannot change, so an older tombstone is replaced.
+            if tree.get(path.as_str()).is_some() {
+                ops.push(Op::Delete { path: path.clone(), version: None });
+            }
+            ops.push(tree.create_op(path, Some(data.clone()), CreateMode::Ttl(self.ms)));
+        }
+        Ok(ops)
+    }
+}
+
+/// Which registrations to remove.
+#[derive(Debug)]
+pub(super) enum RegistrationFilter {
+    Path(ZnodePath),
+    Id(String),
+    Session(SessionId),
+    Instances(Target),
+}
+
+#[derive(Debug)]
+pub(super) struct RemovalRequest {
+    pub(super) wanted: RegistrationFilter,
+    namespace: String,
+    services: Vec<String>,
+    /// The request's pattern, and the directories of its services in roost's own layout. Every
+    /// registration there is in scope, even one that cannot be parsed.
+    patterns: Vec<Pattern>,
+    /// The directories of the services in all layouts, where a block applies.
+    service_patterns: Vec<Pattern>,
+    pub(super) block: Option<Block>,
+    pub(super) reason: String,
+    pub(super) dry_run: bool,
+}
+
+impl RemovalRequest {
+    pub(super) fn new(
+        namespace: &str,
+        body: Deregistration,
+    ) -> Result<RemovalRequest, ServiceError> {
+        let block = Block::new(&body)?;
+        let is_narrowed = body.services.is_some() || body.pattern.is_some();
+        let services = body.services.unwrap_or_default();
+        let patterns = parse_patterns(namespace, &services, body.pattern)?;
+        let Deregistration { instance, session, ip, selector, dry_run, .. } = body;
+        let wanted = if let Some(session) = session {
+            if is_narrowed {
+                let why = "services and pattern cannot be combined with session, because a session is closed as a whole";
+                return Err(ServiceError::bad_arguments(why));
+            }
+            RegistrationFilter::Session(
+                SessionId::from_str(&session).map_err(ServiceError::bad_arguments)?,
+            )
+        } else if let Some(ip) = ip {
+            // Also an IPv6 address in brackets without a port, as in a URL.
+            let bare = ip.trim().strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
+            let bare = bare.unwrap_or(ip.trim());
+            RegistrationFilter::Instances(Target::at(bare).ok_or_else(|| {
+                ServiceError::bad_arguments(format!(
+                    "ip is {ip:?}: expected an IP address, with or without a port"
+                ))
+            })?)
+        } else if let Some(labels) = selector {
+            if labels.is_empty() {
+                return Err(ServiceError::bad_arguments(
+                    "selector is empty, which would select everything",
+                ));
+            }
+            RegistrationFilter::Instances(Target::Selector(labels))
+        } else {
+            match instance.unwrap_or_default() {
+                path if path.starts_with('/') => RegistrationFilter::Path(ZnodePath::parse(&path)?),
+                id if id.is_empty() => {
+                    return Err(ServiceError::bad_arguments("instance is empty"));
+                }
+                id => RegistrationFilter::Id(id),
+            }
+        };
+        let reason = body.reason.unwrap_or_default();
+        Ok(RemovalRequest {
+            wanted,
+            namespace: namespace.to_owned(),
+            services,
+            patterns,
+            service_patterns: Vec::new(),
+            block,
+            reason,
+            dry_run,
+        })
+    }
+
+    /// Looks up the directories of the services. This must happen before the removal, because an
+    /// etcd service disappears with its last instance.
+    pub(super) fn resolve_services(&mut self, tree: &Tree) -> Result<(), ServiceError> {
+        for service in &self.services {
+            self.service_patterns.extend(list_patterns(tree, &self.namespace, service)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the selected registrations, sorted by path. Cost: O(ephemerals), except for a path or a session.
+    pub(super) fn candidates(&self, tree: &Tree) -> Result<Vec<(ZnodePath, Zxid)>, ServiceError> {
+        let listed: BTreeSet<ZnodePath> = self
+            .services
+            .iter()
+            .flat_map(|service| list_registrations(tree, &self.namespace, service))
+            .collect();
+        let chosen = |path: &ZnodePath| {
+            let znode = tree.get(path.as_str())?;
+            let is_selected = self.selects(tree, path, znode, listed.contains(path));
+            is_selected.then(|| (path.clone(), znode.stat().czxid))
+        };
+
+        let mut found: Vec<_> = match &self.wanted {
+            RegistrationFilter::Path(path) => chosen(path).into_iter().collect(),
+            RegistrationFilter::Session(session) => {
+                tree.ephemerals(*session).filter_map(chosen).collect()
+            }
+            _ => {
+                let ephemerals = tree.sessions().flat_map(|(_, session)| session.ephemerals());
+                let unlisted = ephemerals.filter(|path| !listed.contains(*path));
+                let all = listed.iter().chain(unlisted);
+                all.filter_map(chosen).take(DEREGISTER_ZNODES_MAX + 1).collect()
+            }
+        };
+        let is_session = matches!(self.wanted, RegistrationFilter::Session(_));
+        if is_session && self.block.is_some() && found.len() > DEREGISTER_ZNODES_MAX {
+            let why = format!(
+                "the session has {} registrations, and block_ms can block at most {DEREGISTER_ZNODES_MAX}: leave it out",
+                found.len()
+            );
+            return Err(ServiceError::bad_arguments(why));
+        }
+        if !is_session && found.len() > DEREGISTER_ZNODES_MAX {
+            let why = format!(
+                "the request selects more than {DEREGISTER_ZNODES_MAX} registrations: add services or a pattern to select fewer"
+            );
+            return Err(ServiceError::bad_arguments(why));
+        }
+        found.sort();
+        Ok(found)
+    }
+
+    /// Returns whether the request selects a znode. `is_listed` is true if one of the requested
+    /// services lists the znode.
+    fn selects(&self, tree: &Tree, path: &ZnodePath, znode: &Znode, is_listed: bool) -> bool {
+        let is_narrowed = !self.services.is_empty() || !self.patterns.is_empty();
+        let pattern = self.patterns.iter().find(|pattern| pattern.matches(path.as_str()));
+        if is_narrowed && !is_listed && pattern.is_none() {
+            return false;
+        }
+
+        let claim = || match pattern {
+            Some(pattern) => tree.selected_claim(path, znode, pattern),
+            None => tree.instance_claim(path, znode),
+        };
+        match &self.wanted {
+            RegistrationFilter::Session(_) => true,
+            RegistrationFilter::Path(_) => is_registration(tree, path, znode),
+            RegistrationFilter::Id(id) if !has_id(path, id) => false,
+            RegistrationFilter::Id(_) => {
+                claim().is_some() || (is_narrowed && is_list_entry(tree, path, znode))
+            }
+            RegistrationFilter::Instances(target) => {
+                claim().is_some_and(|claim| target.selects(path.as_str(), &claim))
+            }
+        }
+    }
+
+    /// Returns the tombstones that keep these instances from registering again.
+    pub(super) fn tombstones(
+        &self,
+        candidates: &[(ZnodePath, Zxid)],
+    ) -> Result<Vec<ZnodePath>, ServiceError> {
+        if self.block.is_none() {
+            return Ok(Vec::new());
+        }
+        let paths = match &self.wanted {
+            RegistrationFilter::Instances(Target::Address(host, port)) => {
+                let mut scopes: Vec<Pattern> = Vec::new();
+                for pattern in self.patterns.iter().chain(&self.service_patterns) {
+                    if !scopes.contains(pattern) {
+                        scopes.push(pattern.clone());
+                    }
+                }
+                if scopes.is_empty() {
+                    scopes.push(Pattern::parse("/**").map_err(ServiceError::bad_arguments)?);
+                }
+
+                let one = |scope| Tombstone::Address { host: host.clone(), port: *port, scope };
+                scopes.into_iter().map(|scope| one(scope).path()).collect::<Result<Vec<_>, _>>()?
+            }
+            // Even if nothing is registered there now.
+            RegistrationFilter::Path(path) => vec![tombstone(path)?],
+            _ => candidates.iter().map(|(path, _)| tombstone(path)).collect::<Result<_, _>>()?,
+        };
+        Ok(paths)
+    }
+
+    /// Returns the op that does everything in this state of the tree.
+    pub(super) fn op(
+        &self,
+        tree: &Tree,
+        candidates: Vec<(ZnodePath, Zxid)>,
+        tombstones: &[ZnodePath],
+        now_ms: u64,
+    ) -> Result<Op, ServiceError> {
+        let mut ops = match &self.block {
+            Some(block) => block.ops(tree, tombstones, now_ms)?,
+            None => Vec::new(),
+        };
+        ops.push(Op::Deregister { candidates });
+        Ok(Op::Multi(ops))
+    }
+}
+
+/// Returns the value of [`RemovalRequest::patterns`].
+fn parse_patterns(
+    namespace: &str,
+    services: &[String],
+    pattern: Option<String>,
+) -> Result<Vec<Pattern>, ServiceError> {
+    let mut patterns = Vec::new();
+
+    // Only other layouts, such as etcd's, allow a slash in the name of a service.
+    for service in services.iter().filter(|service| !service.contains('/')) {
+        patterns.push(match_children(&own_directory(namespace, service, "providers")?)?);
+    }
+    if let Some(pattern) = pattern {
+        patterns.push(Pattern::parse(&pattern).map_err(ServiceError::bad_arguments)?);
+    }
+    Ok(patterns)
+}
