@@ -1,6 +1,9 @@
 //! Keys of etcd that have a lease, and their copies.
 //!
 //! A value has no place for a mark. So all copies have the same lease, and no other key has it.
+//!
+//! Locks and election candidates are not copied. A copy could not exclude anyone on the other side
+//! in time, and it would block the lock there after its holder has released it.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -11,7 +14,8 @@ use super::registry::{
     mark_of,
 };
 use crate::client::{Error, Servers};
-use crate::types::map_of;
+use crate::registry::{EntryRole, Layouts, StoredEntry};
+use crate::types::{SessionId, ZnodePath, map_of};
 
 const PROTOCOL: &str = "etcd";
 
@@ -36,6 +40,21 @@ impl Etcd {
         let all = json!({ "key": first, "range_end": first });
         Ok(instances(&self.0.ask_etcd(&["kv", "range"], all).await?))
     }
+
+    /// Puts a copy without a condition. If a client has just put the same key, restores that key.
+    async fn put_unconditionally(&self, key: String, value: Value) -> Result<(), Error> {
+        let put = json!({ "key": key, "value": value, "lease": COPIES, "prev_kv": true });
+        let response = self.0.ask_etcd(&["kv", "put"], put).await?;
+
+        let replaced = &response["prev_kv"];
+        if replaced.is_object() && replaced["lease"] != COPIES {
+            let value = replaced["value"].as_str().unwrap_or_default();
+            let lease = replaced["lease"].as_str().unwrap_or("0");
+            let put = json!({ "key": key, "value": value, "lease": lease });
+            self.0.ask_etcd(&["kv", "put"], put).await?;
+        }
+        Ok(())
+    }
 }
 
 impl Registry for Etcd {
@@ -46,6 +65,9 @@ impl Registry for Etcd {
     fn change<'a>(&'a self, name: &'a MirroredName, change: CopyChange) -> RegistryAnswer<'a> {
         let key = BASE64_STANDARD.encode(&name.1);
         let txn = match change {
+            CopyChange::Register(copy) if needs_plain_put(&name.1, &copy) => {
+                return Box::pin(self.put_unconditionally(key, copy));
+            }
             CopyChange::Register(copy) => {
                 let put =
                     json!([{ "request_put": { "key": key, "value": copy, "lease": COPIES } }]);
@@ -68,6 +90,34 @@ impl Registry for Etcd {
     }
 }
 
+/// Returns whether roost would take an instance for a lock if a conditional transaction created it.
+/// This applies to formats that contain only an address, such as go-zero's.
+fn needs_plain_put(key: &str, base64_value: &Value) -> bool {
+    let Ok(path) = ZnodePath::of_key(key.as_bytes()) else { return false };
+    let Ok(value) = BASE64_STANDARD.decode(base64_value.as_str().unwrap_or_default()) else {
+        return false;
+    };
+
+    // Only the presence of a lease matters, not its id.
+    let owner = SessionId(u64::MAX);
+    let plain =
+        StoredEntry { path: path.as_str(), data: Some(&value), owner, is_conditional: false };
+    let conditional = StoredEntry { is_conditional: true, ..plain };
+
+    let layouts = Layouts::default().with_keys(true);
+    layouts.role(&plain) == EntryRole::Instance && layouts.role(&conditional) != EntryRole::Instance
+}
+
+/// Returns whether a key is a lock or a candidate of etcd's Lock and Election services, or of Go's
+/// `concurrency` package. They name the key after its lease in hexadecimal.
+fn is_lock(key: &str, decimal_lease: &str) -> bool {
+    let Ok(lease) = decimal_lease.parse::<i64>() else { return false };
+    let name = key.rsplit('/').next().unwrap_or(key);
+
+    // go-zero names its instances after the lease too, but in decimal.
+    name == format!("{lease:x}") && name != decimal_lease
+}
+
 /// Returns the condition that a key is a copy.
 fn is_copy(key: &str) -> Value {
     json!({ "key": key, "target": "LEASE", "lease": COPIES })
@@ -85,6 +135,7 @@ fn instances(answer: &Value) -> Instances {
             COPIES => MirroredInstance { mark: Some(mark), copy: None },
             // Nobody would delete the copy after the end of the mirror.
             "" => MirroredInstance::default(),
+            lease if is_lock(&key, lease) => MirroredInstance::default(),
             _ => MirroredInstance { mark: None, copy: Some((value, mark)) },
         };
         Some(((KEY.to_owned(), key), instance))
@@ -135,6 +186,28 @@ mod tests {
         assert_eq!((plan.renew, plan.remove), (vec![name("shop/1")], vec![name("shop/4")]));
         let back = Plan::new(&new, &old, &mut Doubt::default(), 0);
         assert_eq!(back.register, [(name("shop/5"), "".into())]);
+    }
+
+    #[test]
+    fn locks_and_candidates_are_not_copied() {
+        let old = read(&[
+            (b"lock/1267", "", Some("4711")),
+            (b"election/1267", "10.0.0.1:80", Some("4711")),
+            (b"shop/4711", "10.0.0.1:80", Some("4711")),
+        ]);
+
+        let plan = Plan::new(&old, &read(&[]), &mut Doubt::default(), 0);
+        let copied: Vec<&str> = plan.register.iter().map(|((_, key), _)| key.as_str()).collect();
+        assert_eq!(copied, ["shop/4711"]);
+    }
+
+    #[test]
+    fn only_a_bare_address_is_copied_without_a_condition() {
+        let is_plain = |key, value| needs_plain_put(key, &BASE64_STANDARD.encode(value).into());
+
+        assert!(is_plain("shop/4711", "10.0.0.1:80"));
+        assert!(!is_plain("shop/a", r#"{"Op":0,"Addr":"10.0.0.1:80"}"#));
+        assert!(!is_plain("locks/job", "10.0.0.1:80"));
     }
 
     #[test]
