@@ -9,20 +9,25 @@ use reqwest::Url;
 use roost::client::model::Cluster as Status;
 use serde_json::{Value, json};
 
+use crate::etcd::Etcd;
 use crate::harness::{Node, Ports, Process, ROOST, eventually, roost};
 
 const SECRET: &str = "a secret of the compatibility check";
 /// Name and password `super:test`.
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 /// The commit of each released version, with what its program dumps of the state in its data directory.
-const RELEASES: [(&str, &str); 4] = [
+const RELEASES: [(&str, &str); 5] = [
     ("c0e616a", "tree: zxid=89 digest=16087f8230277de2 znodes=94\n"),
     ("d0b1f91", "tree: zxid=95 digest=a6a6ebf5204d0b7d znodes=102\n"),
     ("4e27f13", "tree: zxid=102 digest=b4ae85a5fbcef6f2 znodes=113\n"),
     ("fbeb49c", "tree: zxid=106 digest=b6ad9fb4b2813d77 znodes=126\n"),
+    ("eed0aaf", "tree: zxid=120 digest=033e9a26cd042d3f znodes=148\n"),
 ];
 /// Znodes that a restored cluster writes again: the record of the last backup, its parent, and the members.
 const NOT_RESTORED: [&str; 3] = ["/roost", "/roost/backup", "/zookeeper/config"];
+
+/// Subtrees that a running node rewrites by itself.
+const REWRITTEN: [&str; 2] = ["/roost/nacos", "/roost/incidents"];
 
 /// Returns the path of a file in `tests/released`.
 fn file(name: &str) -> String {
@@ -80,7 +85,12 @@ async fn has_the_znodes_of(release: &str, node: &Node, except: &[&str]) {
     let written = fs::read_to_string(file(&format!("{release}.tree.json"))).unwrap();
     let written: BTreeMap<String, Value> = serde_json::from_str(&written).unwrap();
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
-    for (path, expected) in written.iter().filter(|(path, _)| !except.contains(&path.as_str())) {
+    for (path, expected) in &written {
+        let is_rewritten = REWRITTEN.iter().any(|top| path.starts_with(top));
+        if is_rewritten || except.contains(&path.as_str()) {
+            continue;
+        }
+
         let znode = shown(&http, node, "znodes", path).await;
         let acl = &shown(&http, node, "acl", path).await["acl"];
         let (data, encoding, stat) = (&znode["data"], &znode["encoding"], &znode["stat"]);
@@ -121,7 +131,7 @@ async fn a_data_directory_of_each_released_version_opens_whole_and_its_session_l
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_a_released_version_is_restored_whole() {
-    let releases = ["d0b1f91", "4e27f13", "fbeb49c"];
+    let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf"];
     let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
     for (release, encrypted) in backups {
         let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
@@ -141,12 +151,14 @@ async fn a_backup_of_a_released_version_is_restored_whole() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_protocols_show_what_is_in_a_released_data_directory_as_before() {
-    for release in ["4e27f13", "fbeb49c"] {
+    for release in ["4e27f13", "fbeb49c", "eed0aaf"] {
         let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
         let mut node = Node::new(1, dir.path(), &ports);
         node.secret = SECRET.to_owned();
-        let [eureka, consul, nacos] = [2, 3, 4].map(|place| ports.get(place));
-        for (protocol, port) in [("eureka", eureka), ("consul", consul), ("nacos", nacos)] {
+        let [eureka, consul, nacos, etcd] = [2, 3, 4, 5].map(|place| ports.get(place));
+        for (protocol, port) in
+            [("eureka", eureka), ("consul", consul), ("nacos", nacos), ("etcd", etcd)]
+        {
             node.more += &format!("[{protocol}]\nlisten = \"127.0.0.1:{port}\"\n");
         }
         unpack(release, &node);
@@ -158,6 +170,7 @@ async fn the_protocols_show_what_is_in_a_released_data_directory_as_before() {
                 "eureka" => in_eureka(eureka, &expected).await,
                 "consul" => in_consul(consul, &expected).await,
                 "nacos" => in_nacos(nacos, &expected).await,
+                "etcd" => in_etcd(etcd, &expected).await,
                 _ => in_nacos_configuration(nacos, &expected).await,
             };
             assert_eq!(found, expected, "{release}");
@@ -223,6 +236,19 @@ async fn in_nacos_configuration(port: u16, expected: &Value) -> Value {
     json!({
         "protocol": "nacos configuration", "namespace": namespace, "group": group, "entry": entry,
         "content": content,
+    })
+}
+
+async fn in_etcd(port: u16, expected: &Value) -> Value {
+    let etcd = Etcd { port };
+    let response = etcd.call("kv/range", json!({ "key": expected["key"] })).await;
+
+    // The gateway omits fields that are empty or zero.
+    let found = &response["kvs"][0];
+    json!({
+        "protocol": "etcd", "key": found["key"], "value": found["value"].as_str().unwrap_or(""),
+        "create_revision": found["create_revision"], "mod_revision": found["mod_revision"],
+        "version": found["version"], "lease": found["lease"].as_str().unwrap_or("0"),
     })
 }
 

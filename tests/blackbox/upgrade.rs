@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 
 use crate::harness::{Cluster, Node, Ports, ROOST, eventually, roost};
 use crate::mistakes::watch_losses;
+use crate::mixed_versions::{undo_reports_the_lost_counter, use_registry};
 use crate::released::{program, start};
 use crate::zookeeper::ZooKeeper;
 
@@ -102,19 +103,19 @@ async fn progress(workers: &[Worker]) {
     .await;
 }
 
-fn zk_port(ports: &Ports, node: &Node) -> u16 {
+pub(crate) fn zk_port(ports: &Ports, node: &Node) -> u16 {
     ports.get(10 + u16::try_from(node.id).unwrap())
 }
 
-fn etcd_port(cluster: &Cluster, place: usize) -> u16 {
+pub(crate) fn etcd_port(cluster: &Cluster, place: usize) -> u16 {
     cluster.ports.get(20 + u16::try_from(place).unwrap())
 }
 
 pub(crate) fn run(cluster: &mut Cluster, place: usize, program: &Path) {
     let port = zk_port(&cluster.ports, &cluster.nodes[place]);
     let mut more = format!("[zk]\nlisten = \"127.0.0.1:{port}\"\n");
-    if program == Path::new(ROOST) {
-        // Released versions do not know it.
+    if program == Path::new(ROOST) || program.iter().any(|part| part == "eed0aaf") {
+        // Earlier versions do not know it.
         more += &format!("[etcd]\nlisten = \"127.0.0.1:{}\"\n", etcd_port(cluster, place));
     }
     start(&mut cluster.nodes[place], program, &more);
@@ -233,6 +234,39 @@ async fn a_rolling_upgrade_is_no_error_to_clients_and_raises_the_feature_level_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_of_0_5_and_later_agree_on_locks_drains_and_overrides() {
+    let Some(released) = program("eed0aaf") else { return };
+    let mut cluster = cluster_of(&released).await;
+    raised(&cluster, 4).await;
+    let client = cluster.client_from(0).with_timeout(CALL_TIMEOUT);
+    client.create(&Create { path: "/up".into(), ..Create::default() }).await.unwrap();
+    let load = Arc::new(Load::default());
+    let workers = work(&cluster, &load, 1);
+
+    // Each round leaves a drain, an override and held locks behind for the next one. Nodes are
+    // upgraded from the first, so both versions lead while the cluster is mixed.
+    for (round, (upgraded, leader)) in
+        [(None, 0), (Some(0), 0), (None, 2), (Some(1), 2), (None, 1)].into_iter().enumerate()
+    {
+        if let Some(place) = upgraded {
+            replace(&mut cluster, place, Path::new(ROOST), &load, &workers).await;
+        }
+
+        let _paused = load.gate.write().await;
+        use_registry(&cluster, round, leader).await;
+        cluster.agree().await;
+        assert_eq!(client.cluster().await.unwrap().feature_level, 4);
+    }
+    undo_reports_the_lost_counter(&cluster.nodes[0]).await;
+
+    replace(&mut cluster, 2, Path::new(ROOST), &load, &workers).await;
+    raised(&cluster, FEATURE_LEVEL_MAX).await;
+    finish(&client, &load, workers).await;
+    use_registry(&cluster, 5, 0).await;
+    cluster.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_upgrade_from_0_4_costs_no_provider() {
     an_upgrade_costs_no_provider("fbeb49c", 3).await;
 }
@@ -332,7 +366,7 @@ async fn a_node_that_does_not_know_the_level_cannot_join(cluster: &Cluster, rele
     old.up().await;
     let refused = cluster.client_from(0).add_learner(&member(cluster, &old)).await.unwrap_err();
     let why = refused.to_string();
-    assert!(why.contains("node 4") && why.contains("run roost 0.5.0 or later"), "{why}");
+    assert!(why.contains("node 4") && why.contains("run roost 0.6.0 or later"), "{why}");
     let status = old.client().impatient().cluster().await.unwrap();
     assert_eq!(status.cluster_id, None, "it was not asked to belong");
 }

@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use roost::jute::{ConnectRequest, Create, PathWatch, Request, Response, WriteOp};
+use roost::jute::{ConnectRequest, Create, PathVersion, PathWatch, Request, Response, WriteOp};
 use roost::types::SessionId;
 use roost::zk_client::Connection;
 use tokio::time::sleep;
 
 /// Time between two attempts to connect.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Flags for [`ZooKeeper::create_with`].
+pub(crate) const EPHEMERAL: i32 = 1;
+pub(crate) const SEQUENTIAL: i32 = 2;
 
 pub(crate) struct ZooKeeper {
     /// The ports of the servers. The client is connected to the first.
@@ -58,6 +62,22 @@ impl ZooKeeper {
         let create = Create::open(path, b"", i32::from(is_ephemeral));
         let answer = self.ask(&Request::Write(WriteOp::Create(create))).await;
         answer.expect("the connection lasts");
+    }
+
+    /// Creates a znode with ZooKeeper's `flags`, and returns its path with any sequence number.
+    pub(crate) async fn create_with(&mut self, path: &str, data: &str, flags: i32) -> String {
+        let create = Create::open(path, data.as_bytes(), flags);
+        match self.ask(&Request::Write(WriteOp::Create(create))).await {
+            Some(Response::Path(path)) => path,
+            other => panic!("a path was expected: {other:?}"),
+        }
+    }
+
+    /// Deletes a znode, and returns whether it existed. Panics if the connection is lost.
+    pub(crate) async fn delete(&mut self, path: &str) -> bool {
+        let delete = WriteOp::Delete(PathVersion { path: path.to_owned(), version: -1 });
+        let (_, response) = self.connection.ask(&Request::Write(delete)).await.unwrap();
+        response.is_ok()
     }
 
     /// Sets the data of a znode that has this version, once.

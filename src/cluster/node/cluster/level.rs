@@ -398,7 +398,7 @@ mod tests {
         let Err(Error::Refused(why)) = node.cluster().add_learner(member(2)).await else {
             panic!()
         };
-        assert!(why.contains("node 2 at 2:1") && why.contains("run roost 0.5.0"), "{why}");
+        assert!(why.contains("node 2 at 2:1") && why.contains("run roost 0.6.0"), "{why}");
         // The cluster is open, so only clients on the machine of a member learn what answers there.
         for (client, learns) in [("10.0.0.9", false), ("1", true)] {
             let refused = node.cluster().add_learner_for(client, member(2)).await;

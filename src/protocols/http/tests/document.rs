@@ -143,7 +143,7 @@ async fn answers_are_what_the_document_promises() {
 }
 
 /// Each operation of the latest release, with its parameters and the fields of its requests and answers.
-const RELEASED: &str = include_str!("../../../../tests/released/fbeb49c.api.txt");
+const RELEASED: &str = include_str!("../../../../tests/released/eed0aaf.api.txt");
 
 #[tokio::test]
 async fn everything_that_was_released_is_still_described() {

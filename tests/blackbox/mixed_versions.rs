@@ -1,0 +1,137 @@
+//! What clients and operators do during the rolling upgrade from version 0.5.0, whose rules for
+//! locks, drains and overrides differ from those of feature level 5.
+
+use serde_json::json;
+
+use crate::etcd::{Etcd, encode};
+use crate::harness::{Cluster, Node, Shell, eventually};
+use crate::upgrade::{etcd_port, zk_port};
+use crate::zookeeper::{EPHEMERAL, SEQUENTIAL, ZooKeeper};
+
+/// The value of a lock that version 0.5.0 takes for an instance.
+const HOLDER: &str = r#"{"host":"192.0.2.9","port":80}"#;
+
+/// Makes the node at index `leader` the leader, then uses locks, elections, instances, drains and
+/// overrides through every node. Each `round` uses its own names.
+pub(crate) async fn use_registry(cluster: &Cluster, round: usize, leader: usize) {
+    let shell = Shell { endpoints: cluster.endpoints() };
+    eventually("the chosen leader", async || {
+        if cluster.leader().await == leader {
+            return Some(());
+        }
+        shell.run(&format!("transfer --to {}", cluster.nodes[leader].id)).await;
+        None
+    })
+    .await;
+
+    let mut expiring = Vec::new();
+    for (place, node) in cluster.nodes.iter().enumerate() {
+        let name = format!("r{round}n{place}");
+        let etcd = Etcd { port: etcd_port(cluster, place) };
+
+        contend_in_etcd(&etcd, &name).await;
+        steer_etcd_instances(&etcd, node, &name).await;
+        expiring.push(abandon_session(cluster, node, &name).await);
+    }
+
+    // Expiry is where the versions differ most. Either may keep the session, but both must agree.
+    let client = cluster.client_from(0);
+    for session in expiring {
+        eventually("an expired or suspect session", async || {
+            let suspect = format!("/roost/suspects/{session}");
+            let is_suspect = client.get(&suspect, client.reads()).await.is_ok();
+            let has_ended = client
+                .session(&session)
+                .await
+                .is_err_and(|error| error.is("no_node") || error.is("session_expired"));
+            (is_suspect || has_ended).then_some(())
+        })
+        .await;
+    }
+}
+
+/// Acquires locks and wins elections with the services and with the recipes of client libraries.
+async fn contend_in_etcd(etcd: &Etcd, name: &str) {
+    let lease = etcd.grant().await;
+    let lock = json!({ "name": encode(&format!("{name}-lock")), "lease": lease });
+    let key = etcd.call("lock/lock", lock.clone()).await["key"].clone();
+    etcd.call("lock/unlock", json!({ "key": key })).await;
+    etcd.call("lock/lock", lock).await;
+
+    let election = encode(&format!("{name}-election"));
+    let campaign =
+        json!({ "name": election, "lease": lease, "value": encode("http://192.0.2.9:80") });
+    etcd.call("election/campaign", campaign).await;
+
+    assert!(etcd.put_if_absent(&format!("{name}-npm/{lease}"), "192.0.2.9:80", &lease).await);
+    assert!(etcd.put_if_absent(&format!("{name}-jobs/job"), HOLDER, &lease).await);
+    assert!(!etcd.put_if_absent(&format!("{name}-jobs/job"), HOLDER, &etcd.grant().await).await);
+}
+
+/// Registers three instances, drains the first and overrides the second.
+async fn steer_etcd_instances(etcd: &Etcd, node: &Node, service: &str) {
+    let shell = Shell { endpoints: node.endpoint() };
+    let lease = etcd.grant().await;
+    let register = async |id: u8| {
+        etcd.put(&format!("{service}/{id}"), &format!("192.0.2.{id}:80"), &lease).await;
+    };
+    let expect_visible = async |ids: &[u8]| {
+        let expected: Vec<String> = ids.iter().map(|id| format!("{service}/{id}")).collect();
+        let what = format!("{expected:?} at node {}", node.id);
+        eventually(&what, async || (etcd.list(service).await == expected).then_some(())).await;
+    };
+    for id in 1..=3 {
+        register(id).await;
+    }
+
+    let drain = format!("drain /etcd/{service}/=1");
+    let set_override = format!(
+        "override set {service} --pattern /etcd/{service}/* --ip 192.0.2.2 --status out_of_service --reason r --force"
+    );
+    shell.ok(&format!("{drain} --deadline 1h --no-wait")).await;
+    shell.ok(&set_override).await;
+    expect_visible(&[3]).await;
+
+    shell.ok(&format!("{drain} --end")).await;
+    shell.ok(&format!("override rm {service}")).await;
+    expect_visible(&[1, 2, 3]).await;
+
+    shell.ok(&format!("{drain} --deadline 1h --no-wait")).await;
+    shell.ok(&set_override).await;
+    register(1).await;
+    register(2).await;
+    expect_visible(&[3]).await;
+}
+
+/// Opens a short session that holds a lock and an overridden instance, and returns its id. The
+/// client then disappears.
+async fn abandon_session(cluster: &Cluster, node: &Node, name: &str) -> String {
+    let shell = Shell { endpoints: node.endpoint() };
+    let service = format!("{name}-zk");
+    shell.ok(&format!("create -p /services/{service}/providers")).await;
+    shell.ok(&format!("create -p /locks/{name}")).await;
+    shell.ok(&format!("override set {service} --service {service} --weight 7 --reason r")).await;
+
+    let mut client = ZooKeeper::connect(vec![zk_port(&cluster.ports, node)], 4_000).await;
+    client.create_with(&format!("/services/{service}/providers/a"), HOLDER, EPHEMERAL).await;
+    client.create_with(&format!("/locks/{name}/n-"), HOLDER, EPHEMERAL | SEQUENTIAL).await;
+    client.session().to_string()
+}
+
+/// Checks that an upgraded node of a mixed cluster restores data, but no numbered znode that new
+/// ones would collide with.
+pub(crate) async fn undo_reports_the_lost_counter(node: &Node) {
+    let shell = Shell { endpoints: node.endpoint() };
+    shell.ok("create -p /mixed/config blue").await;
+    shell.ok("create /mixed/queue").await;
+    for _ in 0..3 {
+        shell.ok("create --sequential /mixed/queue/n- message").await;
+    }
+    shell.ok("rm /mixed/queue/n-0000000000").await;
+    shell.ok("rm -r /mixed").await;
+
+    let ran = shell.run("undo /mixed").await;
+    assert!(ran.code == 1 && ran.err.contains("every member runs roost 0.6.0"), "{ran:?}");
+    assert_eq!(shell.ok("get /mixed/config").await.trim(), "blue");
+    assert_eq!(shell.ok("ls /mixed/queue").await, "[]\n");
+}

@@ -1,0 +1,57 @@
+//! A cluster of one node with the ZooKeeper and etcd listeners enabled.
+
+use roost::client::ReadOptions;
+
+use crate::etcd::Etcd;
+use crate::harness::{Cluster, Shell, roost_with};
+use crate::zookeeper::ZooKeeper;
+
+const ZK_PORT_INDEX: u16 = 10;
+const ETCD_PORT_INDEX: u16 = 20;
+const SESSION_TIMEOUT_MS: i32 = 60_000;
+
+pub(crate) struct TestNode {
+    pub(crate) cluster: Cluster,
+    pub(crate) shell: Shell,
+    pub(crate) etcd: Etcd,
+}
+
+impl TestNode {
+    pub(crate) async fn start() -> TestNode {
+        let cluster = Cluster::planned(1..=1, |node, ports| {
+            for (protocol, index) in [("zk", ZK_PORT_INDEX), ("etcd", ETCD_PORT_INDEX)] {
+                node.more +=
+                    &format!("[{protocol}]\nlisten = \"127.0.0.1:{}\"\n", ports.get(index));
+            }
+        })
+        .await;
+
+        let shell = Shell { endpoints: cluster.endpoints() };
+        let etcd = Etcd { port: cluster.ports.get(ETCD_PORT_INDEX) };
+        TestNode { cluster, shell, etcd }
+    }
+
+    /// Opens a new ZooKeeper session.
+    pub(crate) async fn connect(&self) -> ZooKeeper {
+        ZooKeeper::connect(vec![self.cluster.ports.get(ZK_PORT_INDEX)], SESSION_TIMEOUT_MS).await
+    }
+
+    pub(crate) async fn exists(&self, path: &str) -> bool {
+        match self.cluster.client_from(0).get(path, ReadOptions::Linearizable).await {
+            Ok(_) => true,
+            Err(error) if error.is("no_node") => false,
+            Err(error) => panic!("{path}: {error}"),
+        }
+    }
+
+    /// Makes a backup and returns its file.
+    pub(crate) async fn back_up(&self) -> String {
+        let file = self.cluster.dir.path().join("backup").display().to_string();
+        let data_dir = self.cluster.nodes[0].data_dir().display().to_string();
+
+        let env = [("ROOST_DATA_DIR", data_dir.as_str())];
+        let ran = roost_with(&self.shell.endpoints, &env, &["backup", &file]).await;
+        assert_eq!(ran.code, 0, "{ran:?}");
+        file
+    }
+}
