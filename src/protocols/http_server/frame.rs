@@ -12,15 +12,19 @@ const HEAD_BYTES: usize = 5;
 pub(crate) enum FrameError {
     /// The message has so many bytes, and may have fewer.
     TooLong { length: usize, max: usize },
-    /// It is compressed.
-    Compressed,
+}
+
+/// A message as a client has sent it.
+pub(crate) struct WireMessage {
+    pub(crate) bytes: Bytes,
+    pub(crate) is_compressed: bool,
 }
 
 /// Takes the first message if all of it has arrived. It may have `max` bytes.
 pub(crate) fn take_message(
     arrived: &mut BytesMut,
     max: usize,
-) -> Result<Option<Bytes>, FrameError> {
+) -> Result<Option<WireMessage>, FrameError> {
     let Some((mut head, rest)) = arrived.split_at_checked(HEAD_BYTES) else {
         return Ok(None);
     };
@@ -28,19 +32,17 @@ pub(crate) fn take_message(
     if length > max {
         return Err(FrameError::TooLong { length, max });
     }
-    if is_compressed {
-        return Err(FrameError::Compressed);
-    }
     if rest.len() < length {
         return Ok(None);
     }
     arrived.advance(HEAD_BYTES);
-    let message = arrived.split_to(length).freeze();
-    if length > COPIED_BYTES_MAX {
-        // What follows would keep the memory of the whole message, for as long as the client stays.
+    let bytes = arrived.split_to(length).freeze();
+    // The rest of the buffer would keep all of its memory for as long as the call lasts. Copying
+    // only a rest that is shorter than the message keeps the cost of a burst linear.
+    if arrived.is_empty() || length > COPIED_BYTES_MAX && arrived.len() <= length {
         *arrived = BytesMut::from(&arrived[..]);
     }
-    Ok(Some(message))
+    Ok(Some(WireMessage { bytes, is_compressed }))
 }
 
 /// A message in parts, which other messages can share.

@@ -13,7 +13,8 @@ pub(crate) fn check(stream: &[u8]) {
         arrived.extend_from_slice(piece);
         loop {
             match take_message(&mut arrived, GRPC_MESSAGE_BYTES_MAX) {
-                Ok(Some(message)) => messages.push(message),
+                Ok(Some(message)) if message.is_compressed => return,
+                Ok(Some(message)) => messages.push(message.bytes),
                 Ok(None) => break,
                 Err(_) => return,
             }
@@ -35,7 +36,7 @@ mod tests {
         let long = Parts::from(Bytes::from(vec![7; 100_000])).framed().concat();
         for rest in [&b""[..], b"rest"] {
             let mut arrived = BytesMut::from(&[&long[..], rest].concat()[..]);
-            let message = take_message(&mut arrived, 100_000).unwrap().unwrap();
+            let message = take_message(&mut arrived, 100_000).unwrap().unwrap().bytes;
             assert_eq!((message.len(), &arrived[..]), (100_000, rest));
             assert!(message.is_unique());
         }

@@ -4,6 +4,7 @@
 //! and returns [`unary`] or [`stream`]. For methods that do not exist, the fallback of the router is [`unknown`].
 
 use std::convert::Infallible;
+use std::io::Read;
 use std::time::Duration;
 
 use axum::body::{Body, BodyDataStream};
@@ -12,6 +13,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::{Bytes, BytesMut};
+use flate2::read::MultiGzDecoder;
 use futures::{Stream, StreamExt, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -20,6 +22,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::frame::{FrameError, take_message};
 use super::http2::Connection;
+use super::read_ahead::ReadAheadError;
 use crate::fair_limit::Permit;
 use crate::identity::Peer;
 use crate::limits::{GRPC_MESSAGE_BYTES_MAX, HTTP_BODY_MS_MAX};
@@ -30,6 +33,7 @@ pub(crate) use super::frame::Parts;
 const CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// What the text of a status must not contain as it is, besides characters outside ASCII.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
@@ -87,9 +91,6 @@ impl From<FrameError> for Status {
                 let why = format!("the message has {length} bytes: at most {max}");
                 Status::new(Code::ResourceExhausted, why)
             }
-            FrameError::Compressed => {
-                Status::new(Code::Unimplemented, "the message is compressed: send it as it is")
-            }
         }
     }
 }
@@ -104,6 +105,8 @@ pub(super) fn is_call(headers: &HeaderMap) -> bool {
 pub(crate) struct Messages {
     body: BodyDataStream,
     is_grpc: bool,
+    /// Whether compressed messages use gzip, the only supported encoding.
+    uses_gzip: bool,
     /// The largest message that it may send, in bytes.
     message_bytes_max: usize,
     /// What has arrived and was not returned yet.
@@ -121,6 +124,7 @@ impl Messages {
         Messages {
             body: body.into_data_stream(),
             is_grpc: is_call(&parts.headers),
+            uses_gzip: parts.headers.get(ENCODING).is_some_and(|encoding| encoding == "gzip"),
             message_bytes_max: GRPC_MESSAGE_BYTES_MAX,
             unread: BytesMut::new(),
             due: None,
@@ -133,6 +137,12 @@ impl Messages {
         Messages { message_bytes_max, ..self }
     }
 
+    /// Returns the message of a unary call, which must arrive within [`HTTP_BODY_MS_MAX`].
+    pub(crate) async fn only(&mut self) -> Result<Bytes, Status> {
+        self.due = Some(Instant::now() + Duration::from_millis(HTTP_BODY_MS_MAX));
+        Ok(self.next().await?.unwrap_or_default())
+    }
+
     /// Returns the next message, or `None` if the client sends no more. Waits for it as long as necessary, but not for the rest of one that
     /// has begun. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
@@ -141,11 +151,18 @@ impl Messages {
                 "this is a method of gRPC: its requests have the content type application/grpc";
             return Err(Status::new(Code::InvalidArgument, why));
         }
+
+        // The caller is done with the previous message, which may have been decompressed.
+        self.release_memory();
+
         loop {
             if let Some(message) = take_message(&mut self.unread, self.message_bytes_max)? {
                 self.due = None;
-                self.room.iter_mut().for_each(|room| room.set(0));
-                return Ok(Some(message));
+                self.release_memory();
+                if message.is_compressed {
+                    return self.decompress(&message.bytes).map(Some);
+                }
+                return Ok(Some(message.bytes));
             }
             if !self.unread.is_empty() {
                 let patience = Duration::from_millis(HTTP_BODY_MS_MAX);
@@ -158,20 +175,65 @@ impl Messages {
                 })?,
             };
             match piece {
-                Some(Ok(piece)) => self.add(&piece)?,
+                Some(Ok(piece)) => {
+                    self.reserve_memory(piece.len())?;
+                    self.unread.extend_from_slice(&piece);
+                }
+                Some(Err(error)) => return Err(read_failure(error)),
                 None if self.unread.is_empty() => return Ok(None),
-                _ => return Err(Status::new(Code::Cancelled, "the client has left")),
+                None => return Err(client_left()),
             }
         }
     }
 
-    fn add(&mut self, piece: &[u8]) -> Result<(), Status> {
-        if self.room.as_mut().is_some_and(|room| !room.grow(piece.len())) {
+    /// Decompresses a message. The result stays charged to the client until the next message is
+    /// read, because it can be a thousand times larger than what the client has sent.
+    fn decompress(&mut self, compressed: &[u8]) -> Result<Bytes, Status> {
+        if !self.uses_gzip {
+            let reason = "unsupported message encoding: use gzip or no compression";
+            return Err(Status::new(Code::Unimplemented, reason));
+        }
+
+        let max = self.message_bytes_max;
+        let mut message = Vec::new();
+        let mut decoder = MultiGzDecoder::new(compressed).take(max as u64 + 1);
+        if let Err(error) = decoder.read_to_end(&mut message) {
+            let reason = format!("cannot decompress the message: {error}");
+            return Err(Status::new(Code::InvalidArgument, reason));
+        }
+        if message.len() > max {
+            let reason = format!("the decompressed message has more than {max} bytes");
+            return Err(Status::new(Code::ResourceExhausted, reason));
+        }
+
+        self.reserve_memory(message.len())?;
+        Ok(message.into())
+    }
+
+    fn reserve_memory(&mut self, bytes: usize) -> Result<(), Status> {
+        if self.room.as_mut().is_some_and(|room| !room.grow(bytes)) {
             return Err(Status::no_room());
         }
-        self.unread.extend_from_slice(piece);
         Ok(())
     }
+
+    /// Releases the memory of the messages that have been returned.
+    fn release_memory(&mut self) {
+        if let Some(room) = &mut self.room {
+            room.set(self.unread.len());
+        }
+    }
+}
+
+fn read_failure(error: axum::Error) -> Status {
+    match error.into_inner().downcast_ref() {
+        Some(ReadAheadError::OutOfMemory) => Status::no_room(),
+        _ => client_left(),
+    }
+}
+
+fn client_left() -> Status {
+    Status::new(Code::Cancelled, "the client has left")
 }
 
 /// Returns the answer to a call with one message, or with none if the call has failed.
@@ -228,6 +290,7 @@ mod tests {
 
     use super::*;
     use crate::fair_limit::FairLimit;
+    use crate::http_server::packed::gzip;
     use crate::http_server::{Http2, Served, refused, serve};
     use crate::node::Node;
 
@@ -251,6 +314,30 @@ mod tests {
             messages.push(String::from_utf8(bytes.split_to(length).to_vec()).unwrap());
         }
         (messages, status)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_unary_call_times_out_if_its_message_never_arrives() {
+        let body = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
+        let request = Request::post("/").header(CONTENT_TYPE, CONTENT).body(body).unwrap();
+
+        let status = Messages::of(request).only().await.unwrap_err();
+        assert_eq!(status.code, Code::DeadlineExceeded);
+    }
+
+    #[tokio::test]
+    async fn gzip_messages_are_decompressed_up_to_the_size_limit() {
+        async fn receive(compressed: &[u8]) -> Result<Bytes, Code> {
+            let mut body = framed(compressed);
+            body[0] = 1;
+            let request = Request::post("/").header(CONTENT_TYPE, CONTENT).header(ENCODING, "gzip");
+            let mut messages = Messages::of(request.body(body.into()).unwrap()).up_to(1_000);
+            messages.only().await.map_err(|status| status.code)
+        }
+
+        assert_eq!(receive(&gzip(&[7; 1_000])).await, Ok(vec![7; 1_000].into()));
+        assert_eq!(receive(&gzip(&[7; 1_001])).await, Err(Code::ResourceExhausted));
+        assert_eq!(receive(b"not gzip").await, Err(Code::InvalidArgument));
     }
 
     #[tokio::test]
@@ -312,7 +399,7 @@ mod tests {
             ("Echo", cut.clone(), "1 the client has left"),
             ("Upper", cut, "1 the client has left"),
             ("Echo", long, "8 the message has 4278190080 bytes: at most 4194304"),
-            ("Upper", compressed, "12 the message is compressed: send it as it is"),
+            ("Upper", compressed, "12 unsupported message encoding: use gzip or no compression"),
             ("Lower", vec![], "12 there is no /test.Words/Lower"),
         ] {
             assert_eq!(call(method, body).await, (vec![], expected.to_owned()));

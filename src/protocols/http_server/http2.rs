@@ -26,11 +26,13 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::pacing::{FrameBatch, PacedSocket};
+use super::read_ahead::BodyReaders;
 use super::unread::{AnswerReader, has_lasted};
 use crate::fair_limit::FairLimit;
 use crate::limits::{
-    HTTP_UNSENT_BYTES_MAX, HTTP2_HEADERS_BYTES_MAX, HTTP2_PING_MS, HTTP2_SILENCE_MS_MAX,
-    HTTP2_UNREAD_BYTES_MAX,
+    HTTP_UNSENT_BYTES_MAX, HTTP2_FRAMES_PER_BATCH_MAX, HTTP2_HEADERS_BYTES_MAX, HTTP2_PING_MS,
+    HTTP2_SILENCE_MS_MAX, HTTP2_UNREAD_BYTES_MAX,
 };
 
 /// How an interface offers HTTP/2 besides HTTP/1.1. Without TLS, its clients begin with it.
@@ -46,7 +48,7 @@ pub(crate) struct Http2 {
 const ROUNDS_MAX: usize = 4;
 
 /// How each connection with HTTP/2 begins (RFC 9113, section 3.4).
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Waits for the first bytes if HTTP/2 is offered. Returns the connection, which repeats them, and whether the client speaks it.
 pub(super) async fn examine<S: AsyncRead + AsyncWrite + Send + Unpin>(
@@ -136,22 +138,36 @@ pub(crate) struct Connection {
 /// Serves a connection until its client closes it. If no request has been in progress for `patience`, or `ending` is ready, the client is
 /// told to use another connection, and this one ends with its requests. It ends at once if its client, the `reader`, hangs. Then this returns
 /// `None`. The client can have `requests_max` requests at the same time.
+///
+/// h2 closes a connection that looks abusive. This is how gRPC clients stay within its limits:
+///
+/// | limit | why clients do not reach it |
+/// |---|---|
+/// | about 130 unread small `DATA` frames | they arrive in batches, which `bodies` consumes |
+/// | requests cancelled before they are accepted | the limit exceeds a batch |
+/// | 1,024 stream errors, such as `DATA` on a closed stream | `bodies` reads past the end of a call |
+/// | 100 empty `DATA` frames that do not end a stream | even an empty message has five bytes |
 pub(super) async fn serve<S>(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     service: S,
     patience: Duration,
     requests_max: u32,
     reader: &AnswerReader,
+    bodies: Arc<BodyReaders>,
     ending: impl Future<Output = ()>,
 ) -> Option<hyper::Result<()>>
 where
     S: HttpService<Incoming, ResBody = Body, Future: Send + 'static>,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let requests = Arc::new(Requests::default());
+    let requests = Arc::new(Requests { bodies, ..Requests::default() });
+    let socket = PacedSocket::new(socket, requests.batch.clone());
+
     let mut http = http2::Builder::new(RequestStarter(Arc::downgrade(&requests)));
     http.timer(TokioTimer::new())
         .max_concurrent_streams(requests_max)
+        // h2 may still hold one batch, undecoded, when the next one is allowed.
+        .max_pending_accept_reset_streams(2 * HTTP2_FRAMES_PER_BATCH_MAX + 1)
         .max_header_list_size(HTTP2_HEADERS_BYTES_MAX)
         .initial_stream_window_size(HTTP2_UNREAD_BYTES_MAX)
         .initial_connection_window_size(HTTP2_UNREAD_BYTES_MAX)
@@ -183,6 +199,8 @@ struct Requests {
     running: Mutex<FuturesUnordered<BoxFuture<'static, ()>>>,
     /// Since when there has been none. `None` while there is one.
     idle_since: Mutex<Option<Instant>>,
+    bodies: Arc<BodyReaders>,
+    batch: FrameBatch,
 }
 
 impl Requests {
@@ -198,6 +216,10 @@ impl Requests {
                 if let Poll::Ready(result) = connection.as_mut().poll(context) {
                     return Poll::Ready(result);
                 }
+
+                self.bodies.poll(context);
+                self.batch.start_next();
+
                 running.extend(mem::take(&mut *self.new.lock()));
                 while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
             }
@@ -344,7 +366,8 @@ mod tests {
             let site = ClientNetwork::named("10.0.0.1");
             let reader = AnswerReader::new(&UnreadAnswers::new(FairLimit::new(0)), site, true);
             let (socket, _) = examine(socket, true).await.unwrap();
-            serve(socket, service, Duration::from_secs(60), 100, &reader, pending()).await
+            let idle_timeout = Duration::from_secs(60);
+            serve(socket, service, idle_timeout, 100, &reader, Arc::default(), pending()).await
         });
         let opening = handshake(TokioExecutor::new(), TokioIo::new(client));
         let (requests, connection) = opening.await.unwrap();

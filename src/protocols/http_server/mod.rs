@@ -9,21 +9,26 @@
 //! from others. [`Packed`] compresses answers, and [`ResponseCache`] makes one for many clients.
 //!
 //! An interface that offers HTTP/2 ([`Http2`]) can serve methods of [`grpc`]. Their requests have the [`Connection`] as an extension.
+//! `pacing` and `read_ahead` keep bursts of small messages within h2's limits.
 //!
 //! This module knows no URLs and no answers.
 
 mod authorization;
 mod body;
 mod browser;
+#[cfg(test)]
+mod bursts_test;
 mod frame;
 pub(crate) mod grpc;
 mod http2;
 mod node;
+mod pacing;
 mod packed;
 mod parameters;
 #[cfg(test)]
 pub(crate) mod permissions_test;
 mod presence;
+mod read_ahead;
 mod response_cache;
 mod serve;
 mod socket;

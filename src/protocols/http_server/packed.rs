@@ -43,7 +43,7 @@ impl Packed {
     }
 }
 
-fn gzip(text: &[u8]) -> Bytes {
+pub(super) fn gzip(text: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let written = encoder.write_all(text).and_then(|()| encoder.finish());
     written.expect("it is written to memory").into()

@@ -1,9 +1,12 @@
 //! Notes for which session a connection is used, so that the node can report that the client has closed it.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use crate::limits::LEASES_TRACKED_PER_CONNECTION_MAX;
 use crate::node::Node;
 use crate::types::SessionId;
 
@@ -19,7 +22,23 @@ struct Used {
     is_shared: bool,
     /// The session lives as long as a request on this connection.
     is_kept_open: bool,
+    /// The etcd leases that were renewed on this connection. One application often has several.
+    leases: BTreeMap<SessionId, LeaseUse>,
+    /// When any lease was last renewed on this connection, in µs.
+    last_renewal_us: Option<u64>,
 }
+
+/// How a connection was used to keep a lease alive.
+#[derive(Debug)]
+struct LeaseUse {
+    first_renewal_us: u64,
+    last_renewal_us: u64,
+    /// Whether a keep-alive stream stayed open after the first renewal.
+    is_streamed: bool,
+}
+
+/// A keep-alive stream that stays open for this long, in µs, is not a one-off renewal.
+const STREAMED_US: u64 = 1_000_000;
 
 /// A client renews its session this many times within the timeout, at least.
 const RENEWALS_PER_TIMEOUT: u64 = 4;
@@ -42,18 +61,81 @@ impl Presence {
         used.is_kept_open = true;
     }
 
+    /// Records that the client has renewed `lease`. `exists` tells which leases are still alive.
+    pub(crate) fn record_renewal(
+        &self,
+        lease: SessionId,
+        now_us: u64,
+        exists: impl Fn(SessionId) -> bool,
+    ) {
+        let mut used = self.0.lock();
+        used.last_renewal_us = Some(now_us);
+        if used.is_shared {
+            return;
+        }
+
+        let first =
+            LeaseUse { first_renewal_us: now_us, last_renewal_us: now_us, is_streamed: false };
+        used.leases.entry(lease).or_insert(first).last_renewal_us = now_us;
+
+        if used.leases.len() > LEASES_TRACKED_PER_CONNECTION_MAX {
+            used.leases.retain(|lease, _| exists(*lease));
+        }
+        if used.leases.len() > LEASES_TRACKED_PER_CONNECTION_MAX {
+            used.leases.clear();
+            used.is_shared = true;
+        }
+    }
+
+    /// Returns when a lease was last renewed on this connection, in µs.
+    pub(crate) fn last_renewal_us(&self) -> Option<u64> {
+        self.0.lock().last_renewal_us
+    }
+
+    /// Records the end of a keep-alive stream that was opened at `opened_us`.
+    pub(crate) fn record_stream_end(&self, opened_us: u64, now_us: u64) {
+        for lease in self.0.lock().leases.values_mut() {
+            let open_us = now_us.saturating_sub(opened_us.max(lease.first_renewal_us));
+            lease.is_streamed |= lease.last_renewal_us >= opened_us && open_us >= STREAMED_US;
+        }
+    }
+
     /// Returns the only session for which the connection was used, if there is one.
-    pub(crate) fn session(&self) -> SessionId {
+    fn session(&self) -> SessionId {
         let used = self.0.lock();
         used.session.filter(|_| !used.is_shared).unwrap_or(SessionId::NONE)
     }
 
-    /// Reports that the client has closed the connection, if that says that the client is gone.
-    pub(crate) fn end(&self, node: &Node) {
+    /// Reports that the client at `host` has closed the connection, and which sessions it has
+    /// thereby stopped keeping alive.
+    pub(crate) fn end(&self, node: &Node, host: IpAddr) {
         let timeout_ms = |session| Some(node.local().session(session)?.timeout_ms());
         if let Some(session) = self.session_left(timeout_ms) {
             node.sessions().client_left(session, None);
         }
+        node.sessions().connection_ended(host, self.session());
+
+        for lease in self.leases_left(timeout_ms) {
+            // Each report costs a message to the leader, and only matters for instances.
+            if node.local().provided_by(lease).next().is_some() {
+                node.sessions().client_left(lease, None);
+                node.sessions().connection_ended(host, lease);
+            }
+        }
+    }
+
+    /// Returns the leases for which the client has kept the connection open, either with a
+    /// keep-alive stream or from one renewal to the next.
+    fn leases_left(&self, timeout_ms: impl Fn(SessionId) -> Option<u32>) -> Vec<SessionId> {
+        let mut left = Vec::new();
+        for (lease, usage) in &self.0.lock().leases {
+            let Some(timeout_ms) = timeout_ms(*lease) else { continue };
+            let kept_ms = usage.last_renewal_us.saturating_sub(usage.first_renewal_us) / 1_000;
+            if usage.is_streamed || kept_ms * RENEWALS_PER_TIMEOUT >= u64::from(timeout_ms) {
+                left.push(*lease);
+            }
+        }
+        left
     }
 
     /// Returns the session whose client has left by closing the connection. It must have kept the connection for a live
@@ -72,6 +154,33 @@ impl Presence {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Renews leases on a stream that lasts from `opened_ms` to `closed_ms`.
+    fn stream(presence: &Presence, leases: &[u64], opened_ms: u64, closed_ms: u64) {
+        for lease in leases {
+            presence.record_renewal(SessionId(*lease), opened_ms * 1_000, |_| true);
+        }
+        presence.record_stream_end(opened_ms * 1_000, closed_ms * 1_000);
+    }
+
+    #[test]
+    fn a_closed_connection_is_a_disconnect_for_the_leases_that_it_kept_alive() {
+        let presence = Presence::default();
+        stream(&presence, &[1, 2], 0, 5);
+        stream(&presence, &[2], 3_000, 3_005);
+        stream(&presence, &[3, 4], 4_000, 5_000);
+
+        assert_eq!(presence.leases_left(|_| Some(10_000)), [2, 3, 4].map(SessionId));
+    }
+
+    #[test]
+    fn a_connection_with_very_many_live_leases_is_a_proxy() {
+        let presence = Presence::default();
+        let leases: Vec<u64> = (1..=2 * LEASES_TRACKED_PER_CONNECTION_MAX as u64).collect();
+        stream(&presence, &leases, 0, 60_000);
+
+        assert_eq!(presence.leases_left(|_| Some(10_000)), []);
+    }
 
     #[test]
     fn a_closed_connection_means_that_the_client_has_left_only_if_it_was_kept_for_one_session() {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::http::header::{CONNECTION, RETRY_AFTER};
 use axum::http::{Extensions, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -22,6 +23,7 @@ use super::browser;
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, examine};
 use super::presence::Presence;
+use super::read_ahead::BodyReaders;
 use super::socket::Socket;
 use super::unread::{AnswerReader, NoRoom, UnreadAnswers};
 use crate::fair_limit::{ClientNetwork, FairLimit};
@@ -141,8 +143,7 @@ pub(crate) async fn serve(
         let node = node.clone();
         let connection = for_one_client(async move {
             if let Some(presence) = served.await {
-                presence.end(&node);
-                node.sessions().connection_ended(peer.ip(), presence.session());
+                presence.end(&node, peer.ip());
             }
         });
         let cut = cut.clone();
@@ -242,6 +243,8 @@ async fn connection(
     let of = shared.clone();
     let reader = AnswerReader::new(&shared.unread, ClientNetwork::of(peer.ip()), is_http2);
     let answered = reader.clone();
+    let bodies = is_http2.then(Arc::<BodyReaders>::default);
+    let call_bodies = bodies.clone();
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         let ServedPort { node, hosts, served, .. } = &*of;
         if request.method() == Method::GET {
@@ -259,6 +262,12 @@ async fn connection(
             _ => browser::refusal(request.headers(), is_known),
         };
         let is_call = grpc::is_call(request.headers());
+        let request = request.map(|body| match &call_bodies {
+            Some(bodies) if is_call => {
+                bodies.start(body, of.messages.none(ClientNetwork::of(peer.ip())))
+            }
+            _ => Body::new(body),
+        });
         let place = if is_http2 { answered.place(&of.requests) } else { Ok(None) };
         let answering = match (refused, place) {
             (Some(refused), _) => Err(refused),
@@ -284,7 +293,9 @@ async fn connection(
             Ok::<_, Infallible>(response)
         }
     });
-    if let Some((Connection { leaving, .. }, Http2 { requests_max, .. })) = http2.zip(served.http2)
+    if let Some(Connection { leaving, .. }) = http2
+        && let Some(Http2 { requests_max, .. }) = served.http2
+        && let Some(bodies) = bodies
     {
         let ending = async {
             tokio::select! {
@@ -293,7 +304,8 @@ async fn connection(
                 () = shutdown.cancelled() => {}
             }
         };
-        let serving = http2::serve(socket, service, patience, requests_max, &reader, ending);
+        let serving =
+            http2::serve(socket, service, patience, requests_max, &reader, bodies, ending);
         let result = Box::pin(serving).await?;
         return has_left(&result, peer).then_some(presence);
     }
@@ -346,7 +358,6 @@ fn is_unreachable(error: &(dyn std::error::Error + 'static)) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use axum::body::Body;
     use hyper_util::rt::TokioExecutor;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpSocket};

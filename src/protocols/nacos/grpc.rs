@@ -88,7 +88,7 @@ impl GrpcClient {
 async fn request(State(server): State<NacosServer>, request: Request) -> Response {
     let answering = async {
         let from = GrpcClient::of(&request)?;
-        let message = Messages::of(request).next().await?.unwrap_or_default();
+        let message = Messages::of(request).only().await?;
         let said = Said::read(message, from.site(), &server.0.messages)?;
         Ok::<_, Status>(Box::pin(server.reply(&from, &said)).await)
     };
