@@ -178,7 +178,9 @@ pub(super) fn lines(change: &AppliedChange<'_>, with_programs: bool) -> Vec<(Lin
     };
     for event in &applied.events {
         let path = event.path.as_str();
-        if is_own(path) {
+        if is_token_extension(event, &txn.authority) {
+            // These recur every few minutes for each etcd client, and would displace other lines.
+        } else if is_own(path) {
             let deletion = if matches!(txn.op, Op::Reap { .. }) { "expire" } else { "delete" };
             lines.push(of_own(action(event, deletion), path, event.data.as_deref()));
         } else if path.starts_with("/roost/") {
@@ -317,6 +319,13 @@ fn attempt(op: &Op) -> Option<(&'static str, String, Option<Data>)> {
         _ => return None,
     };
     is_own(&path).then(|| (op, path, data.clone()))
+}
+
+/// Returns whether the registry itself has extended a token that is in use.
+fn is_token_extension(event: &Event, authority: &[AclId]) -> bool {
+    event.kind == EventKind::DataChanged
+        && matches!(access::at(event.path.as_str()), Some(access::AccessZnode::Token(_)))
+        && authority == [on_behalf()]
 }
 
 /// What may be told of users, tokens, permissions and logins. Their other fields are secrets.

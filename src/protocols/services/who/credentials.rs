@@ -1,6 +1,6 @@
 //! Who sends a request: its address, its certificate, and its password or token. A long response ends with the login.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::access::{Right, TOKENS, USER_SCHEME};
 use crate::identity::{self, Credentials, Peer};
@@ -157,6 +157,16 @@ impl Caller {
         node: &Node,
         ttl_s: u64,
     ) -> Result<Option<String>, ServiceError> {
+        self.new_token_with(node, ttl_s, json!({})).await
+    }
+
+    /// Like [`Caller::new_token`], and also stores the fields of the object `record` with the token.
+    pub(crate) async fn new_token_with(
+        &self,
+        node: &Node,
+        ttl_s: u64,
+        mut record: Value,
+    ) -> Result<Option<String>, ServiceError> {
         let Some((user, _)) = &self.login.user else {
             let is_required = node.local().access().are_logins_required();
             return if is_required { Err(no_login()) } else { Ok(None) };
@@ -164,8 +174,10 @@ impl Caller {
         let (new, ttl_ms) = (node.access().new_token(), ttl_s * 1_000);
         let expires_at_ms = node.wall_ms().saturating_add(ttl_ms);
         let path = ZnodePath::parse(&format!("{TOKENS}/{}", new.id))?;
-        let token = json!({ "user": user, "hash": new.hash, "expires_at_ms": expires_at_ms });
-        let data = Data::new(token.to_string().as_bytes());
+        record["user"] = json!(user);
+        record["hash"] = json!(new.hash);
+        record["expires_at_ms"] = json!(expires_at_ms);
+        let data = Data::new(record.to_string().as_bytes());
         let plan =
             |tree: &Tree| Ok(tree.create_ops(&path, Some(data.clone()), CreateMode::Ttl(ttl_ms)));
         // The registry issues it, so the user needs no permission for tokens.

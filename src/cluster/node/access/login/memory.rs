@@ -55,6 +55,8 @@ pub(super) enum LoginFact {
     PasswordFrom,
     /// A user has logged in from an address with a password that this node has not seen: address, name.
     UserFrom,
+    /// Whether a password matches a slow hash: hash, password.
+    MatchesHash,
 }
 
 /// The hash of some texts, with a key that only this process knows.

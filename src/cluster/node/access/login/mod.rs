@@ -11,6 +11,7 @@
 //!   others behind the same address.
 //! - Tokens are random, so a fast hash is enough for them.
 
+mod fingerprint;
 mod memory;
 mod queue;
 
@@ -93,6 +94,11 @@ fn hex(bytes: &[u8]) -> String {
 
 fn token_hash(secret: &str) -> String {
     hex(&Sha256::digest(secret.as_bytes()))
+}
+
+/// Splits a token into its id and its secret.
+fn split_token(token: &str) -> Option<(&str, &str)> {
+    token.strip_prefix(TOKEN_PREFIX)?.split_once('_')
 }
 
 pub(super) fn hash_password(password: &str) -> String {
@@ -312,10 +318,16 @@ impl<'a> NodeAccess<'a> {
     /// Returns the user of a token that is valid in this node's state.
     pub fn user_of_token(self, token: &str) -> Option<String> {
         let root = self.node.local();
-        let (id, secret) = token.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
+        let (id, secret) = split_token(token)?;
         let token = root.access().token(id).filter(|_| check_token_id(id))?;
         let is_right = bool::from(token_hash(secret).as_bytes().ct_eq(token.hash.as_bytes()));
         is_right.then(|| token.user.clone())
+    }
+
+    /// Returns the id of a token that is valid in this node's state.
+    pub fn id_of_token(self, token: &str) -> Option<&str> {
+        self.user_of_token(token)?;
+        split_token(token).map(|(id, _)| id)
     }
 
     /// Returns the credential for a purpose, which looks like a token. All nodes of the cluster accept it. `None` if the cluster's secret
