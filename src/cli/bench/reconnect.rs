@@ -338,35 +338,44 @@ impl BenchClient {
         }))
     }
 
-    /// Takes a lease of etcd, or keeps the present one alive.
+    /// Grants an etcd lease unless the client has one, and keeps it alive. Like etcd's Go client, it
+    /// sends all keep-alives on one stream.
     async fn take_lease(&mut self) -> Result<ConnectionLoss, String> {
-        let keep_alive = "etcdserverpb.Lease/LeaseKeepAlive";
-        let (id, method, request) = match self.lease {
-            Some(id) => (id, keep_alive, LeaseId { id }.encode_to_vec()),
-            None => {
-                // In roost, sessions have the greater ids.
-                let id = rand::rng().random_range(1..1 << 56);
-                let new = NewLease { ttl_s: self.timeout().as_secs() as i64, id };
-                (id, "etcdserverpb.Lease/LeaseGrant", new.encode_to_vec())
-            }
-        };
         let mut line = self.dial_grpc().await?;
-        let (answer, _) = line.call(method, request, stream::empty().boxed()).await?;
-        let is_alive = Lease::decode(answer).is_ok_and(|lease| lease.ttl_s > 0);
-        self.lease = is_alive.then_some(id);
-        if !is_alive {
+        let id = match self.lease {
+            Some(id) => id,
+            None => self.grant_lease(&mut line).await?,
+        };
+        self.lease = Some(id);
+
+        let request = LeaseId { id }.encode_to_vec();
+        let frame = grpc_frame(&request);
+        let pause = self.timeout() / 3;
+        let keep_alives = stream::repeat(frame).then(move |frame| async move {
+            sleep(pause).await;
+            Ok(Frame::data(frame))
+        });
+
+        let method = "etcdserverpb.Lease/LeaseKeepAlive";
+        let (first, mut responses) = line.call(method, request, keep_alives.boxed()).await?;
+        if !is_alive(first) {
+            self.lease = None;
             return Err(EXPIRED.to_owned());
         }
-        let pause = self.timeout() / 3;
+
+        // If the lease expires, the client reconnects and then counts the expiry.
         Ok(Box::pin(async move {
-            loop {
-                sleep(pause).await;
-                let request = LeaseId { id }.encode_to_vec();
-                if line.call(keep_alive, request, stream::empty().boxed()).await.is_err() {
-                    return;
-                }
-            }
+            let _open = line;
+            while next_message(&mut responses).await.is_some_and(is_alive) {}
         }))
+    }
+
+    async fn grant_lease(&self, line: &mut Grpc) -> Result<i64, String> {
+        // In roost, sessions have the greater ids.
+        let id = rand::rng().random_range(1..1 << 56);
+        let request = NewLease { ttl_s: self.timeout().as_secs() as i64, id }.encode_to_vec();
+        let response = line.call("etcdserverpb.Lease/LeaseGrant", request, stream::empty().boxed());
+        response.await.map(|_| id)
     }
 
     async fn dial_grpc(&self) -> Result<Grpc, String> {
@@ -393,18 +402,34 @@ impl Grpc {
         message: Vec<u8>,
         rest: Frames,
     ) -> Result<(Bytes, Incoming), String> {
-        let frame = [&[0], &(message.len() as u32).to_be_bytes()[..], &message].concat();
-        let frames = stream::once(ready(Ok(Frame::data(frame.into())))).chain(rest).boxed();
+        let frames = stream::once(ready(Ok(Frame::data(grpc_frame(&message))))).chain(rest).boxed();
         let request = Request::post(format!("http://{}/{method}", self.host))
             .header(CONTENT_TYPE, "application/grpc")
             .header(TE, "trailers")
             .body(StreamBody::new(frames).boxed_unsync())
             .expect("a host and a method are a URL");
         let mut answer = self.connection.send(request).await.map_err(lost)?.into_body();
-        let first = answer.frame().await.and_then(|frame| frame.ok()?.into_data().ok());
-        let first = first.filter(|first| first.len() >= GRPC_HEAD_BYTES);
-        Ok((first.ok_or("refused")?.slice(GRPC_HEAD_BYTES..), answer))
+        let first = next_message(&mut answer).await.ok_or("refused")?;
+        Ok((first, answer))
     }
+}
+
+fn grpc_frame(message: &[u8]) -> Bytes {
+    [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat().into()
+}
+
+/// Returns the start of the next message, or `None` at the end of the call. Servers begin each
+/// message in a new frame, unless several are ready at the same time.
+async fn next_message(response: &mut Incoming) -> Option<Bytes> {
+    let mut frame = response.frame().await?.ok()?.into_data().ok()?;
+    let header = frame.get(1..GRPC_HEAD_BYTES)?;
+    let length = u32::from_be_bytes(header.try_into().ok()?) as usize;
+    frame.truncate(GRPC_HEAD_BYTES + length);
+    Some(frame.slice(GRPC_HEAD_BYTES..))
+}
+
+fn is_alive(keep_alive_response: Bytes) -> bool {
+    Lease::decode(keep_alive_response).is_ok_and(|lease| lease.ttl_s > 0)
 }
 
 async fn read_to_end(mut answer: Incoming) {
@@ -440,7 +465,7 @@ struct LeaseId {
     id: i64,
 }
 
-/// `etcdserverpb.LeaseKeepAliveResponse`, and the same of `LeaseGrantResponse`
+/// `etcdserverpb.LeaseKeepAliveResponse`
 #[derive(Clone, PartialEq, Message)]
 struct Lease {
     #[prost(int64, tag = "3")]
