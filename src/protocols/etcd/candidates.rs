@@ -275,7 +275,11 @@ impl StreamingCall for Observer {
                     WatchNews::Compacted(_) | WatchNews::Denied => self.leader = None,
                 }
             } else if let Some(range) = &self.candidates {
-                let (leader, zxid) = find(&self.client, first(range.clone())).await?;
+                let found = find(&self.client, first(range.clone())).await;
+                if found.as_ref().is_err_and(|status| status.code == Code::PermissionDenied) {
+                    self.client.check_reauthentication()?;
+                }
+                let (leader, zxid) = found?;
                 let Some(leader) = leader else {
                     change(&self.client, range, zxid).await?;
                     continue;

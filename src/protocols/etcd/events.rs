@@ -1,4 +1,4 @@
-//! A watch for a range of keys: what it wants, and its events as clients get them.
+//! A watch on a range of keys, and its events as clients receive them.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -7,32 +7,34 @@ use std::time::Duration;
 use prost::Message;
 
 use super::calls::EtcdClient;
+use super::catch_up::Gap;
 use super::error::{failed, status};
 use super::kv::{bytes, key_value};
+use super::limits::ETCD_CATCH_UP_TXNS_MAX;
 use super::messages::{Event, KeyValue, WatchCreateRequest};
 use super::revision;
+use crate::blocking::work_on;
 use crate::http_server::grpc::Status;
 use crate::node::{Delivery, Node, Subscription, may_follow, reach_of};
 use crate::tree::{Tree, permits};
 use crate::types::{
-    self, AclId, Data, EventKind, KeyChange, KeyRange, KeyValue as StoredKey, Perms, SessionId,
-    Stat, ZnodePath, Zxid,
+    AclId, Data, EventKind, Feature, KeyChange, KeyRange, Perms, SessionId, ZnodePath, Zxid,
 };
-use crate::watch::{Message as Delivered, WatchKind, Watched};
+use crate::watch::{Message as Delivered, Selection, WatchKind, Watched};
 
 /// `Event.EventType` and `WatchCreateRequest.FilterType`, which have the same order.
-const PUT: i32 = 0;
+pub(super) const PUT: i32 = 0;
 pub(super) const DELETE: i32 = 1;
 
-/// What a watch learns.
+/// What a watch reports.
 pub(super) enum WatchNews {
-    /// These events. It has everything up to this zxid.
+    /// These events, after which the watch has everything up to this zxid.
     Events(Vec<Event>, Zxid),
     /// Nothing has happened up to this zxid.
     Idle(Zxid),
-    /// Changes up to this zxid are missing.
+    /// Events up to this zxid are no longer available.
     Compacted(Zxid),
-    /// The client may no longer follow this.
+    /// The client has lost the permission for this watch.
     Denied,
 }
 
@@ -41,16 +43,20 @@ pub(super) struct KeyWatch {
     authority: Vec<AclId>,
     request: WatchCreateRequest,
     range: KeyRange,
-    /// All its keys are here.
+    /// The path that contains all keys of the range.
     top: ZnodePath,
     subscription: Subscription,
-    /// The client has everything up to this zxid.
+    /// The watch has reported everything up to this zxid.
     upto: Zxid,
+    /// Whether the subscription has delivered anything yet.
+    has_started: bool,
+    /// The latest deletion of a hidden key, which the client already considered deleted.
+    unreported_deletion: Option<(Zxid, Data)>,
 }
 
 impl KeyWatch {
-    /// Begins a watch that continues after a zxid. Errors: the key is too long, the client may not follow these keys, or it or the node follows too
-    /// much.
+    /// Creates a watch that continues after `upto`. Fails if the key is too long, if the client may
+    /// not watch the range, or if the client or the node has too many watches.
     pub(super) fn new(
         client: &EtcdClient,
         request: WatchCreateRequest,
@@ -64,129 +70,200 @@ impl KeyWatch {
         let (path, reach, access) = (top.as_str(), reach_of(kind(&range)), node.access());
         access.permit_following(SessionId::NONE, &authority, path, reach).map_err(failed)?;
         access.admit_subscription(SessionId::NONE, &authority, path, reach).map_err(failed)?;
+
         let subscription = node.subscribe(watched, Some(upto), client.caller().turn());
         let subscription = subscription.and_then(|it| it.of(&authority)).map_err(failed)?;
-        let subscription = subscription.of_each_change();
-        Ok(KeyWatch { node, authority, request, range, top, subscription, upto })
+        Ok(KeyWatch {
+            node,
+            authority,
+            request,
+            range,
+            top,
+            subscription: subscription.of_each_change(),
+            upto,
+            has_started: false,
+            unreported_deletion: None,
+        })
     }
 
-    /// Waits for changes. `None` if the node stops. Cancel safe.
+    /// Waits for changes. Returns `None` if the node stops. Cancel safe.
     pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchNews> {
         let delivery = self.subscription.next(wait).await?;
         let (tree, path) = (self.node.local(), self.top.as_str());
         if !may_follow(tree.access(), &self.authority, path, reach_of(kind(&self.range))) {
             return Some(WatchNews::Denied);
         }
+
         let news = match delivery {
             Delivery::Messages { messages, upto, .. } => {
-                WatchNews::Events(self.events(&messages, &tree), upto)
+                WatchNews::Events(self.convert(&messages, &tree), upto)
             }
             Delivery::Idle { upto } => WatchNews::Idle(upto),
-            Delivery::Snapshot { tree, .. } => {
-                let changes = tree.key_changes(&self.range, self.upto, &self.authority);
-                match changes.filter(|all| all.is_empty() || !self.request.prev_kv) {
-                    Some(changes) => WatchNews::Events(self.changes(changes), tree.zxid()),
-                    None => WatchNews::Compacted(tree.zxid()),
-                }
-            }
+            Delivery::Snapshot { tree, .. } => self.catch_up(&tree),
         };
+
+        self.has_started = true;
         if let WatchNews::Events(_, upto) | WatchNews::Idle(upto) = &news {
             self.upto = self.upto.max(*upto);
         }
         Some(news)
     }
 
-    fn wants(&self, zxid: Zxid) -> bool {
-        revision(zxid) >= self.request.start_revision
+    /// Recovers after the subscription has skipped to `tree`, because the client reads too slowly
+    /// or resumes from an old revision.
+    fn catch_up(&mut self, tree: &Tree) -> WatchNews {
+        if self.subscription.rewind(self.upto) {
+            return WatchNews::Idle(self.upto);
+        }
+
+        // Most watches that resume from an old revision have simply been idle.
+        let last_changes = tree.missed_key_changes(&self.range, self.upto, &self.authority);
+        if last_changes.as_ref().is_some_and(Vec::is_empty) {
+            self.subscription.rewind(tree.zxid());
+            return WatchNews::Events(Vec::new(), tree.zxid());
+        }
+
+        let (gap_end, retained) = self.node.watching().retained_changes(self.upto, tree.zxid());
+        let Some(last_changes) = last_changes else { return WatchNews::Compacted(gap_end) };
+        let gap = Gap {
+            tree,
+            range: &self.range,
+            authority: &self.authority,
+            after: self.upto,
+            end: gap_end,
+        };
+        let missed = work_on(retained.len(), || gap.changes(last_changes, &retained));
+        if !self.can_resume_with(&gap, &missed) {
+            return WatchNews::Compacted(gap_end);
+        }
+
+        // Take some of the retained changes now. The oldest ones are about to be evicted, so a
+        // subscription that continued at the end of the gap would be lost again immediately.
+        let mut upto = tree.zxid();
+        if retained.len() > ETCD_CATCH_UP_TXNS_MAX {
+            upto = retained[ETCD_CATCH_UP_TXNS_MAX - 1].zxid();
+        }
+        let messages: Vec<Delivered> = retained
+            .into_iter()
+            .take(ETCD_CATCH_UP_TXNS_MAX)
+            .map(|change| Delivered { change, which: Selection::All })
+            .collect();
+        self.subscription.rewind(upto);
+
+        let mut events: Vec<Event> = missed.into_iter().map(change_event).collect();
+        events.extend(self.convert(&messages, tree));
+        WatchNews::Events(events, upto)
     }
 
-    /// Returns the events of these transactions that the client wants and may see.
-    fn events(&self, messages: &[Delivered], tree: &Tree) -> Vec<Event> {
+    /// Returns whether the `missed` changes may stand for everything that happened in a gap.
+    fn can_resume_with(&self, gap: &Gap<'_>, missed: &[KeyChange]) -> bool {
+        if self.request.prev_kv {
+            return Gap::has_only_creations(missed);
+        }
+
+        // Until all members are upgraded, the tree cannot tell which values were replaced. A rolling
+        // upgrade must not cancel the watches that it moves between nodes.
+        let is_upgrading = !self.has_started && !gap.tree.has(Feature::WatchHistory);
+        is_upgrading || !gap.may_lose_values(missed)
+    }
+
+    /// Returns the unreported deletion of a hidden key if that deletion would prevent a client at
+    /// `position` from resuming.
+    pub(super) fn refresh_position(&self, position: Zxid) -> Option<Event> {
+        let (zxid, key) = self.unreported_deletion.clone()?;
+        if zxid <= position || self.node.local().knows_key_deletions(&self.range, position) {
+            return None;
+        }
+        Some(change_event(KeyChange { zxid, key, now: None }))
+    }
+
+    /// Returns the events of these transactions that are in the range and that the client may see.
+    fn convert(&mut self, messages: &[Delivered], tree: &Tree) -> Vec<Event> {
         let mut events = Vec::new();
-        for message in messages.iter().filter(|message| self.wants(message.change.zxid())) {
-            // As in etcd, the former value is the one before the transaction, even if that has changed the key twice.
-            let mut before = BTreeMap::new();
+        for message in messages {
+            let zxid = message.change.zxid();
+            // As in etcd, `prev_kv` is the value before the transaction, even if the transaction
+            // has changed the key twice.
+            let mut before_txn = BTreeMap::new();
+
             for (_, event) in message.events() {
-                let former = *before.entry(&event.path).or_insert_with(|| former_of(event));
-                let key = event.path.key().filter(|key| self.range.contains(key));
-                let key = key.filter(|_| permits(&event.acl, &self.authority, Perms::READ));
-                let Some(key) = key else { continue };
-                let value = |(data, stat): (&Option<Data>, &Stat)| {
-                    key_value(StoredKey {
-                        key: key.clone(),
-                        value: data.clone().unwrap_or_else(|| Data::new(&[])),
-                        created: stat.czxid,
-                        modified: stat.mzxid,
-                        version: i64::from(stat.version) + 1,
-                        lease: stat.ephemeral_owner,
-                    })
-                };
-                let has_former = self.request.prev_kv && event.kind != EventKind::Created;
-                let prev_kv = former.filter(|_| has_former).map(value);
-                // A key is also written when it has to disappear because its instance is drained.
-                let is_gone =
-                    event.kind == EventKind::Deleted || tree.hides_key(&self.range, &event.path);
-                let (r#type, kv) = match is_gone {
-                    true => (DELETE, deleted(message.change.zxid(), key.clone())),
-                    false => (PUT, value((&event.data, &event.stat))),
-                };
-                events.push(Event { r#type, kv: Some(kv), prev_kv });
+                let Some(key) = event.path.key() else { continue };
+                if !self.range.contains(&key) || !permits(&event.acl, &self.authority, Perms::READ)
+                {
+                    continue;
+                }
+
+                let before = event.key_before(&self.range);
+                let mut after = event.key_after(&self.range);
+                if before.is_none() && after.is_none() {
+                    if event.kind == EventKind::Deleted {
+                        self.unreported_deletion = Some((zxid, key));
+                    }
+                    continue;
+                }
+                // Until all members are upgraded, events do not say whether their key is hidden.
+                if !tree.has(Feature::HiddenKeys) && tree.hides_key(&self.range, &event.path) {
+                    after = None;
+                }
+
+                let mut prev_kv = None;
+                if self.request.prev_kv {
+                    let previous = before_txn.entry(&event.path).or_insert_with(|| before.clone());
+                    prev_kv = before.and(previous.clone()).map(key_value);
+                }
+                events.push(Event { prev_kv, ..change_event(KeyChange { zxid, key, now: after }) });
             }
         }
-        events.retain(|event| !self.request.filters.contains(&event.r#type));
         events
-    }
-
-    fn changes(&self, changes: Vec<KeyChange>) -> Vec<Event> {
-        let wanted = changes.into_iter().filter(|change| self.wants(change.zxid));
-        let events = wanted.map(|KeyChange { zxid, key, now }| Event {
-            r#type: if now.is_some() { PUT } else { DELETE },
-            kv: Some(now.map_or_else(|| deleted(zxid, key), key_value)),
-            prev_kv: None,
-        });
-        events.filter(|event| !self.request.filters.contains(&event.r#type)).collect()
     }
 }
 
-/// Returns which events of its top a watch for a range may get.
+/// Returns which events of its top path a watch on a range may get.
 fn kind(range: &KeyRange) -> WatchKind {
     if range.end.is_empty() { WatchKind::Data } else { WatchKind::Subtree }
 }
 
-fn former_of(event: &types::Event) -> Option<(&Option<Data>, &Stat)> {
-    match event.kind {
-        EventKind::Created => None,
-        EventKind::DataChanged => event.former.as_deref().map(|(data, stat)| (data, stat)),
-        EventKind::Deleted => Some((&event.data, &event.stat)),
+fn change_event(change: KeyChange) -> Event {
+    match change.now {
+        Some(stored) => Event { r#type: PUT, kv: Some(key_value(stored)), prev_kv: None },
+        None => delete_event(change.zxid, bytes(change.key)),
     }
 }
 
-pub(super) fn deleted(zxid: Zxid, key: Data) -> KeyValue {
-    KeyValue { key: bytes(key), mod_revision: revision(zxid), ..KeyValue::default() }
+pub(super) fn delete_event(zxid: Zxid, key: ::bytes::Bytes) -> Event {
+    let kv = KeyValue { key, mod_revision: revision(zxid), ..KeyValue::default() };
+    Event { r#type: DELETE, kv: Some(kv), prev_kv: None }
 }
 
-/// Divides events into answers of about this many bytes. The events of one transaction stay together, unless the client takes fragments: then all
-/// but the last are marked.
-pub(super) fn divided(
+/// Returns the revision of an event.
+pub(super) fn event_zxid(event: &Event) -> Zxid {
+    Zxid(event.kv.as_ref().map_or(0, |kv| kv.mod_revision.unsigned_abs()))
+}
+
+/// Splits events into responses of about `bytes_max` bytes, each with its `fragment` flag. The
+/// events of one transaction stay together unless the client accepts fragments.
+pub(super) fn split_events(
     events: Vec<Event>,
     bytes_max: usize,
     takes_fragments: bool,
 ) -> Vec<(Vec<Event>, bool)> {
-    let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-    let (mut answers, mut answer, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut responses = Vec::new();
+    let mut current = Vec::new();
+    let mut bytes = 0;
     for event in events {
-        let begins = answer.last().is_none_or(|last| revision(last) != revision(&event));
-        if bytes >= bytes_max && (begins || takes_fragments) {
-            answers.push((take(&mut answer), !begins));
+        let continues_txn = current.last().map(event_zxid) == Some(event_zxid(&event));
+        if bytes >= bytes_max && (!continues_txn || takes_fragments) {
+            responses.push((take(&mut current), continues_txn));
             bytes = 0;
         }
         bytes += event.encoded_len();
-        answer.push(event);
+        current.push(event);
     }
-    if !answer.is_empty() {
-        answers.push((answer, false));
+
+    if !current.is_empty() {
+        responses.push((current, false));
     }
-    answers
+    responses
 }
 
 #[cfg(test)]
@@ -203,13 +280,13 @@ mod tests {
             Event { kv: Some(kv), ..Event::default() }
         };
         let sizes = |takes_fragments| {
-            let answers = divided([1, 1, 2, 2, 3].map(event).to_vec(), 30, takes_fragments);
+            let answers = split_events([1, 1, 2, 2, 3].map(event).to_vec(), 30, takes_fragments);
             answers.into_iter().map(|(events, is_cut)| (events.len(), is_cut)).collect::<Vec<_>>()
         };
         assert_eq!(sizes(false), [(2, false), (2, false), (1, false)]);
         assert_eq!(sizes(true), [(2, false), (2, false), (1, false)]);
-        let cut = divided(vec![event(1); 3], 10, true);
+        let cut = split_events(vec![event(1); 3], 10, true);
         assert_eq!(cut.iter().map(|(_, is_cut)| *is_cut).collect::<Vec<_>>(), [true, true, false]);
-        assert!(divided(Vec::new(), 1, false).is_empty());
+        assert!(split_events(Vec::new(), 1, false).is_empty());
     }
 }

@@ -5,31 +5,25 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::json;
 
 use super::calls::EtcdClient;
 use super::error::{Refusal, status};
-use super::events::{WatchNews, deleted};
 use super::kv::past;
-use super::messages::{Event, KeyValue, RangeRequest, RangeResponse};
+use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::{EtcdServer, revision};
 use crate::access::Right;
 use crate::http_server::grpc::{Code, Status};
 use crate::node::Consistency;
-use crate::registry::{Category, Health, addr, callable};
-use crate::services::{
-    Caller, Past, Projection, Registered, Selection, ServiceFollower, ServiceView,
-};
-use crate::tree::Tree;
-use crate::types::{Data, KeyRange, ZnodePath, Zxid};
+use crate::registry::{Health, addr, callable};
+use crate::services::{Caller, Projection, Registered, Selection};
+use crate::tree::{ServiceRemovals, Tree};
+use crate::types::{KeyRange, ZnodePath, Zxid};
 
 /// The beginning of the keys.
 const ROOT: &[u8] = b"roost/";
-/// Changes in quick succession are one answer.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// Returns the service for whose instances a range asks: for all of them, because it has all keys that begin with the name, or for one.
 pub(super) fn wanted<'a>(tree: &Tree, range: &'a KeyRange) -> Option<&'a str> {
@@ -56,7 +50,7 @@ pub(super) fn refuse_shown(key: &[u8], instead: &str) -> Result<(), Status> {
     Err(Status::new(Code::InvalidArgument, format!("{why}: {instead}")))
 }
 
-fn key_of(service: &str, path: &str) -> Bytes {
+pub(super) fn key_of(service: &str, path: &str) -> Bytes {
     [ROOT, service.as_bytes(), path.as_bytes()].concat().into()
 }
 
@@ -72,7 +66,16 @@ pub(super) struct InstanceKey {
 }
 
 /// The instances of a service that get traffic, by key.
-type Shown = Arc<BTreeMap<Bytes, KeyValue>>;
+pub(super) type Shown = Arc<BTreeMap<Bytes, KeyValue>>;
+
+/// The keys of a service in one state.
+pub(super) struct ShownKeys {
+    pub(super) shown: Shown,
+    /// The zxid of the state.
+    pub(super) zxid: Zxid,
+    /// The latest change of the lists that the service has in this state, or 0 without any.
+    pub(super) changed: Zxid,
+}
 
 impl Projection for ServiceKeys {
     type Instance = InstanceKey;
@@ -87,8 +90,8 @@ impl Projection for ServiceKeys {
         let kv = KeyValue {
             key: key_of(service, one.path.as_str()),
             create_revision: revision(one.stat.czxid),
-            mod_revision: revision(one.stat.mzxid),
-            version: 1,
+            mod_revision: revision(one.stat.mzxid.max(one.health.1)),
+            version: i64::from(one.stat.version.cast_unsigned()) + 1,
             value: value.into(),
             lease: 0,
         };
@@ -105,22 +108,37 @@ fn shown(instances: &[Arc<InstanceKey>]) -> Shown {
 }
 
 impl EtcdServer {
-    /// Returns the keys of a service in this range and in this node's latest state, the state since which they are the same, and the latest change
-    /// of its lists.
-    async fn keys_of(
+    /// Returns the keys of a service that are in `range`, in this node's latest state.
+    pub(super) async fn keys_of(
         &self,
         caller: &Caller,
         service: &str,
         range: &KeyRange,
-    ) -> Result<(Shown, Zxid, Zxid), Status> {
-        let found = self.0.services.service(&caller.authority, "", service).await;
-        let Some(found) = found.map_err(status)? else { return Ok(Default::default()) };
+    ) -> Result<ShownKeys, Status> {
+        let (tree, found) = loop {
+            let tree = self.0.node.local();
+            let found = self.0.services.service(&caller.authority, "", service).await;
+            if let Some(found) = found.map_err(status)? {
+                break (tree, found);
+            }
+
+            // The service may have disappeared after `tree`, whose zxid would then be too low.
+            let lists = Selection::of("", service).resolved(&tree).lists(&tree);
+            if lists.is_empty() || tree.zxid() == self.0.node.local().zxid() {
+                return Ok(ShownKeys {
+                    shown: Shown::default(),
+                    zxid: tree.zxid(),
+                    changed: Zxid(0),
+                });
+            }
+        };
+
         let mut keys = found.answer(shown).await;
         if range.end.is_empty() {
             let one = keys.get_key_value(&range.key[..]);
             keys = Arc::new(one.map(|(key, kv)| (key.clone(), kv.clone())).into_iter().collect());
         }
-        Ok((keys, found.zxid, found.revision))
+        Ok(ShownKeys { shown: keys, zxid: tree.zxid().max(found.zxid), changed: found.revision })
     }
 }
 
@@ -131,13 +149,19 @@ pub(super) async fn range(
     consistency: Consistency,
 ) -> Result<RangeResponse, Status> {
     let at = past(request.revision);
-    let tree = client.state(consistency, at).await?;
+    client.state(consistency, at).await?;
     let caller = client.caller();
     caller.admit(client.node(), ("", service), Right::Read).map_err(status)?;
-    let (shown, since, changed) = client.server.keys_of(&caller, service, range).await?;
-    if at != Zxid(0) && changed > at {
-        return Err(Refusal::Compacted.into());
+    let ShownKeys { shown, zxid, changed } = client.server.keys_of(&caller, service, range).await?;
+
+    // Only the current keys are known, so an earlier revision can be read only if they are the same.
+    if at != Zxid(0) {
+        let removals = client.node().local().service_removals(service, at);
+        if changed > at || removals != ServiceRemovals::default() {
+            return Err(Refusal::Compacted.into());
+        }
     }
+
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     let limit = if request.count_only { 0 } else { limit.unwrap_or(usize::MAX) };
     let kvs = shown.values().take(limit).cloned().map(|kv| match request.keys_only {
@@ -145,117 +169,9 @@ pub(super) async fn range(
         false => kv,
     });
     Ok(RangeResponse {
-        header: client.server.header(tree.zxid().max(since)),
+        header: client.server.header(zxid),
         kvs: kvs.collect(),
         more: !request.count_only && shown.len() > limit,
         count: i64::try_from(shown.len()).unwrap_or(i64::MAX),
     })
-}
-
-/// A watch for the instances of a service.
-pub(super) struct ServiceWatch {
-    server: EtcdServer,
-    caller: Caller,
-    selection: Selection,
-    range: KeyRange,
-    follower: ServiceFollower,
-    /// Whether there is a change that its client does not know yet.
-    is_due: bool,
-    /// What the client has. `None` at the beginning.
-    known: Option<Shown>,
-    /// Up to where the client has everything at the beginning.
-    since: Zxid,
-}
-
-impl ServiceWatch {
-    /// Errors: the client may not follow the service, or it or the node follows too much.
-    pub(super) fn new(
-        client: &EtcdClient,
-        service: &str,
-        range: KeyRange,
-        since: Zxid,
-    ) -> Result<ServiceWatch, Status> {
-        let caller = client.caller();
-        let selection = Selection::of("", service);
-        let mut follower = ServiceFollower::new(client.node(), caller.again(), PAUSE);
-        follower.add(selection.clone()).map_err(status)?;
-        let server = client.server.clone();
-        let (is_due, known) = Default::default();
-        Ok(ServiceWatch { server, caller, selection, range, follower, is_due, known, since })
-    }
-
-    /// Waits for changes. `None` if the client has to ask again. Cancel safe.
-    pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchNews> {
-        if !self.is_due {
-            let update = self.follower.next(wait).await?.ok()?;
-            if update.topics.is_empty() {
-                return Some(WatchNews::Idle(update.upto));
-            }
-            self.is_due = true;
-        }
-        let upto = self.server.0.node.local().zxid();
-        let (caller, service) = (&self.caller, &self.selection.service);
-        let found = self.server.keys_of(caller, service, &self.range).await;
-        self.is_due = false;
-        let (shown, since, changed) = match found {
-            Ok(found) => found,
-            Err(status) if status.code == Code::Unavailable => return None,
-            Err(_) => return Some(WatchNews::Denied),
-        };
-        let upto = upto.max(since);
-        let events = match &self.known {
-            Some(known) => Some(differences(known, &shown, upto)),
-            None => self.missed(&shown, changed, upto),
-        };
-        self.known = Some(shown);
-        Some(events.map_or(WatchNews::Compacted(upto), |events| WatchNews::Events(events, upto)))
-    }
-
-    /// Returns what the client may not know at the beginning, if the service has changed last in this transaction. `None` if this node does not
-    /// know it either.
-    fn missed(&self, shown: &Shown, changed: Zxid, upto: Zxid) -> Option<Vec<Event>> {
-        let node = &self.server.0.node;
-        let tree = node.local();
-        let selection = self.selection.clone().resolved(&tree);
-        let past = Past::since(node, &tree, self.since, |list| selection.has(list));
-        let is_current = changed <= self.since;
-        let past = match past {
-            Some(past) if past.changes.is_empty() && is_current => return Some(Vec::new()),
-            // This node has been restarted, but the service has not changed meanwhile.
-            None if is_current && changed != Zxid(0) => return Some(Vec::new()),
-            past => past?.changes,
-        };
-        if past.iter().any(|change| selection.is_moved_by(&change.path)) {
-            return None;
-        }
-        let view = ServiceView::of(&tree, &self.caller.authority, selection.clone()).ok();
-        let present = view.iter().flat_map(|view| view.all_entries(Category::is_instances));
-        let paths = past.iter().map(|change| &change.path).chain(present.map(|entry| entry.path));
-        // Deleted registrations, and registrations without traffic. It does no harm if the client never had them.
-        let gone = paths.map(|path| key_of(&selection.service, path.as_str()));
-        let gone = gone.filter(|key| self.range.contains(key));
-        let gone: BTreeMap<Bytes, KeyValue> = gone.map(|key| (key, KeyValue::default())).collect();
-        Some(differences(&gone, shown, upto))
-    }
-}
-
-/// Returns the events that turn the keys of a client into others.
-fn differences(
-    before: &BTreeMap<Bytes, KeyValue>,
-    after: &BTreeMap<Bytes, KeyValue>,
-    upto: Zxid,
-) -> Vec<Event> {
-    let gone = before.keys().filter(|key| !after.contains_key(*key));
-    let gone =
-        gone.map(|key| Event { r#type: 1, kv: Some(deleted(upto, Data::new(key))), prev_kv: None });
-    let is_new =
-        |key: &Bytes, kv: &KeyValue| before.get(key).is_none_or(|known| known.value != kv.value);
-    let new = after.iter().filter(|(key, kv)| is_new(key, kv));
-    let new = new.map(|(_, kv)| Event {
-        r#type: 0,
-        // A client that resumes continues after the revision of its last event.
-        kv: Some(KeyValue { mod_revision: revision(upto), ..kv.clone() }),
-        prev_kv: None,
-    });
-    gone.chain(new).collect()
 }

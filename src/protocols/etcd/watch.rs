@@ -1,7 +1,10 @@
-//! Watches: a client has many on one stream, and each follows a range of keys.
+//! The Watch service. A client multiplexes its watches on one stream.
 //!
-//! Each watch is a subscription of its own. If this node no longer has all changes, the watch gets the last change of each key instead, so it
-//! misses only values that were replaced. A client that needs them too is told that they were compacted, and reads everything again.
+//! Each watch has a subscription of its own: `events` follows a range of keys, and `services`
+//! follows the instances of a service. This file turns what they report into responses.
+//!
+//! A response without events goes only to a client that asked for one, with `progress_notify` or
+//! with a progress request. Applications commonly read the first event without checking.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -10,27 +13,28 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::calls::{CallRequests, EtcdClient, StreamingCall};
 use super::error::{Refusal, failed};
-use super::events::{KeyWatch, WatchNews, divided};
+use super::events::{KeyWatch, WatchNews, event_zxid, split_events};
 use super::kv::key_range;
 use super::limits::ETCD_WATCH_BYTES_MAX;
 use super::messages::{Event, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::revision;
-use super::services::{self, ServiceWatch};
+use super::service_watch::ServiceWatch;
+use super::services;
 use crate::http_server::grpc::{Code, Status};
 use crate::node::Consistency;
 use crate::types::Zxid;
 
-/// The id in answers that concern no watch, or all.
+/// The watch id of a response that concerns no watch, or all of them.
 const NO_WATCH: i64 = -1;
-/// How long a watch waits for changes at once. Then some clients learn up to which revision they have everything, so that they resume from
-/// there.
-const QUIET: Duration = Duration::from_secs(60);
-/// How often a node looks whether a watch has come as far as its client wants to know.
-const PAUSE: Duration = Duration::from_millis(20);
+/// A watch with `progress_notify` gets a progress notification after this time without events.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+/// How often a watch that holds back the response to a progress request is checked again.
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 enum WatchSource {
     Keys(Box<KeyWatch>),
@@ -44,56 +48,79 @@ impl WatchSource {
             WatchSource::Service(watch) => watch.next(wait).await,
         }
     }
+
+    /// Returns a redundant event if a client at `position` could no longer resume, although it has
+    /// missed nothing. Only an event advances a client that did not ask for progress.
+    fn refresh_position(&self, position: Zxid) -> Option<Event> {
+        match self {
+            WatchSource::Keys(watch) => watch.refresh_position(position),
+            WatchSource::Service(watch) => watch.refresh_position(position),
+        }
+    }
 }
 
 /// A watch that waits for changes.
 struct WaitingWatch {
     id: i64,
     source: WatchSource,
-    /// Whether the client understands an answer without events that it has not asked for.
-    takes_progress: bool,
-    /// Whether the events of one transaction may be in several answers.
-    takes_fragments: bool,
-    /// The client gets everything up to this zxid.
+    request: WatchCreateRequest,
+    /// The client has been sent every event up to this zxid.
     upto: Zxid,
-    /// The greatest zxid that the client has asked for.
-    asked: watch::Receiver<Zxid>,
+    /// The zxid after which the client would resume, according to the responses for this watch.
+    position: Zxid,
+    /// The revision in the latest header for this watch. It must not decrease.
+    header: Zxid,
+    /// When the watch will have been without events for [`IDLE_INTERVAL`].
+    idle_at: Instant,
+    /// The zxid that all watches must reach before a progress request can be answered.
+    progress_target: watch::Receiver<Zxid>,
     end: CancellationToken,
 }
 
 impl WaitingWatch {
-    /// Waits for changes. `None` if the watch or the node ends.
+    /// Waits for changes. The news is `None` if the watch was canceled or the node stops.
     async fn next(mut self) -> (WaitingWatch, Option<WatchNews>) {
-        let WaitingWatch { source, asked, end, upto, .. } = &mut self;
+        let WaitingWatch { source, progress_target, end, upto, idle_at, .. } = &mut self;
         let news = async {
-            if *asked.borrow_and_update() > *upto {
-                return source.next(PAUSE).await;
+            if *progress_target.borrow_and_update() > *upto {
+                return source.next(PROGRESS_POLL_INTERVAL).await;
             }
+
+            let until_idle = idle_at.saturating_duration_since(Instant::now());
             tokio::select! {
                 biased;
-                news = source.next(QUIET) => return news,
-                _ = asked.changed() => {}
+                news = source.next(until_idle) => return news,
+                _ = progress_target.changed() => {}
             }
             source.next(Duration::ZERO).await
         };
+
         let news = end.run_until_cancelled(news).await.flatten();
         (self, news)
     }
+}
+
+/// What the stream knows about a watch while that watch waits.
+struct WatchHandle {
+    start_revision: i64,
+    /// A copy of [`WaitingWatch::upto`].
+    upto: Zxid,
+    end: CancellationToken,
 }
 
 pub(super) struct WatchStream {
     client: EtcdClient,
     requests: CallRequests<WatchRequest>,
     next_id: i64,
-    /// Up to where the client has everything of each watch, and how to end it.
-    watches: HashMap<i64, (Zxid, CancellationToken)>,
+    watches: HashMap<i64, WatchHandle>,
     waiting: FuturesUnordered<BoxFuture<'static, (WaitingWatch, Option<WatchNews>)>>,
-    answers: VecDeque<WatchResponse>,
-    /// The greatest zxid in an answer. For clients, it must not go back.
-    told: Zxid,
-    /// Whether the client waits for an answer about all watches.
-    is_asked: bool,
-    ask: watch::Sender<Zxid>,
+    responses: VecDeque<WatchResponse>,
+    /// The greatest revision in any header on this stream.
+    greatest_header: Zxid,
+    /// The revision of the latest response to a progress request.
+    reported_progress: Zxid,
+    has_progress_request: bool,
+    progress_target: watch::Sender<Zxid>,
 }
 
 impl StreamingCall for WatchStream {
@@ -101,31 +128,32 @@ impl StreamingCall for WatchStream {
     type Answer = WatchResponse;
 
     fn new(client: EtcdClient, requests: CallRequests<WatchRequest>) -> WatchStream {
-        let (watches, waiting, answers) = Default::default();
         WatchStream {
             client,
             requests,
             next_id: 0,
-            watches,
-            waiting,
-            answers,
-            told: Zxid(0),
-            is_asked: false,
-            ask: watch::Sender::new(Zxid(0)),
+            watches: HashMap::new(),
+            waiting: FuturesUnordered::new(),
+            responses: VecDeque::new(),
+            greatest_header: Zxid(0),
+            reported_progress: Zxid(0),
+            has_progress_request: false,
+            progress_target: watch::Sender::new(Zxid(0)),
         }
     }
 
     async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
-            if let Some(answer) = self.answers.pop_front() {
-                return Ok(answer);
+            if let Some(response) = self.responses.pop_front() {
+                return Ok(response);
             }
+
             let WatchStream { requests, waiting, .. } = self;
             tokio::select! {
                 biased;
-                // After the last request, the watches go on until the client leaves.
-                Some(request) = requests.next() => self.read(request?).await?,
-                Some((watch, news)) = waiting.next() => self.take(watch, news)?,
+                // After the last request, the watches continue until the client leaves.
+                Some(request) = requests.next() => self.handle_request(request?).await?,
+                Some((watch, news)) = waiting.next() => self.handle_news(watch, news)?,
                 else => return Err(Status::new(Code::Ok, "")),
             }
         }
@@ -133,99 +161,131 @@ impl StreamingCall for WatchStream {
 }
 
 impl WatchStream {
-    async fn read(&mut self, request: WatchRequest) -> Result<(), Status> {
+    async fn handle_request(&mut self, request: WatchRequest) -> Result<(), Status> {
         let now = self.client.node().local().zxid();
         if let Some(request) = request.create_request {
-            match self.create(request).await {
-                Ok((watch_id, zxid)) => {
-                    self.answer(
-                        zxid,
-                        WatchResponse { watch_id, created: true, ..Default::default() },
-                    );
-                }
-                // The client connects to another node.
-                Err(status) if status.code == Code::Unavailable => return Err(status),
-                Err(status) => self.answer(
-                    now,
-                    WatchResponse {
-                        watch_id: NO_WATCH,
-                        created: true,
-                        canceled: true,
-                        cancel_reason: reason(status),
-                        ..Default::default()
-                    },
-                ),
+            if let Err(status) = self.create(request).await {
+                self.reject(status, now)?;
             }
         } else if let Some(request) = request.cancel_request {
             if self.watches.contains_key(&request.watch_id) {
                 self.cancel(request.watch_id, now, WatchResponse::default());
             }
         } else if request.progress_request.is_some() {
-            self.is_asked = true;
-            self.tell_progress(now);
+            // A client resumes after the reported revision, which must not precede its start.
+            let next_revision = revision(now.next());
+            if self.watches.values().all(|watch| watch.start_revision <= next_revision) {
+                self.has_progress_request = true;
+                self.report_progress(now);
+            }
         }
         Ok(())
     }
 
-    /// Answers about everything up to this zxid.
-    fn answer(&mut self, upto: Zxid, answer: WatchResponse) {
-        self.told = self.told.max(upto);
-        let header = self.client.server.header(self.told);
-        self.answers.push_back(WatchResponse { header, ..answer });
+    /// Queues a response with the revision `zxid` in its header.
+    fn respond(&mut self, zxid: Zxid, response: WatchResponse) {
+        self.greatest_header = self.greatest_header.max(zxid);
+        let header = self.client.server.header(zxid);
+        self.responses.push_back(WatchResponse { header, ..response });
     }
 
-    /// Ends a watch with this answer.
-    fn cancel(&mut self, watch_id: i64, upto: Zxid, answer: WatchResponse) {
-        if let Some((_, end)) = self.watches.remove(&watch_id) {
-            end.cancel();
+    /// Rejects a request to create a watch. Fails if the client should open a new stream instead.
+    fn reject(&mut self, status: Status, now: Zxid) -> Result<(), Status> {
+        if status.code == Code::Unavailable {
+            return Err(status);
         }
-        self.answer(upto, WatchResponse { watch_id, canceled: true, ..answer });
-        // It can have been the last one that an answer about all watches has waited for.
-        self.tell_progress(Zxid(0));
+        if status.code == Code::PermissionDenied {
+            self.client.check_reauthentication()?;
+        }
+
+        let response = WatchResponse {
+            watch_id: NO_WATCH,
+            created: true,
+            canceled: true,
+            cancel_reason: cancel_reason(status),
+            ..Default::default()
+        };
+        self.respond(now, response);
+        Ok(())
     }
 
-    /// Begins a watch. Returns its id and the present zxid. Error: why it is refused.
-    async fn create(&mut self, request: WatchCreateRequest) -> Result<(i64, Zxid), Status> {
-        let invalid = |why: &str| Status::new(Code::InvalidArgument, why);
+    /// Ends a watch with a final response.
+    fn cancel(&mut self, watch_id: i64, zxid: Zxid, response: WatchResponse) {
+        if let Some(watch) = self.watches.remove(&watch_id) {
+            watch.end.cancel();
+        }
+        self.respond(zxid, WatchResponse { watch_id, canceled: true, ..response });
+
+        // This watch may have held back the response to a progress request.
+        self.report_progress(Zxid(0));
+    }
+
+    /// Creates a watch and confirms it to the client.
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         if request.start_revision < 0 {
             return Err(Refusal::Compacted.into());
         }
-        // No key stands for the first one.
+        // An empty key stands for the smallest one.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
-        let range = key_range(key, &request.range_end);
+        let range = self.client.readable_range(key_range(key, &request.range_end));
         if range.bounds().is_none() {
-            return Err(invalid("mvcc: watcher range is empty"));
+            return Err(Status::new(Code::InvalidArgument, "mvcc: watcher range is empty"));
         }
-        if self.watches.contains_key(&request.watch_id) && request.watch_id != 0 {
-            return Err(invalid("mvcc: duplicate watch ID provided on the WatchStream"));
+        if request.watch_id != 0 && self.watches.contains_key(&request.watch_id) {
+            let message = "mvcc: duplicate watch ID provided on the WatchStream";
+            return Err(Status::new(Code::InvalidArgument, message));
         }
-        let (client, node) = (&self.client, self.client.node());
+
+        let client = &self.client;
+        let node = client.node();
         let start = request.start_revision.unsigned_abs();
         let mut now = node.local().zxid();
         if start > now.next().0 {
-            // This node may be behind the one that the client has followed before. A later start is allowed.
+            // This node may be behind the one that the client used before. If it is not, the watch
+            // starts in the future, which is allowed.
             now = node.read(Consistency::Linearizable, Zxid(0)).await.map_err(failed)?.tree.zxid();
         }
-        let upto = start.checked_sub(1).map_or(now, |before| Zxid(before).min(now));
-        let service = services::wanted(&node.local(), &range);
-        let source = match service {
+        let mut upto = start.checked_sub(1).map_or(now, Zxid).min(now);
+
+        let source = match services::wanted(&node.local(), &range) {
             Some(service) => {
-                let watch = ServiceWatch::new(client, service, range.clone(), upto)?;
+                let mut watch =
+                    ServiceWatch::new(client, service, request.clone(), range.clone(), upto)?;
+                upto = watch.start(request.start_revision).await?;
+                now = now.max(upto);
                 WatchSource::Service(watch.into())
             }
             None => WatchSource::Keys(KeyWatch::new(client, request.clone(), range, upto)?.into()),
         };
-        let takes_progress = request.progress_notify || client.is_go;
-        let id = if request.watch_id == 0 { self.new_id() } else { request.watch_id };
-        let (end, asked) = (CancellationToken::new(), self.ask.subscribe());
-        self.watches.insert(id, (upto, end.clone()));
-        let takes_fragments = request.fragment;
-        let watch = WaitingWatch { id, source, takes_progress, takes_fragments, upto, asked, end };
+
+        let id = if request.watch_id == 0 { self.allocate_id() } else { request.watch_id };
+        let end = CancellationToken::new();
+        let handle = WatchHandle { start_revision: request.start_revision, upto, end: end.clone() };
+        self.watches.insert(id, handle);
+
+        let position = start.checked_sub(1).map_or(now, Zxid);
+        if position > now {
+            // The response to an earlier progress request would precede the start of this watch.
+            self.has_progress_request = false;
+        }
+
+        let watch = WaitingWatch {
+            id,
+            source,
+            request,
+            upto,
+            position,
+            header: now,
+            idle_at: Instant::now() + IDLE_INTERVAL,
+            progress_target: self.progress_target.subscribe(),
+            end,
+        };
         self.waiting.push(watch.next().boxed());
-        Ok((id, now))
+        self.respond(now, WatchResponse { watch_id: id, created: true, ..Default::default() });
+        Ok(())
     }
 
-    fn new_id(&mut self) -> i64 {
+    fn allocate_id(&mut self) -> i64 {
         while self.watches.contains_key(&self.next_id) {
             self.next_id += 1;
         }
@@ -233,67 +293,117 @@ impl WatchStream {
         self.next_id - 1
     }
 
-    /// Answers with what a watch has got, and lets it wait again. Error: the node stops.
-    fn take(&mut self, mut watch: WaitingWatch, news: Option<WatchNews>) -> Result<(), Status> {
+    /// Sends what a watch has reported, and lets it wait again. Fails if the stream must end.
+    fn handle_news(
+        &mut self,
+        mut watch: WaitingWatch,
+        news: Option<WatchNews>,
+    ) -> Result<(), Status> {
         if watch.end.is_cancelled() {
             return Ok(());
         }
-        let id = watch.id;
-        let (events, upto) = match news.ok_or(Refusal::Stopped)? {
+
+        let (mut events, upto) = match news.ok_or(Refusal::Stopped)? {
             WatchNews::Events(events, upto) => (events, upto),
-            WatchNews::Idle(upto) => {
-                if upto > watch.upto && upto >= self.told && watch.takes_progress && !self.is_asked
-                {
-                    self.answer(upto, WatchResponse { watch_id: id, ..Default::default() });
-                }
-                (Vec::new(), upto)
-            }
+            WatchNews::Idle(upto) => (Vec::new(), upto),
             WatchNews::Compacted(upto) => {
-                // The client can continue with the next revision.
+                // The client can watch again from the next revision.
                 let compact_revision = revision(upto.next());
-                self.cancel(id, upto, WatchResponse { compact_revision, ..Default::default() });
+                let response = WatchResponse { compact_revision, ..Default::default() };
+                self.cancel(watch.id, self.client.node().local().zxid(), response);
                 return Ok(());
             }
-            WatchNews::Denied => {
-                let cancel_reason = reason(Refusal::PermissionDenied.into());
-                let answer = WatchResponse { cancel_reason, ..Default::default() };
-                self.cancel(id, watch.upto, answer);
-                return Ok(());
-            }
+            WatchNews::Denied => return self.revoke(&watch),
         };
-        for (events, fragment) in divided(events, ETCD_WATCH_BYTES_MAX, watch.takes_fragments) {
-            let last = events.last().and_then(|event: &Event| event.kv.as_ref());
-            let last = last.map_or(0, |kv| kv.mod_revision.unsigned_abs());
-            let answer = WatchResponse { watch_id: id, events, fragment, ..Default::default() };
-            self.answer(Zxid(last), answer);
-        }
         watch.upto = watch.upto.max(upto);
-        if let Some((known, _)) = self.watches.get_mut(&id) {
-            *known = watch.upto;
+
+        if events.is_empty() && Instant::now() >= watch.idle_at {
+            watch.idle_at = Instant::now() + IDLE_INTERVAL;
+            if watch.request.progress_notify {
+                self.notify_progress(&mut watch);
+            } else {
+                let position = watch.position.max(self.reported_progress);
+                events.extend(watch.source.refresh_position(position));
+            }
+        }
+        self.send_events(&mut watch, events);
+
+        if let Some(handle) = self.watches.get_mut(&watch.id) {
+            handle.upto = watch.upto;
         }
         self.waiting.push(watch.next().boxed());
-        self.tell_progress(Zxid(0));
+        self.report_progress(Zxid(0));
         Ok(())
     }
 
-    /// Answers the question of a client for its progress as soon as it has everything of all watches up to the same zxid, at least this one.
-    fn tell_progress(&mut self, least: Zxid) {
-        let Some(upto) = self.watches.values().map(|(upto, _)| *upto).min() else { return };
-        if !self.is_asked {
+    /// Ends a watch whose client has lost the permission for it.
+    fn revoke(&mut self, watch: &WaitingWatch) -> Result<(), Status> {
+        self.client.check_reauthentication()?;
+        if self.client.is_go {
+            // The Go client closes a canceled watch without an error. On a new stream it resumes
+            // its other watches, and reports why this one is rejected.
+            return Err(Refusal::Stopped.into());
+        }
+
+        let cancel_reason = cancel_reason(Refusal::PermissionDenied.into());
+        let response = WatchResponse { cancel_reason, ..Default::default() };
+        self.cancel(watch.id, watch.header, response);
+        Ok(())
+    }
+
+    fn send_events(&mut self, watch: &mut WaitingWatch, mut events: Vec<Event>) {
+        let WatchCreateRequest { start_revision, filters, fragment, .. } = &watch.request;
+        events.retain(|event| {
+            revision(event_zxid(event)) >= *start_revision && !filters.contains(&event.r#type)
+        });
+
+        for (events, fragment) in split_events(events, ETCD_WATCH_BYTES_MAX, *fragment) {
+            // Some clients resume after the revision in the header, so the progress of other
+            // watches on this stream must not raise it.
+            watch.position = events.last().map_or(watch.position, event_zxid);
+            watch.header = watch.header.max(watch.position).max(self.reported_progress);
+            watch.idle_at = Instant::now() + IDLE_INTERVAL;
+
+            let watch_id = watch.id;
+            let response = WatchResponse { watch_id, events, fragment, ..Default::default() };
+            self.respond(watch.header, response);
+        }
+    }
+
+    /// Sends a progress notification, unless the watch is still catching up or has not started.
+    fn notify_progress(&mut self, watch: &mut WaitingWatch) {
+        if watch.upto >= watch.header.max(watch.position).max(self.reported_progress) {
+            watch.position = watch.upto;
+            watch.header = watch.upto;
+            self.respond(watch.upto, WatchResponse { watch_id: watch.id, ..Default::default() });
+        }
+    }
+
+    /// Responds to a pending progress request as soon as all watches have reached `at_least` and
+    /// every revision that the client has already seen in a header.
+    fn report_progress(&mut self, at_least: Zxid) {
+        if !self.has_progress_request {
             return;
         }
-        let due = least.max(self.told).max(*self.ask.borrow());
-        if upto >= due {
-            self.is_asked = false;
-            self.answer(upto, WatchResponse { watch_id: NO_WATCH, ..Default::default() });
+        let Some(upto) = self.watches.values().map(|watch| watch.upto).min() else {
+            // Like etcd, drop the request. A later watch must not get the response.
+            self.has_progress_request = false;
+            return;
+        };
+
+        let target = at_least.max(self.greatest_header).max(*self.progress_target.borrow());
+        if upto >= target {
+            self.has_progress_request = false;
+            self.reported_progress = upto;
+            self.respond(upto, WatchResponse { watch_id: NO_WATCH, ..Default::default() });
         } else {
-            self.ask.send_if_modified(|asked| std::mem::replace(asked, due) != due);
+            self.progress_target.send_if_modified(|old| std::mem::replace(old, target) != target);
         }
     }
 }
 
-/// Returns why a watch is refused, as clients read it.
-fn reason(status: Status) -> String {
+/// Returns why a watch is rejected, in the form that clients compare.
+fn cancel_reason(status: Status) -> String {
     match status.code {
         Code::PermissionDenied => {
             format!("rpc error: code = PermissionDenied desc = {}", status.message)

@@ -9,7 +9,7 @@
 //! | pass on what operators say about an instance | [`set_status`], [`set_values`] | |
 //! | show services | [`Catalogue`], [`Projection`], [`Registered`] | A projection says how the protocol shows an instance, and keeps what it needs of all. The catalogue follows the tree by itself, so only what has changed is read. It returns all services as a [`ServiceIndex`] |
 //! | wait for changes | [`Follower`] | Drains wait for all clients that follow a service, and operators see them |
-//! | say what a client has missed | [`ServiceFollower`], [`Selection`], [`ServiceView`], [`Past`] | |
+//! | say what a client has missed | [`ServiceFollower`], [`Selection`], [`ServiceView`] | |
 //! | write other znodes | [`change`] | |
 //! | end streams and sessions | [`Login`], [`check_endable`] | A stream ends with the login of its client. A session can belong to another client |
 //!
@@ -33,7 +33,6 @@ pub(crate) mod who;
 pub(crate) mod write;
 
 pub(crate) use error::ServiceError;
-pub(crate) use follow::delta::Past;
 pub(crate) use follow::{
     Catalogue, Follower, Projection, Registered, Selection, ServiceFollower, ServiceIndex,
     ServiceView,

@@ -52,7 +52,8 @@ impl NodeCluster<'_> {
         self.is_isolated() && self.leaderless_ms() < self.patience_ms() + FAREWELL_MS
     }
 
-    async fn isolated(self) {
+    /// Returns as soon as this node [is isolated](NodeCluster::is_isolated).
+    pub async fn isolated(self) {
         let mut isolation = self.node.inner.cluster.is_isolated.subscribe();
         while isolation.wait_for(|is_isolated| *is_isolated).await.is_ok() {
             if self.is_isolated() || isolation.changed().await.is_err() {

@@ -46,6 +46,18 @@ impl NodeWatching<'_> {
         Some(found)
     }
 
+    /// Returns the retained transactions after one zxid and up to another, oldest first, together
+    /// with the zxid after which they are complete. That is `after` unless some were evicted.
+    pub fn retained_changes(self, after: Zxid, upto: Zxid) -> (Zxid, Vec<Arc<Change>>) {
+        let subscribers = self.node.inner.applier.subscribers.lock();
+        let ring = subscribers.hub.ring();
+        let start = after.max(ring.floor());
+
+        let changes = ring.since(start).into_iter().flatten();
+        let changes = changes.take_while(|change| change.zxid() <= upto).cloned().collect();
+        (start.min(upto), changes)
+    }
+
     /// Returns what a transaction that only reads keys would have found after this zxid, which this node has applied. `None` if the node no longer
     /// has all changes since then. Cost: O(changes since then).
     pub fn past_keys(

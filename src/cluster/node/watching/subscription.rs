@@ -210,6 +210,15 @@ impl Subscription {
         self
     }
 
+    /// Continues with the changes after `zxid`, for a subscriber that prefers them to the snapshot
+    /// that it has just received. Returns false if this node no longer retains all of them. In that
+    /// case, the next delivery is another snapshot.
+    pub fn rewind(&mut self, zxid: Zxid) -> bool {
+        self.drained = false;
+        let start = self.list.applier.subscribers.lock().hub.restart(self.list.id, zxid);
+        start.is_some_and(|start| start != Start::Reset)
+    }
+
     /// Returns the list of what it watches.
     pub fn list(&self) -> WatchList {
         self.list.clone()

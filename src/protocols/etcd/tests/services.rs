@@ -94,9 +94,8 @@ async fn a_drained_instance_disappears_for_clients_and_its_program_still_reads_i
         view.instances().all[0].0.instance.status.clone()
     };
     assert_eq!(status(), "draining");
-    // Its program registers again.
+    // Its process registers again. The key stays hidden, so there is no event.
     done(&router, "kv/put", put).await;
-    assert_eq!(watcher.events().await, [pair(key, "-")]);
 
     let (note, _) = drain_of(&node.local(), &leaving.path).unwrap();
     let end =

@@ -1,0 +1,104 @@
+//! Reconstructs what a watch has missed before the oldest transaction that this node retains.
+//!
+//! Only the last put and the last deletion of each key can be reconstructed. That is the complete
+//! history if the key changed once, and it is all that the consumers of an instance need. In every
+//! other case, the watch must be canceled as compacted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::tree::{Tree, permits};
+use crate::types::{AclId, Data, EventKind, KeyChange, KeyRange, Perms, Zxid};
+use crate::watch::Change;
+
+/// The revisions between the position of a watch and the retained transactions.
+pub(super) struct Gap<'a> {
+    /// The state after the gap and the retained transactions.
+    pub(super) tree: &'a Tree,
+    pub(super) range: &'a KeyRange,
+    pub(super) authority: &'a [AclId],
+    /// The watch has everything up to this zxid.
+    pub(super) after: Zxid,
+    /// The last zxid of the gap.
+    pub(super) end: Zxid,
+}
+
+impl Gap<'_> {
+    /// Returns the last put and the last deletion of each key within the gap, oldest first.
+    /// `last_changes` are the same up to the state of the tree, which includes `retained`.
+    pub(super) fn changes(
+        &self,
+        mut last_changes: Vec<KeyChange>,
+        retained: &[Arc<Change>],
+    ) -> Vec<KeyChange> {
+        // The first retained event of a key tells how the key was at the end of the gap.
+        let mut first_events = BTreeMap::new();
+        let mut deleted_later = BTreeSet::new();
+        for event in retained.iter().flat_map(|change| change.events()) {
+            let Some(key) = event.path.key().filter(|key| self.range.contains(key)) else {
+                continue;
+            };
+            if event.kind == EventKind::Deleted {
+                deleted_later.insert(key.clone());
+            }
+            first_events.entry(key).or_insert(event);
+        }
+
+        last_changes.retain(|change| change.zxid <= self.end);
+        let mut changes = self.deletions_of(&deleted_later);
+        changes.append(&mut last_changes);
+
+        for (key, event) in first_events {
+            if !permits(&event.acl, self.authority, Perms::READ) {
+                continue;
+            }
+
+            // A single key is never hidden. A key that was hidden in the gap counts as deleted.
+            let Some(stored) = event.key_before(&KeyRange::one(key.clone())) else { continue };
+            let now = event.key_before(self.range);
+            let hidden_at = event.key_transition().before.hidden_at.filter(|_| now.is_none());
+            let zxid = hidden_at.unwrap_or(stored.modified);
+            if zxid > self.after {
+                changes.push(KeyChange { zxid, key, now });
+            }
+        }
+
+        // The sort is stable, so a deletion stays ahead of a put in the same transaction.
+        changes.sort_by(|a, b| (a.zxid, &a.key).cmp(&(b.zxid, &b.key)));
+        changes
+    }
+
+    /// Returns the last deletion of each of these keys within the gap.
+    fn deletions_of(&self, keys: &BTreeSet<Data>) -> Vec<KeyChange> {
+        if keys.is_empty() {
+            return Vec::new();
+        }
+
+        let mut last = BTreeMap::new();
+        let Gap { tree, range, authority, after, end } = *self;
+        for deletion in tree.key_deletions_between(range, after, end, authority) {
+            if keys.contains(&deletion.key) {
+                last.insert(deletion.key.clone(), deletion);
+            }
+        }
+        last.into_values().collect()
+    }
+
+    /// Returns whether `changes` may omit a put of a key that is not an instance.
+    pub(super) fn may_lose_values(&self, changes: &[KeyChange]) -> bool {
+        // If a key was created after an earlier deletion, that deletion is checked by itself.
+        changes
+            .iter()
+            .filter(|change| !is_creation(change))
+            .any(|change| self.tree.may_have_lost_value(&change.key, self.after))
+    }
+
+    /// Returns whether all `changes` create a key. Only such events need no previous value.
+    pub(super) fn has_only_creations(changes: &[KeyChange]) -> bool {
+        changes.iter().all(is_creation)
+    }
+}
+
+fn is_creation(change: &KeyChange) -> bool {
+    change.now.as_ref().is_some_and(|stored| stored.created == stored.modified)
+}

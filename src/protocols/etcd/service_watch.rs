@@ -1,0 +1,268 @@
+//! A watch on the keys that show the instances of a service, such as `roost/shop/`.
+//!
+//! These keys are derived from the current state, so events are the differences between two
+//! states. A watch that resumes does not know the earlier state. If the service has changed, it
+//! sends a put for every current instance, and a deletion for every other key that the client may
+//! have.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::calls::EtcdClient;
+use super::error::status;
+use super::events::{PUT, WatchNews, delete_event, event_zxid};
+use super::messages::{Event, KeyValue, WatchCreateRequest};
+use super::services::{Shown, key_of};
+use super::{EtcdServer, revision};
+use crate::access::Right;
+use crate::http_server::grpc::{Code, Status};
+use crate::registry::Category;
+use crate::services::{Caller, Selection, ServiceFollower, ServiceView};
+use crate::tree::Tree;
+use crate::types::{KeyRange, ZnodePath, Zxid};
+
+/// Changes within this time are sent in one response.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) struct ServiceWatch {
+    server: EtcdServer,
+    caller: Caller,
+    selection: Selection,
+    range: KeyRange,
+    wants_prev_kv: bool,
+    follower: ServiceFollower,
+    /// Whether the follower has reported a change that has not been read yet.
+    has_unread_change: bool,
+    /// The keys that the client has. `None` until the service has been read once.
+    known: Option<Shown>,
+    /// The watch has reported everything up to this zxid.
+    upto: Zxid,
+}
+
+impl ServiceWatch {
+    /// Creates a watch that continues after `upto`. Fails if the client may not watch the service,
+    /// or if the client or the node has too many watches.
+    pub(super) fn new(
+        client: &EtcdClient,
+        service: &str,
+        request: WatchCreateRequest,
+        range: KeyRange,
+        upto: Zxid,
+    ) -> Result<ServiceWatch, Status> {
+        let caller = client.caller();
+        let selection = Selection::of("", service);
+        let mut follower = ServiceFollower::new(client.node(), caller.again(), BATCH_INTERVAL);
+        follower.add(selection.clone()).map_err(status)?;
+
+        Ok(ServiceWatch {
+            server: client.server.clone(),
+            caller,
+            selection,
+            range,
+            wants_prev_kv: request.prev_kv,
+            follower,
+            has_unread_change: false,
+            known: None,
+            upto,
+        })
+    }
+
+    /// Reads the state from which the watch starts, unless the client resumes from an earlier one.
+    /// A `start_revision` of 0 means the current state. Returns the zxid after which events follow.
+    pub(super) async fn start(&mut self, start_revision: i64) -> Result<Zxid, Status> {
+        let keys = self.server.keys_of(&self.caller, &self.selection.service, &self.range).await?;
+        if start_revision == 0 || revision(keys.zxid) < start_revision {
+            self.known = Some(keys.shown);
+            self.upto = keys.zxid;
+        }
+        Ok(self.upto)
+    }
+
+    /// Waits for changes. Returns `None` if the client must open a new stream. Cancel safe.
+    pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchNews> {
+        if !self.has_unread_change {
+            let update = self.follower.next(wait).await?.ok()?;
+            if update.topics.is_empty() {
+                self.upto = self.upto.max(update.upto);
+                return Some(WatchNews::Idle(self.upto));
+            }
+            self.has_unread_change = true;
+        }
+
+        let found = self.server.keys_of(&self.caller, &self.selection.service, &self.range).await;
+        self.has_unread_change = false;
+        let keys = match found {
+            Ok(keys) => keys,
+            Err(status) if status.code == Code::Unavailable => return None,
+            Err(_) => return Some(WatchNews::Denied),
+        };
+
+        // Changes that have no revision of their own get that of the service, if it is new.
+        let fallback = if keys.changed > self.upto { keys.changed } else { keys.zxid };
+        let events = match &self.known {
+            Some(known) => Some(self.diff(known, &keys.shown, fallback)),
+            None => self.resume(&keys.shown, keys.changed, fallback),
+        };
+
+        self.known = Some(keys.shown);
+        self.upto = self.upto.max(keys.zxid);
+        Some(match events {
+            Some(events) => WatchNews::Events(events, self.upto),
+            None => WatchNews::Compacted(self.upto),
+        })
+    }
+
+    /// Returns a redundant event if a client at `position` could no longer resume.
+    pub(super) fn refresh_position(&self, position: Zxid) -> Option<Event> {
+        let tree = self.server.0.node.local();
+        let service = &self.selection.service;
+        let applications = self.selection.clone().resolved(&tree).applications;
+        let can_resume = [service]
+            .into_iter()
+            .chain(&applications)
+            .all(|name| tree.knows_service_removals(name, position));
+        // If the current position is no better, the cluster does not record removals yet.
+        if can_resume || position >= self.upto || !tree.knows_service_removals(service, self.upto) {
+            return None;
+        }
+
+        let Some(kv) = self.known.as_ref()?.values().next() else {
+            return Some(delete_event(self.upto, Bytes::copy_from_slice(&self.range.key)));
+        };
+        let prev_kv = Some(kv.clone()).filter(|_| self.wants_prev_kv);
+        let kv = KeyValue { mod_revision: revision(self.upto), ..kv.clone() };
+        Some(Event { r#type: PUT, kv: Some(kv), prev_kv })
+    }
+
+    /// Returns the events that turn the `known` keys into the `shown` ones.
+    fn diff(&self, known: &Shown, shown: &Shown, fallback: Zxid) -> Vec<Event> {
+        let deleted = known.keys().filter(|key| !shown.contains_key(*key)).cloned();
+        let written = shown.values().filter(|kv| known.get(&kv.key) != Some(kv));
+        let mut events = self.make_events(deleted, written, fallback);
+
+        if self.wants_prev_kv {
+            for event in &mut events {
+                event.prev_kv = event.kv.as_ref().and_then(|kv| known.get(&kv.key)).cloned();
+            }
+        }
+        events
+    }
+
+    /// Returns events in the order of their revisions, which all follow `self.upto`.
+    fn make_events<'a>(
+        &self,
+        deleted: impl Iterator<Item = Bytes>,
+        written: impl Iterator<Item = &'a KeyValue>,
+        fallback: Zxid,
+    ) -> Vec<Event> {
+        let puts: Vec<Event> =
+            written.map(|kv| Event { r#type: PUT, kv: Some(kv.clone()), prev_kv: None }).collect();
+
+        // A client resumes after the last event that it has received. Events whose true revision is
+        // unknown therefore come first, where an interrupted stream cannot skip them.
+        let new_revisions = puts.iter().map(event_zxid).filter(|zxid| *zxid > self.upto);
+        let first = new_revisions.fold(fallback, Zxid::min);
+
+        let mut events: Vec<Event> = deleted.map(|key| delete_event(first, key)).collect();
+        events.extend(puts);
+        for kv in events.iter_mut().filter_map(|event| event.kv.as_mut()) {
+            kv.mod_revision = kv.mod_revision.max(revision(first));
+        }
+        events.sort_by_key(event_zxid);
+        events
+    }
+
+    /// Returns the first events of the watch, or `None` if they cannot be determined. `changed` is
+    /// the latest change of the lists that the service has now.
+    fn resume(&self, shown: &Shown, changed: Zxid, fallback: Zxid) -> Option<Vec<Event>> {
+        let tree = self.server.0.node.local();
+        let (mut paths, is_complete) = self.recorded_removals(&tree);
+        if !is_complete {
+            match self.retained_removals(&tree) {
+                Some(retained) => paths.extend(retained),
+                None if paths.is_empty() && self.predates_recording(&tree, changed) => {}
+                None => return None,
+            }
+        }
+
+        if paths.is_empty() && changed <= self.upto {
+            return Some(Vec::new());
+        }
+        if self.wants_prev_kv {
+            return None;
+        }
+
+        // Instances that still exist may have lost their traffic.
+        paths.extend(self.older_instances(&tree, self.selection.clone()));
+        let deleted = paths
+            .iter()
+            .filter(|path| tree.may(&self.caller.authority, path.as_str(), Right::Read))
+            .map(|path| key_of(&self.selection.service, path.as_str()))
+            .filter(|key| self.range.contains(key) && !shown.contains_key(key));
+        Some(self.make_events(deleted, shown.values(), fallback))
+    }
+
+    /// Returns the instances that the tree knows to have left the service, and whether that list
+    /// is complete.
+    fn recorded_removals(&self, tree: &Tree) -> (BTreeSet<ZnodePath>, bool) {
+        let service = &self.selection.service;
+        let removals = tree.service_removals(service, self.upto);
+        let mut paths = BTreeSet::from_iter(removals.instances);
+        let mut is_complete = tree.knows_service_removals(service, self.upto);
+
+        // A Dubbo interface also has the instances of the applications that offer it.
+        let applications = self.selection.clone().resolved(tree).applications;
+        for application in applications.iter().chain(&removals.applications) {
+            paths.extend(tree.service_removals(application, self.upto).instances);
+            is_complete &= tree.knows_service_removals(application, self.upto);
+        }
+        for application in &removals.applications {
+            paths.extend(self.older_instances(tree, Selection::of("", application)));
+        }
+        (paths, is_complete)
+    }
+
+    /// Returns the instances that the retained transactions of this node have changed or deleted.
+    /// Returns `None` if these transactions do not tell which instances the service has had.
+    fn retained_removals(&self, tree: &Tree) -> Option<Vec<ZnodePath>> {
+        let (start, changes) =
+            self.server.0.node.watching().retained_changes(self.upto, tree.zxid());
+        if start > self.upto {
+            return None;
+        }
+
+        let selection = self.selection.clone().resolved(tree);
+        let mut paths = Vec::new();
+        for event in changes.iter().flat_map(|change| change.events()) {
+            if selection.is_moved_by(&event.path) {
+                return None;
+            }
+            if tree.layouts().list_of(event).is_some_and(|list| selection.has(&list)) {
+                paths.push(event.path.clone());
+            }
+        }
+        Some(paths)
+    }
+
+    /// Returns whether the service looks unchanged since a position from before the upgrade that
+    /// began to record removals. Canceling such watches would stop every resolver in that upgrade.
+    fn predates_recording(&self, tree: &Tree, changed: Zxid) -> bool {
+        let exists = changed != Zxid(0);
+        exists
+            && changed <= self.upto
+            && !tree.has_forgotten_service_removals(&self.selection.service, self.upto)
+    }
+
+    /// Returns the current instances of a service that already existed at the client's position.
+    fn older_instances(&self, tree: &Tree, selection: Selection) -> Vec<ZnodePath> {
+        let Ok(view) = ServiceView::of(tree, &self.caller.authority, selection) else {
+            return Vec::new();
+        };
+        view.all_entries(Category::is_instances)
+            .filter(|entry| entry.stat().czxid <= self.upto)
+            .map(|entry| entry.path.clone())
+            .collect()
+    }
+}
