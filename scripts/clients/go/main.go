@@ -4,6 +4,11 @@
 //	stop ADDR    revokes the lease of this server
 //	call         calls the service a few times, and prints which servers have answered
 //	lock NAME    takes a lock, and prints how often it was taken before, or `failed`
+//	watch KEY    watches a key, and prints `watching`
+//	strict KEY   does the same with WithRequireLeader
+//	next         prints the next response of the latest watch: its values, its error, `empty` or `closed`
+//
+// If ETCD_USER is set to NAME:PASSWORD, the client has these credentials.
 package main
 
 import (
@@ -42,10 +47,13 @@ type program struct {
 	manager  endpoints.Manager
 	calls    grpc_health_v1.HealthClient
 	leases   map[string]clientv3.LeaseID
+	watch    clientv3.WatchChan
 }
 
 func newProgram(addresses, service string) *program {
-	registry, err := clientv3.New(clientv3.Config{Endpoints: strings.Split(addresses, ","), DialTimeout: patience})
+	config := clientv3.Config{Endpoints: strings.Split(addresses, ","), DialTimeout: patience}
+	config.Username, config.Password, _ = strings.Cut(os.Getenv("ETCD_USER"), ":")
+	registry, err := clientv3.New(config)
 	check(err)
 	manager, err := endpoints.NewManager(registry, service)
 	check(err)
@@ -56,7 +64,7 @@ func newProgram(addresses, service string) *program {
 		grpc.WithDefaultServiceConfig(`{"loadBalancingConfig": [{"round_robin": {}}]}`))
 	check(err)
 	calls := grpc_health_v1.NewHealthClient(connection)
-	return &program{registry, service, manager, calls, map[string]clientv3.LeaseID{}}
+	return &program{registry, service, manager, calls, map[string]clientv3.LeaseID{}, nil}
 }
 
 func (p *program) start(ctx context.Context) string {
@@ -122,6 +130,30 @@ func (p *program) lock(ctx context.Context, name string) (int, error) {
 	return count, err
 }
 
+// next describes the next response of the watch.
+func (p *program) next(ctx context.Context) string {
+	select {
+	case <-ctx.Done():
+		return "timeout"
+	case response, isOpen := <-p.watch:
+		if !isOpen {
+			return "closed"
+		}
+		if err := response.Err(); err != nil {
+			return err.Error()
+		}
+		if len(response.Events) == 0 {
+			return "empty"
+		}
+
+		values := []string{}
+		for _, event := range response.Events {
+			values = append(values, string(event.Kv.Value))
+		}
+		return strings.Join(values, " ")
+	}
+}
+
 func main() {
 	p := newProgram(os.Args[1], os.Args[2])
 	commands := bufio.NewScanner(os.Stdin)
@@ -137,6 +169,14 @@ func main() {
 			fmt.Println("stopped")
 		case "call":
 			fmt.Println(p.call(ctx))
+		case "watch":
+			p.watch = p.registry.Watch(context.Background(), words[1])
+			fmt.Println("watching")
+		case "strict":
+			p.watch = p.registry.Watch(clientv3.WithRequireLeader(context.Background()), words[1])
+			fmt.Println("watching")
+		case "next":
+			fmt.Println(p.next(ctx))
 		case "lock":
 			count, err := p.lock(ctx, words[1])
 			if err != nil {

@@ -20,9 +20,9 @@ PROGRAM = pathlib.Path(os.environ["work"], "go-programs/program")
 class Program:
     """The program in Go, which carries out commands."""
 
-    def __init__(self, service):
+    def __init__(self, service, endpoints=ETCD, user=""):
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        self.process = subprocess.Popen([PROGRAM, ETCD, service], **pipes)
+        self.process = subprocess.Popen([PROGRAM, endpoints, service], env={**os.environ, "ETCD_USER": user}, **pipes)
 
     def send(self, command):
         self.process.stdin.write(f"{command}\n")
