@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt;
@@ -33,7 +34,7 @@ use crate::node::{AuditFile, Node, NodeOptions, Purpose, StartError};
 use crate::panics;
 use crate::peer::{Net, TcpNet};
 use crate::process;
-use crate::threads::Threads;
+use crate::threads::{Threads, boxed};
 use crate::tls::{Listener, Port, Tls, TlsFiles, TlsMode, names_in};
 use crate::types::{Member, parse_address};
 
@@ -119,7 +120,9 @@ pub async fn run(
     warn_of_weaknesses(&options);
     parts::warn_of_original();
     let node = on(&threads, Node::start(options)).await?;
-    node.accompany(show_that_clients_are_heard(node.clone()));
+    let heard = show_that_clients_are_heard(node.clone(), Handle::current());
+    let accompanied = node.clone();
+    on(&threads, async move { accompanied.accompany(heard) }).await;
     let open_files_max = process::descriptors_max();
     tracing::info!(node = node.id(), http = %config.http.listen, peer = %peer_addr, open_files_max, "the node has started");
 
@@ -190,9 +193,14 @@ async fn on<T: Send + 'static>(
 }
 
 /// Tells the node again and again that the threads which serve clients have time for them.
-async fn show_that_clients_are_heard(node: Node) {
+///
+/// This must run on other threads than `clients`. Only a task from outside waits in the same queue
+/// as the heartbeats of an overloaded node: a task that a timer wakes would overtake them.
+async fn show_that_clients_are_heard(node: Node, clients: Handle) {
     loop {
-        node.monitoring().note_time_for_clients();
+        let node = node.clone();
+        let _ =
+            clients.spawn(boxed(async move { node.monitoring().note_time_for_clients() })).await;
         tokio::time::sleep(HEARING_INTERVAL).await;
     }
 }

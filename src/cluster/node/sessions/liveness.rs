@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +32,8 @@ use crate::tree::Tree;
 use crate::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
 
 const ATTEMPT: Duration = Duration::from_millis(500);
+/// How long a routine renewal may wait so that it can share a report with others.
+const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// If a node does nothing for this time, ms, its process was not running, and clients may have left for that reason.
 const STALL_MS: u64 = 1_000;
@@ -64,6 +66,8 @@ pub(crate) struct Reports {
     steadiness: Mutex<Steadiness>,
     /// How long this node could not hear its clients, ms.
     deaf_ms: AtomicU64,
+    /// Whether regular reports are so frequent that a renewal can wait for the next one.
+    is_frequent: AtomicBool,
 }
 
 impl Default for Reports {
@@ -76,6 +80,7 @@ impl Default for Reports {
             gone: Mutex::default(),
             steadiness: Mutex::new(Steadiness::new(STALL_MS)),
             deaf_ms: AtomicU64::new(0),
+            is_frequent: AtomicBool::new(false),
         }
     }
 }
@@ -137,14 +142,16 @@ impl Reports {
     ) -> bool {
         let mut heard = self.heard.lock();
         heard.touched.extend(touched);
+        // A renewal is still a heartbeat if its client has stopped waiting for the response.
+        heard.touched.extend(renewals.iter().map(|(session, _)| *session));
         heard.due_ms = Some(0);
         heard.renewals.extend(renewals.into_iter().filter(|(_, waiter)| !waiter.is_closed()));
         !heard.renewals.is_empty()
     }
 
-    /// Reports a session at once and returns whether the leader knows it. Waits while there is no leader, so the caller needs a
-    /// time limit.
-    pub(crate) async fn renew(&self, session: SessionId) -> Result<bool, Error> {
+    /// Reports a session and returns whether the leader knows it. Unless the renewal `is_urgent`, it
+    /// waits for the next report. Waits while there is no leader, so the caller needs a time limit.
+    pub(crate) async fn renew(&self, session: SessionId, is_urgent: bool) -> Result<bool, Error> {
         let (waiter, known) = oneshot::channel();
         {
             let mut heard = self.heard.lock();
@@ -156,7 +163,9 @@ impl Reports {
             }
             heard.renewals.push((session, waiter));
         }
-        self.urgent.notify_one();
+        if is_urgent || !self.is_frequent.load(Relaxed) {
+            self.urgent.notify_one();
+        }
         known.await.map_err(|_| Error::Stopping)
     }
 }
@@ -185,6 +194,7 @@ fn take_report(node: &Node, sessions: &[SessionId]) -> Vec<SessionId> {
 pub(crate) async fn report(node: Node, interval: Duration) {
     let Inner { applier, consensus, .. } = &*node.inner;
     let reports = &node.inner.sessions.reports;
+    reports.is_frequent.store(interval <= RENEWAL_DELAY_MAX, Relaxed);
     loop {
         drop(tokio::time::timeout(interval, reports.urgent.notified()).await);
         let leader = consensus.present_leadership().leader;
@@ -355,7 +365,31 @@ async fn take_confirmed(node: &Node, sessions: &[SessionId]) -> Result<Vec<Sessi
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn an_undelivered_renewal_counts_although_its_client_has_timed_out() {
+        let reports = Reports::default();
+        let (waiter, _) = oneshot::channel();
+        reports.put_back(BTreeSet::new(), vec![(SessionId(1), waiter)]);
+
+        assert_eq!(reports.take(0, false).touched, BTreeSet::from([SessionId(1)]));
+    }
+
+    #[test]
+    fn a_routine_renewal_waits_for_the_next_report_if_that_comes_soon() {
+        for (is_frequent, is_urgent, starts_report) in
+            [(true, false, false), (true, true, true), (false, false, true)]
+        {
+            let reports = Reports { is_frequent: is_frequent.into(), ..Reports::default() };
+            assert!(reports.renew(SessionId(1), is_urgent).now_or_never().is_none());
+
+            assert_eq!(reports.urgent.notified().now_or_never().is_some(), starts_report);
+            assert_eq!(reports.take(0, false).renewals.len(), 1);
+        }
+    }
 
     #[test]
     fn signs_of_life_are_reported_together_when_the_first_is_due() {

@@ -25,6 +25,9 @@ use crate::node::{Consistency, NodeSessions, REQUEST_PATIENCE, Request};
 use crate::overload::Gate;
 use crate::types::{AclId, Code, Error, Op, Password, SessionId, Zxid};
 
+/// With this many sessions, one report per renewal would take a noticeable share of the CPU.
+const MANY_SESSIONS: usize = 1_000;
+
 pub(super) struct SessionsState {
     pub(super) reports: liveness::Reports,
     /// Shortest and longest session timeout.
@@ -83,12 +86,23 @@ impl NodeSessions<'_> {
     /// Renews a session. True if the leader has noted it: then the session has its full timeout from this call on. False if the
     /// session has ended and this node's state no longer has its ephemeral znodes.
     pub async fn renew(self, session: SessionId) -> Result<bool, Error> {
+        self.renew_with(session, true).await
+    }
+
+    /// Like [`Self::renew`], for a periodic heartbeat whose response the client does not need
+    /// immediately. In a cluster with many sessions, it waits briefly and shares a report with
+    /// others, because each report costs a round of consensus messages.
+    pub async fn renew_routinely(self, session: SessionId) -> Result<bool, Error> {
+        self.renew_with(session, self.node.local().session_count() < MANY_SESSIONS).await
+    }
+
+    async fn renew_with(self, session: SessionId, is_urgent: bool) -> Result<bool, Error> {
         if self.node.cluster().is_isolated() {
             return Err(Error::NoLeader);
         }
         let renewing = async {
             loop {
-                if self.node.inner.sessions.reports.renew(session).await? {
+                if self.node.inner.sessions.reports.renew(session, is_urgent).await? {
                     return Ok(true);
                 }
                 // The leader may not have applied a new session yet.
