@@ -8,6 +8,7 @@ import subprocess
 import unittest
 import uuid
 
+import grpc
 import pyetcd
 from etcd_compared import start_etcd
 from go_programs import TraefikTest, get
@@ -44,6 +45,15 @@ class Clients(unittest.TestCase):
         seen = [(type(event).__name__, event.value) for event in itertools.islice(events, 3)]
         self.assertEqual(seen, [("PutEvent", b"red"), ("PutEvent", b"blue"), ("DeleteEvent", b"")])
         cancel()
+
+    def test_a_burst_of_compressed_keep_alives_is_answered_in_order(self):
+        client = connect(self, ETCD[0])
+        lease = client.lease(600)
+        self.addCleanup(lease.revoke)
+        expected = [(lease.id, 600), (1, 0)] * 2_500
+        requests = (pyetcd.etcdrpc.LeaseKeepAliveRequest(ID=lease_id) for lease_id, _ in expected)
+        responses = client.leasestub.LeaseKeepAlive(requests, PATIENCE_S, compression=grpc.Compression.Gzip)
+        self.assertEqual([(response.ID, response.TTL) for response in responses], expected)
 
     def test_javascript_hears_of_all_changes_while_the_leader_is_killed(self):
         self.addCleanup(start, *SERVERS)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use axum::http::header::{CONTENT_TYPE, HOST, USER_AGENT};
 use axum::http::uri::Scheme;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
@@ -23,14 +23,18 @@ use super::error::{Refusal, status};
 use super::gateway::Fields;
 use super::limits::ETCD_BODY_BYTES_MAX;
 use super::messages::{EtcdMessage, TxnRequest};
+use super::tokens::TokenUse;
 use super::{EtcdServer, gateway, size};
 use crate::fair_limit::Permit;
 use crate::http_server::grpc::{self, Code, Messages, Status};
-use crate::http_server::{self, check_client, make_answer, read_body};
+use crate::http_server::{self, Presence, check_client, make_answer, read_body};
 use crate::identity::{Credentials, Peer};
 use crate::node::Node;
 use crate::services::{Caller, Login};
 use crate::types::{self, AclId};
+
+/// The metadata with which a client requires a leader, in gRPC and in JSON requests.
+const REQUIRE_LEADER_HEADERS: [&str; 2] = ["hasleader", "grpc-metadata-hasleader"];
 
 pub(super) struct EtcdClient {
     pub(super) server: EtcdServer,
@@ -42,6 +46,13 @@ pub(super) struct EtcdClient {
     pub(super) uses_tls: bool,
     /// Whether it is the library for Go.
     pub(super) is_go: bool,
+    /// Whether the call must fail on a node without a leader, as with Go's `WithRequireLeader`.
+    requires_leader: bool,
+    /// Whether the call began before the cluster required authentication.
+    predates_logins: bool,
+    /// Tracks the leases that the connection keeps alive.
+    pub(super) presence: Presence,
+    _token_use: Option<TokenUse>,
     _place: Permit,
 }
 
@@ -62,13 +73,22 @@ impl EtcdClient {
     ) -> impl Future<Output = Result<EtcdClient, Status>> + Send + use<> {
         let headers = request.headers();
         let peer: Option<Peer> = request.extensions().get().cloned();
+        let presence = request.extensions().get::<Presence>().cloned().unwrap_or_default();
         let credentials = credentials(headers);
         let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host = request.uri().authority().map(|host| host.as_str()).or_else(|| text(HOST));
         let host = host.map(str::to_owned);
         let uses_tls = request.uri().scheme() == Some(&Scheme::HTTPS);
         let is_go = text(USER_AGENT).is_some_and(|agent| agent.starts_with("grpc-go/"));
+        let requires_leader = REQUIRE_LEADER_HEADERS
+            .iter()
+            .any(|name| headers.get(*name).is_some_and(|value| value == "true"));
         async move {
+            if requires_leader && server.0.node.cluster().is_isolated() {
+                return Err(Refusal::NoLeader.into());
+            }
+
+            let predates_logins = !server.0.node.local().access().are_logins_required();
             let place = server.0.calls.take(Peer::site_of(peer.as_ref()), 1);
             let _place = place.ok_or(Refusal::NothingDone)?;
             let authority = match open {
@@ -82,12 +102,40 @@ impl EtcdClient {
                 }
                 Open::ToAnyone => peer.iter().flat_map(Peer::identities).collect(),
             };
-            Ok(EtcdClient { server, peer, authority, credentials, host, uses_tls, is_go, _place })
+            let _token_use = match &credentials {
+                Some(Credentials::Token(token)) => {
+                    server.0.tokens.record_use(&server.0.node, token)
+                }
+                _ => None,
+            };
+            Ok(EtcdClient {
+                _token_use,
+                presence,
+                server,
+                peer,
+                authority,
+                credentials,
+                host,
+                uses_tls,
+                is_go,
+                requires_leader,
+                predates_logins,
+                _place,
+            })
         }
     }
 
     pub(super) fn node(&self) -> &Node {
         &self.server.0.node
+    }
+
+    /// Fails if the cluster has begun to require authentication during this call. The client may
+    /// have valid credentials, so the error makes it authenticate and resume on a new stream.
+    pub(super) fn check_reauthentication(&self) -> Result<(), Status> {
+        if self.predates_logins && self.node().local().access().are_logins_required() {
+            return Err(Refusal::Stopped.into());
+        }
+        Ok(())
     }
 
     pub(super) fn caller(&self) -> Caller {
@@ -97,7 +145,8 @@ impl EtcdClient {
 
 /// Returns the token of a client, as gRPC or as JSON has it.
 fn credentials(headers: &HeaderMap) -> Option<Credentials> {
-    let token = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?.to_str().ok()?;
+    let names = ["token", "authorization", "grpc-metadata-token"];
+    let token = names.into_iter().find_map(|name| headers.get(name))?.to_str().ok()?;
     let token = token.strip_prefix("Bearer ").unwrap_or(token);
     Some(Credentials::Token(token.to_owned()))
 }
@@ -121,15 +170,32 @@ fn messages(request: Request) -> Encoded {
     messages.fuse().boxed()
 }
 
-/// Returns the body of a request as the encoded message with these fields.
-async fn read_json(server: &EtcdServer, request: Request, fields: Fields) -> Result<Bytes, Status> {
+/// Returns the JSON messages in the body of a request, encoded with these fields. There is at least
+/// one.
+async fn read_json(
+    server: &EtcdServer,
+    request: Request,
+    fields: Fields,
+) -> Result<Vec<Bytes>, Status> {
     let (parts, body) = request.into_parts();
     check_client(&parts).map_err(status)?;
     let request = Request::from_parts(parts, body);
     let what = "the body of the request";
     let body = read_body(request, &server.0.bodies, what, ETCD_BODY_BYTES_MAX).await;
-    let message = gateway::read(fields(), &body.map_err(status)?);
-    message.map(Bytes::from).map_err(|why| Status::new(Code::InvalidArgument, why))
+    let messages = gateway::read(fields(), &body.map_err(status)?);
+    let messages = messages.map_err(|reason| Status::new(Code::InvalidArgument, reason))?;
+    Ok(messages.into_iter().map(Bytes::from).collect())
+}
+
+/// Returns the routes of a method, each with whether it takes JSON. Clients that were written for
+/// etcd 3.3 use the prefix `/v3beta`.
+fn routes(grpc: &str, json: &[&str]) -> Vec<(String, bool)> {
+    let mut routes = vec![(grpc.to_owned(), false)];
+    for path in json {
+        routes.push(((*path).to_owned(), true));
+        routes.push((path.replacen("/v3/", "/v3beta/", 1), true));
+    }
+    routes
 }
 
 /// An answer: its length, and what encodes it.
@@ -177,18 +243,21 @@ impl Methods {
         [asked, answered]: [Fields; 2],
         call: Arc<UnaryCall>,
     ) -> Methods {
-        let json = json.iter().map(|path| (*path, true));
-        for (path, is_json) in [(grpc, false)].into_iter().chain(json) {
+        for (path, is_json) in routes(grpc, json) {
             let (server, call) = (self.server.clone(), call.clone());
             let answer = async move |request: Request| {
                 let site = Peer::site_of(request.extensions().get());
                 let answering = async {
                     let client = EtcdClient::new(server.clone(), &request, open).await?;
-                    let message = match is_json {
-                        true => read_json(&server, request, asked).await?,
-                        false => Messages::of(request).next().await?.unwrap_or_default(),
-                    };
-                    call(client, message).await
+                    if is_json {
+                        // Like etcd, ignore whatever follows the first message.
+                        let message = read_json(&server, request, asked).await?.swap_remove(0);
+                        return call(client, message).await;
+                    }
+
+                    // A decompressed message is charged to the client while `messages` lives.
+                    let mut messages = Messages::of(request);
+                    call(client, messages.only().await?).await
                 };
                 let answer = answering.await;
                 server.count(&answer);
@@ -208,22 +277,22 @@ impl Methods {
                 // The request may have written something, so clients must not repeat it as if nothing was done.
                 answer.unwrap_or_else(|_| refused(Status::no_room(), is_json))
             };
-            self.router = self.router.route(path, post(answer));
+            self.router = self.router.route(&path, post(answer));
         }
         self
     }
 
     /// Adds a method that is a conversation.
     pub(super) fn conversation<T: StreamingCall>(mut self, grpc: &str, json: &str) -> Methods {
-        for (path, is_json) in [(grpc, false), (json, true)] {
+        for (path, is_json) in routes(grpc, &[json]) {
             let server = self.server.clone();
             let answer = async move |request: Request| {
                 let beginning = async {
                     let client = EtcdClient::new(server.clone(), &request, Open::ToClients).await?;
                     let requests = match is_json {
                         true => {
-                            let request = read_json(&server, request, T::Request::fields).await?;
-                            stream::iter([Ok(request)]).boxed()
+                            let requests = read_json(&server, request, T::Request::fields).await?;
+                            stream::iter(requests).map(Ok).boxed()
                         }
                         false => messages(request),
                     };
@@ -238,7 +307,7 @@ impl Methods {
                     Err(status) => refused(status, is_json),
                 }
             };
-            self.router = self.router.route(path, post(answer));
+            self.router = self.router.route(&path, post(answer));
         }
         self
     }
@@ -281,12 +350,14 @@ fn answers<T: StreamingCall>(client: EtcdClient, requests: Encoded) -> Encoded {
     let login = Login::new(client.node(), &client.authority, client.credentials.as_ref());
     let reading = client.node().access().note_stream(&client.authority);
     let server = client.server.clone();
+    let requires_leader = client.requires_leader;
     let begun = Some(Box::new((T::new(client, requests), server, login, reading)));
-    let answers = stream::unfold(begun, async |going| {
+    let answers = stream::unfold(begun, move |going| async move {
         let mut going = going?;
         let (conversation, server, login, _) = &mut *going;
         let answer = tokio::select! {
             biased;
+            () = server.0.node.cluster().isolated(), if requires_leader => Err(Refusal::NoLeader.into()),
             () = http_server::ends(&server.0.node, &server.0.stop) => Err(Refusal::Stopped.into()),
             answer = conversation.next() => answer,
         };

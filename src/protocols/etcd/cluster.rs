@@ -9,15 +9,12 @@ use super::calls::{EtcdClient, Methods, Open, failure, refused, written};
 use super::error::failed;
 use super::kv::past;
 use super::messages::{
-    Anything, CompactionRequest, Done, HealthCheckResponse, Member, MemberListRequest,
-    MemberListResponse, StatusResponse,
+    Anything, CompactionRequest, Done, Member, MemberListRequest, MemberListResponse,
+    StatusResponse,
 };
 use crate::http_server::grpc::{Code, Status};
 use crate::node::Consistency;
 use crate::types::{Member as ClusterMember, Zxid};
-
-/// `grpc.health.v1.HealthCheckResponse.ServingStatus`
-const SERVING: i64 = 1;
 
 /// Methods that clients know: the beginnings of their names with gRPC, and of their paths with JSON, and what does the same here.
 const ELSEWHERE: [(&str, &str, &str); 10] = [
@@ -36,7 +33,8 @@ const ELSEWHERE: [(&str, &str, &str); 10] = [
 pub(super) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
     let path = uri.path();
     let grpc = path.strip_prefix("/etcdserverpb.").unwrap_or_default();
-    let json = path.strip_prefix("/v3").unwrap_or_default();
+    let json =
+        path.strip_prefix("/v3beta").or_else(|| path.strip_prefix("/v3")).unwrap_or_default();
     let elsewhere =
         ELSEWHERE.iter().find(|(name, route, _)| grpc.starts_with(name) || json.starts_with(route));
     let remedy = elsewhere.map_or_else(String::new, |(.., remedy)| format!(": {remedy}"));
@@ -63,7 +61,6 @@ pub(super) fn add(methods: Methods) -> Methods {
             nothing_to_do,
         )
         .unary(open, "/etcdserverpb.KV/Compact", &["/v3/kv/compaction"], compact)
-        .unary(Open::ToAnyone, "/grpc.health.v1.Health/Check", &[], health)
 }
 
 /// Jobs that compact the history or the files go on to work. Here, both stay small by themselves, so there are no alarms either.
@@ -77,23 +74,27 @@ async fn compact(client: EtcdClient, request: CompactionRequest) -> Result<Done,
     nothing_to_do(client, Anything {}).await
 }
 
-async fn health(_: EtcdClient, _: Anything) -> Result<HealthCheckResponse, Status> {
-    Ok(HealthCheckResponse { status: SERVING })
-}
-
 async fn state(client: EtcdClient, _: Anything) -> Result<StatusResponse, Status> {
     let tree = client.node().local();
     let status = client.node().cluster().local_status();
     let bytes = i64::try_from(tree.data_bytes()).unwrap_or(i64::MAX);
+
+    // Monitoring tools look for this text, and for the leader 0.
+    let leader = client.node().cluster().present_leader();
+    let mut errors = Vec::from_iter(status.obstacle);
+    if leader.is_none() {
+        errors.push("etcdserver: no leader".to_owned());
+    }
+
     Ok(StatusResponse {
         header: client.server.header(tree.zxid()),
         version: VERSION.to_owned(),
         dbSize: bytes,
-        leader: status.leader.unwrap_or_default(),
+        leader: leader.unwrap_or_default(),
         raftIndex: status.committed.unwrap_or_default(),
         raftTerm: status.term,
         raftAppliedIndex: status.applied.unwrap_or_default(),
-        errors: status.obstacle.into_iter().collect(),
+        errors,
         dbSizeInUse: bytes,
         isLearner: client.node().cluster().is_voter() == Some(false),
         storageVersion: VERSION.to_owned(),
@@ -118,16 +119,11 @@ async fn members(
         let (host, port) = split(&member.http_addr)?;
         Some(format!("{host}:{}", port.wrapping_add(distance)))
     };
-    let found_at = client.host.clone().filter(|host| split(host).is_some());
-    let is_known =
-        |host: &String| known.iter().any(|one| address(&one.member).as_ref() == Some(host));
-    // Through a proxy or in another network, the client reaches only this node, and as it has found it.
-    let elsewhere = found_at.filter(|host| !is_known(host));
+    let addresses: Vec<String> = known.iter().filter_map(|one| address(&one.member)).collect();
+    let route = ClientRoute::new(client.host.as_deref(), &addresses);
     let members = known.iter().map(|one| {
-        let address = match &elsewhere {
-            None => address(&one.member),
-            Some(host) => (one.member.node == client.node().id()).then(|| host.clone()),
-        };
+        let is_this_node = one.member.node == client.node().id();
+        let address = route.addresses(address(&one.member), is_this_node);
         Member {
             ID: one.member.node,
             name: format!("roost-{}", one.member.node),
@@ -141,7 +137,68 @@ async fn members(
     Ok(MemberListResponse { header, members })
 }
 
+/// How a client has reached this node, judging by the authority of its request. A client with
+/// auto-sync replaces all of its endpoints with the addresses in the member list.
+enum ClientRoute<'a> {
+    /// By the address of a member.
+    Direct,
+    /// By another host with the port of a member. That is usually a DNS name of a member, and then
+    /// the client needs the other members to survive a failure. It can also be a forwarded port,
+    /// and then the client needs to keep this address. Clients skip endpoints that are unreachable.
+    Alias(&'a str),
+    /// By a port that no member uses, so through a proxy or a forwarded port.
+    Proxy(&'a str),
+}
+
+impl<'a> ClientRoute<'a> {
+    fn new(authority: Option<&'a str>, members: &[String]) -> ClientRoute<'a> {
+        let Some(authority) = authority else { return ClientRoute::Direct };
+        let Some((_, port)) = split(authority) else { return ClientRoute::Direct };
+
+        if members.iter().any(|member| member == authority) {
+            ClientRoute::Direct
+        } else if members.iter().filter_map(|member| split(member)).any(|(_, own)| own == port) {
+            ClientRoute::Alias(authority)
+        } else {
+            ClientRoute::Proxy(authority)
+        }
+    }
+
+    /// Returns the addresses to list for a member that is known in the cluster as `address`.
+    fn addresses(&self, address: Option<String>, is_this_node: bool) -> Vec<String> {
+        let mut addresses = Vec::new();
+        if let ClientRoute::Alias(authority) | ClientRoute::Proxy(authority) = self
+            && is_this_node
+        {
+            addresses.push((*authority).to_owned());
+        }
+        if !matches!(self, ClientRoute::Proxy(_)) {
+            addresses.extend(address);
+        }
+        addresses
+    }
+}
+
 fn split(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_keeps_its_own_route_and_learns_all_members_unless_it_uses_a_proxy() {
+        let members = ["10.0.0.1:2379", "10.0.0.2:2379"].map(str::to_owned);
+        let endpoints = |authority| {
+            let route = ClientRoute::new(Some(authority), &members);
+            let own = route.addresses(Some(members[0].clone()), true);
+            [own, route.addresses(Some(members[1].clone()), false)].concat()
+        };
+
+        assert_eq!(endpoints("10.0.0.2:2379"), members);
+        assert_eq!(endpoints("roost-1:2379"), ["roost-1:2379", "10.0.0.1:2379", "10.0.0.2:2379"]);
+        assert_eq!(endpoints("localhost:12379"), ["localhost:12379"]);
+    }
 }

@@ -30,6 +30,8 @@ table! {
         TimedOut = (Code::Unavailable, "etcdserver: request timed out"),
         /// Ends a stream, and its client continues on another node. After "no leader" it would give up, although another node may have one.
         Stopped = (Code::Unavailable, "etcdserver: server stopped"),
+        /// Only for clients that require a leader. The Go client ends their watches.
+        NoLeader = (Code::Unavailable, "etcdserver: no leader"),
         /// Nothing was done: clients repeat also writes, on another node.
         NothingDone = (Code::Unavailable, "there is no connection available"),
         InvalidToken = (Code::Unauthenticated, "etcdserver: invalid auth token"),

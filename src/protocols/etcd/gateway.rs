@@ -43,16 +43,24 @@ pub(super) enum FieldKind {
 /// Returns the fields of a message. It is a function because messages can contain each other.
 pub(super) type Fields = fn() -> &'static [MessageField];
 
-/// Returns the encoded message with these fields that a body means. Error: what is wrong.
-pub(super) fn read(fields: &[MessageField], body: &[u8]) -> Result<Vec<u8>, String> {
-    let body: Value = match body.trim_ascii() {
-        b"" => Value::Object(Map::new()),
-        body => serde_json::from_slice(body).map_err(|err| err.to_string())?,
-    };
-    if objects(&body) > JSON_OBJECTS_MAX {
-        return Err(format!("the body has more than {JSON_OBJECTS_MAX} objects"));
+/// Encodes the JSON objects in a body as messages with these fields. A body can contain several, one
+/// after the other. An empty body is one empty message. Fails with a description of the mistake.
+pub(super) fn read(fields: &[MessageField], body: &[u8]) -> Result<Vec<Vec<u8>>, String> {
+    let mut messages = Vec::new();
+    let mut object_count = 0;
+    for value in serde_json::Deserializer::from_slice(body).into_iter::<Value>() {
+        let value = value.map_err(|err| err.to_string())?;
+        object_count += objects(&value);
+        if object_count > JSON_OBJECTS_MAX {
+            return Err(format!("the body has more than {JSON_OBJECTS_MAX} objects"));
+        }
+        messages.push(encode(fields, value.as_object().ok_or("the body is not a JSON object")?)?);
     }
-    encode(fields, body.as_object().ok_or("the body is no JSON object")?)
+
+    if messages.is_empty() {
+        messages.push(Vec::new());
+    }
+    Ok(messages)
 }
 
 /// Returns the number of objects and lists in a value. As messages, they can take a hundred times as much memory as in the text.
@@ -192,7 +200,7 @@ mod tests {
     use super::*;
 
     fn read<T: EtcdMessage>(body: &[u8]) -> Result<T, String> {
-        super::read(T::fields(), body).map(|message| T::decode(&*message).unwrap())
+        super::read(T::fields(), body).map(|messages| T::decode(&*messages[0]).unwrap())
     }
 
     #[test]

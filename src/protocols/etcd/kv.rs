@@ -59,7 +59,8 @@ async fn range(client: EtcdClient, request: RangeRequest) -> Result<RangeRespons
         return services::range(&client, (service, &range), &request, consistency).await;
     }
     let at = past(request.revision);
-    let txn = KeyTxn::of(KeyRequest::Range(query(request)?));
+    let query = KeyQuery { range: client.readable_range(range), ..query(request)? };
+    let txn = KeyTxn::of(KeyRequest::Range(query));
     let read = client.read(&txn, consistency, at).await;
     let done = read.map_err(|status| match status == Status::from(Refusal::RequestTooLarge) {
         true => Status::new(GrpcCode::ResourceExhausted, TOO_LONG),
@@ -85,14 +86,29 @@ async fn txn(client: EtcdClient, request: TxnRequest) -> Result<TxnResponse, Sta
     // Software transactions of programs in Go read several keys as they were at one revision.
     let first = request.success.first().filter(|_| request.compare.is_empty());
     let at = first.map_or(0, revision_of);
+    let consistency = txn_consistency(&request);
     let txn = transaction(request, at)?;
     let (done, zxid) = match txn.is_read() {
-        true => client.read(&txn, Consistency::Linearizable, past(at)).await?,
-        false => client.write(txn).await?,
+        true => client.read(&txn, consistency, past(at)).await?,
+        false => client.execute(txn).await?,
     };
     // Clients read the revision also there.
     let inner = ResponseHeader { revision: revision(zxid), ..ResponseHeader::default() };
     Ok(TxnResponse { header: client.server.header(zxid), ..response(done, &Some(inner)) })
+}
+
+/// A transaction that consists of serializable ranges needs no quorum, as in etcd.
+fn txn_consistency(txn: &TxnRequest) -> Consistency {
+    let mut requests = txn.success.iter().chain(&txn.failure).peekable();
+    let has_requests = requests.peek().is_some();
+    let is_serializable =
+        |op: &RequestOp| op.request_range.as_ref().is_some_and(|it| it.serializable);
+
+    if has_requests && requests.all(is_serializable) {
+        Consistency::Stale
+    } else {
+        Consistency::Linearizable
+    }
 }
 
 impl EtcdClient {
@@ -343,4 +359,24 @@ fn response(done: KeysDone, header: &Option<ResponseHeader>) -> TxnResponse {
     });
     let responses = responses.collect();
     TxnResponse { header: header.clone(), succeeded: done.succeeded, responses }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_transaction_of_serializable_ranges_is_read_without_a_quorum() {
+        let range = |serializable| RequestOp {
+            request_range: Some(RangeRequest { serializable, ..RangeRequest::default() }),
+            ..RequestOp::default()
+        };
+        let consistency = |success, failure| {
+            txn_consistency(&TxnRequest { compare: Vec::new(), success, failure })
+        };
+
+        assert_eq!(consistency(vec![range(true)], vec![range(true)]), Consistency::Stale);
+        assert_eq!(consistency(vec![range(true)], vec![range(false)]), Consistency::Linearizable);
+        assert_eq!(consistency(Vec::new(), Vec::new()), Consistency::Linearizable);
+    }
 }

@@ -21,6 +21,9 @@ use crate::types::{Code, Error, Op, Reply, SessionId, ZnodePath, Zxid};
 
 /// The shortest TTL, s. Clients that want less get this one.
 const TTL_S_MIN: i64 = 2;
+/// A renewal that follows the previous one on its connection after this pause, in µs, comes from a
+/// timer. A client that renews faster may be waiting for each response before it sends the next.
+const ROUTINE_PAUSE_US: u64 = 500_000;
 
 pub(super) fn add(methods: Methods) -> Methods {
     let open = Open::ToClients;
@@ -141,45 +144,80 @@ fn seconds(timeout_ms: u32) -> i64 {
     i64::from(timeout_ms / 1_000)
 }
 
-/// A client that keeps its leases alive. Each renewal is answered by itself, so that none waits for another.
-pub(super) struct KeepAlive(BoxStream<'static, Result<LeaseResponse, Status>>);
+/// A stream on which a client keeps its leases alive. Renewals are processed concurrently, and the
+/// responses are sent in the order of the requests, as in etcd.
+pub(super) struct KeepAlive {
+    client: Arc<EtcdClient>,
+    opened_us: u64,
+    responses: BoxStream<'static, Result<LeaseResponse, Status>>,
+}
 
 impl StreamingCall for KeepAlive {
     type Request = LeaseRequest;
     type Answer = LeaseResponse;
 
     fn new(client: EtcdClient, requests: CallRequests<LeaseRequest>) -> KeepAlive {
+        let opened_us = client.node().now_micros();
         let client = Arc::new(client);
-        let renewals = requests.map(move |request| {
-            let client = client.clone();
-            async move {
-                let id = request?.ID;
-                let (node, session) = (client.node(), SessionId::of_lease(id));
-                node.access().note_client(session, &client.authority);
-                let renewed = renew(node, id).await.map_err(|_| Refusal::Stopped)?;
-                let header = client.server.header(node.local().zxid());
-                Ok::<_, Status>(LeaseResponse { header, ..renewed })
-            }
-        });
-        KeepAlive(renewals.buffer_unordered(ETCD_RENEWALS_MAX).boxed())
+
+        let renewing_client = client.clone();
+        let renewals = requests.map(move |request| keep_alive(renewing_client.clone(), request));
+        KeepAlive { client, opened_us, responses: renewals.buffered(ETCD_RENEWALS_MAX).boxed() }
     }
 
     async fn next(&mut self) -> Result<LeaseResponse, Status> {
-        self.0.next().await.unwrap_or_else(|| Err(Status::new(GrpcCode::Ok, "")))
+        self.responses.next().await.unwrap_or_else(|| Err(Status::new(GrpcCode::Ok, "")))
     }
 }
 
+impl Drop for KeepAlive {
+    fn drop(&mut self) {
+        self.client.presence.record_stream_end(self.opened_us, self.client.node().now_micros());
+    }
+}
+
+async fn keep_alive(
+    client: Arc<EtcdClient>,
+    request: Result<LeaseRequest, Status>,
+) -> Result<LeaseResponse, Status> {
+    let id = request?.ID;
+    let node = client.node();
+    let lease = SessionId::of_lease(id);
+    node.access().note_client(lease, &client.authority);
+
+    // Read the revision first. Otherwise a successful renewal could carry a revision at which the
+    // lease has already been revoked.
+    let header = client.server.header(node.local().zxid());
+    let last_renewal_us = client.presence.last_renewal_us();
+    let is_routine =
+        last_renewal_us.is_some_and(|last_us| node.now_micros() >= last_us + ROUTINE_PAUSE_US);
+    let renewed = renew(node, id, is_routine).await.map_err(|_| Refusal::Stopped)?;
+
+    if renewed.TTL > 0 {
+        let exists = |lease| node.local().session(lease).is_some();
+        client.presence.record_renewal(lease, node.now_micros(), exists);
+    }
+    Ok(LeaseResponse { header, ..renewed })
+}
+
 /// Renews a lease. Returns the answer without its head.
-async fn renew(node: &Node, id: i64) -> Result<LeaseResponse, Error> {
+async fn renew(node: &Node, id: i64, is_routine: bool) -> Result<LeaseResponse, Error> {
     let session = SessionId::of_lease(id);
     let ended = LeaseResponse { header: None, ID: id, TTL: 0 };
     // After a restore, a client may have keys with this lease that are missing here, such as a lock, and it does not say what it has seen.
-    if !session.is_lease()
-        || node.sessions().end_unless_current(session, None).await?
-        || !node.sessions().renew(session).await?
-    {
+    if !session.is_lease() || node.sessions().end_unless_current(session, None).await? {
         return Ok(ended);
     }
+
+    let is_alive = if is_routine {
+        node.sessions().renew_routinely(session).await?
+    } else {
+        node.sessions().renew(session).await?
+    };
+    if !is_alive {
+        return Ok(ended);
+    }
+
     let timeout_ms = |session: SessionId| node.local().session(session).map(|it| it.timeout_ms());
     if timeout_ms(session).is_none() {
         // Another node has opened it a moment ago.

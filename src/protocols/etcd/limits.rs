@@ -14,7 +14,12 @@ crate::limits! { LIMITS
 pub(super) const ETCD_BODY_BYTES_MAX: usize = 4 << 20;
 /// Memory for the requests with JSON that one node receives, in bytes. If they need more, some are refused, and the clients repeat them.
 pub(super) const ETCD_BODIES_BYTES_MAX: usize = 64 << 20;
+/// Auth tokens that one transaction extends. Further ones go into the next transaction.
+pub(super) const ETCD_TOKENS_PER_WRITE_MAX: usize = 1_000;
 /// Renewals of leases on one stream that wait for their answers. The node reads further requests when there is room.
 pub(super) const ETCD_RENEWALS_MAX: usize = 1_024;
 /// Bytes of the changes in one answer to a watch, apart from those of the last transaction. Further ones are in the next answer.
 pub(super) const ETCD_WATCH_BYTES_MAX: usize = 1 << 20;
+/// Retained transactions that a watch converts in one step after a gap in its history. It gets
+/// further ones from its subscription.
+pub(super) const ETCD_CATCH_UP_TXNS_MAX: usize = 4_096;

@@ -3,13 +3,11 @@
 use super::calls::{EtcdClient, Methods, Open};
 use super::error::{Refusal, status};
 use super::messages::{Anything, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse};
+use super::tokens;
 use crate::http_server::grpc::Status;
 use crate::identity::Credentials;
 use crate::services::Caller;
 use crate::types::Code;
-
-/// How long a token is valid, s. Clients log in again when one is refused.
-const TOKEN_TTL_S: u64 = 86_400;
 
 pub(super) fn add(methods: Methods) -> Methods {
     let (log_in, asked) = ("/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Auth/AuthStatus");
@@ -41,7 +39,7 @@ async fn authenticate(
     let logging_in = async {
         let caller = Caller::log_in(node, client.peer.as_ref(), Some(credentials)).await?;
         // The superuser is no user, and has no tokens.
-        caller.new_token(node, TOKEN_TTL_S).await
+        tokens::issue(node, &caller, &name, &password).await
     };
     let token = logging_in.await.map_err(|failed| match failed.is(Code::AuthFailed) {
         true => Refusal::LoginFailed.into(),

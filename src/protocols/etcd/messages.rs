@@ -372,6 +372,11 @@ messages! {
         1 leader: LeaderKey,
     }
 
+    /// `grpc.health.v1.HealthCheckRequest`
+    HealthCheckRequest {
+        1 service: string,
+    }
+
     /// `grpc.health.v1.HealthCheckResponse`
     HealthCheckResponse {
         1 status: int64,

@@ -9,12 +9,15 @@
 //! | `error` | refusals, with the texts that clients compare |
 //! | `calls` | how a client calls a method, with gRPC or JSON |
 //! | `kv` `size` | keys: ranges, changes and transactions |
+//! | `conditional` | transactions whose comparisons select a branch without writes |
 //! | `lease` | leases |
-//! | `watch` `events` | watches |
-//! | `services` | the services of all protocols as keys |
+//! | `watch` `events` `catch_up` | watches |
+//! | `services` `service_watch` | the services of all protocols as keys |
 //! | `candidates` | locks and elections |
 //! | `cluster` | members, status and maintenance |
-//! | `login` | names, passwords and tokens |
+//! | `health` | health checks |
+//! | `login` `tokens` | authentication, and tokens that stay valid while they are used |
+//! | `prefix` | prefixes without a trailing slash, for users who may read only one directory |
 //! | `interface` | the section of the configuration, and how `server` opens the interface |
 //!
 //! **Rules:**
@@ -25,22 +28,28 @@
 
 mod calls;
 mod candidates;
+mod catch_up;
 mod cluster;
+mod conditional;
 mod error;
 mod events;
 mod gateway;
+mod health;
 mod interface;
 mod kv;
 mod lease;
 pub mod limits;
 mod login;
 mod messages;
+mod prefix;
+mod service_watch;
 mod services;
 mod size;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod watch;
 
 use std::io;
@@ -67,6 +76,7 @@ use limits::{
 };
 use messages::ResponseHeader;
 use services::ServiceKeys;
+use tokens::ActiveTokens;
 use watch::WatchStream;
 
 pub use interface::{ABOUT, Section};
@@ -90,6 +100,7 @@ struct Inner {
     /// The room that is left for requests with JSON, in bytes.
     bodies: FairLimit,
     services: Catalogue<ServiceKeys>,
+    tokens: ActiveTokens,
 }
 
 impl EtcdServer {
@@ -103,6 +114,7 @@ impl EtcdServer {
             connections: FairLimit::new(ETCD_CONNECTIONS_MAX),
             calls: FairLimit::new(ETCD_CALLS_MAX),
             answered: Default::default(),
+            tokens: ActiveTokens::default(),
             bodies: FairLimit::new(memory_part(ETCD_BODIES_BYTES_MAX)),
         }))
     }
@@ -162,26 +174,20 @@ pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
         refuse: http_server::refused,
     };
     let (node, stop) = (server.0.node.clone(), server.0.stop.clone());
-    http_server::serve(listener, node, served, stop).await
+    tokio::select! {
+        biased;
+        result = http_server::serve(listener, node, served, stop) => result,
+        never = server.0.tokens.run(&server.0.node) => match never {},
+    }
 }
 
 fn router(server: &EtcdServer) -> Router {
     let version =
         || written(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": VERSION }));
-    let ready = server.clone();
-    let health = async move || match ready.0.node.readiness() {
-        Ok(()) => written(StatusCode::OK, &json!({ "health": "true" })),
-        Err(reason) => {
-            let answer = json!({ "health": "false", "reason": reason });
-            written(StatusCode::SERVICE_UNAVAILABLE, &answer)
-        }
-    };
-    let router = Router::new()
-        .route("/version", get(async move || version()))
-        .route("/health", get(health))
-        .fallback(cluster::unknown);
+    let router =
+        Router::new().route("/version", get(async move || version())).fallback(cluster::unknown);
     let methods = Methods { server: server.clone(), router };
-    let methods = [kv::add, lease::add, candidates::add, cluster::add, login::add]
+    let methods = [kv::add, lease::add, candidates::add, cluster::add, health::add, login::add]
         .into_iter()
         .fold(methods, |methods, add: fn(Methods) -> Methods| add(methods));
     let methods = methods.conversation::<WatchStream>("/etcdserverpb.Watch/Watch", "/v3/watch");

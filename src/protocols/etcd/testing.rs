@@ -6,8 +6,8 @@ use super::messages::{EtcdMessage, TxnRequest};
 use super::{gateway, size};
 
 fn read(json: &[u8]) -> Result<TxnRequest, String> {
-    let message = gateway::read(TxnRequest::fields(), json)?;
-    Ok(TxnRequest::decode(&*message).expect("it was encoded here"))
+    let messages = gateway::read(TxnRequest::fields(), json)?;
+    Ok(TxnRequest::decode(&*messages[0]).expect("it was encoded here"))
 }
 
 /// Checks that a transaction is the same as Protobuf and as JSON, in whichever form it comes.

@@ -1,7 +1,13 @@
 //! The interface as its clients meet it, over a node in memory.
 
 mod candidates;
+mod disconnects;
+mod endpoints;
+mod history;
+mod resume;
 mod services;
+mod tokens;
+mod watches;
 
 use axum::Router;
 use base64::Engine;
@@ -316,25 +322,6 @@ fn tree(changes: &[(&str, Option<&str>)]) -> Tree {
 }
 
 #[tokio::test]
-async fn a_watch_that_resumes_after_a_restart_misses_only_replaced_values() {
-    let changes = [("a/1", Some("x")), ("a/2", Some("x")), ("a/2", Some("y")), ("a/1", None)];
-    let tree = tree(&changes);
-    let last = i64::try_from(tree.zxid().0).unwrap();
-    // As after a restart, the node has the state, but not the changes.
-    let router = served(&Node::holding(tree).await);
-    let mut watcher = Watcher::new(&router).await;
-    assert!(watcher.watch(last - 2, false).await.created);
-    assert_eq!(watcher.events().await, [pair("a/2", "y"), pair("a/1", "-")]);
-    put(&router, "a/3", "z").await;
-    assert_eq!(watcher.events().await, [pair("a/3", "z")]);
-    // Who needs each former value has to read everything again.
-    let mut strict = Watcher::new(&router).await;
-    assert!(strict.watch(last - 2, true).await.created);
-    let compacted = strict.next().await;
-    assert!(compacted.canceled && compacted.compact_revision > last);
-}
-
-#[tokio::test]
 async fn a_stream_renews_each_lease_by_itself() {
     let router = served(&Node::in_memory().await);
     done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
@@ -481,9 +468,13 @@ async fn what_another_client_has_deleted_can_be_brought_back() {
     let deleted = Got::whole(send(&router, "10.0.0.8", what, &[], all.to_string()).await).await;
     assert_eq!(deleted.json()["deleted"], "2");
     let deletion = node.monitoring().deletions().0.remove(0);
-    let (caller, zxids) = (Caller::of(vec![on_behalf()]), deletion.zxids().collect::<Vec<_>>());
-    let lost = deletion.znodes().cloned().collect();
-    let restored = operate::restore(&node, &caller, lost, &zxids, false).await.unwrap();
+    let request = operate::RestoreRequest {
+        znodes: deletion.znodes().cloned().collect(),
+        counters: Default::default(),
+        deletion: Some(deletion),
+        dry_run: false,
+    };
+    let restored = operate::restore(&node, &Caller::of(vec![on_behalf()]), request).await.unwrap();
     assert_eq!((restored.restored.len(), restored.refused.len()), (2, 0));
     let found = done(&router, "kv/range", all).await["kvs"].clone();
     let lease = |at: usize| (found[at]["key"].clone(), found[at]["lease"].clone());

@@ -1,0 +1,96 @@
+//! Health checks, the variants of the JSON gateway, and prefixes without a trailing slash.
+
+use axum::Router;
+use futures::StreamExt;
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::super::messages::{HealthCheckRequest, HealthCheckResponse};
+use super::{CLIENT, base64, done, served, tree, with_login};
+use crate::http_server::grpc::Parts;
+use crate::http_server::testing::{Got, send};
+use crate::node::Node;
+
+async fn get(router: &Router, path: &str) -> (u16, String) {
+    let got = Got::whole(send(router, CLIENT, &format!("GET {path}"), &[], "").await).await;
+    (got.status, got.text().to_owned())
+}
+
+#[tokio::test]
+async fn a_node_without_a_cluster_is_alive_but_not_ready() {
+    let router = served(&Node::lone().await);
+
+    assert_eq!(get(&router, "/livez").await, (200, "ok\n".to_owned()));
+    assert_eq!(get(&router, "/health?serializable=true").await.0, 503);
+    assert_eq!(get(&router, "/readyz/linearizable_read").await.0, 503);
+    assert_eq!(get(&router, "/readyz/unknown").await.0, 404);
+
+    let (status, report) = get(&router, "/readyz").await;
+    assert!(status == 503 && report.contains("[-]linearizable_read failed"), "{report}");
+
+    let excluded = "exclude=linearizable_read&exclude=serializable_read&exclude=non_learner";
+    let verbose = get(&router, &format!("/readyz?{excluded}&verbose")).await;
+    assert_eq!(verbose, (200, "[+]data_corruption ok\nok\n".to_owned()));
+}
+
+#[tokio::test]
+async fn the_status_of_a_node_without_a_leader_says_so() {
+    for (node, is_reported) in [(Node::lone().await, true), (Node::in_memory().await, false)] {
+        let status = done(&served(&node), "maintenance/status", json!({})).await;
+        let errors = status["errors"].to_string();
+        assert_eq!(errors.contains("etcdserver: no leader"), is_reported, "{status}");
+    }
+}
+
+#[tokio::test]
+async fn the_grpc_health_check_knows_only_the_whole_server() {
+    let router = served(&Node::in_memory().await);
+    let check = async |service: &str| {
+        let request = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
+        let body = Parts(vec![request.into()]).framed().concat();
+        let headers = [("content-type", "application/grpc")];
+        let method = "POST /grpc.health.v1.Health/Check";
+        Got::whole(send(&router, CLIENT, method, &headers, body).await).await
+    };
+
+    assert_eq!(HealthCheckResponse::decode(&check("").await.body[5..]).unwrap().status, 1);
+    assert_eq!(check("shop").await.headers["grpc-status"], "5");
+}
+
+#[tokio::test]
+async fn one_json_body_can_renew_several_leases_under_either_prefix() {
+    let router = served(&Node::in_memory().await);
+    done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+
+    for prefix in ["v3", "v3beta"] {
+        let request = format!("POST /{prefix}/lease/keepalive");
+        let body = "{\"ID\":6}\n{\"ID\":5}{\"ID\":7}";
+        let got = Got::whole(send(&router, CLIENT, &request, &[], body).await).await;
+
+        let lines = got.text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let results = lines.map(|line| json!([line["result"]["ID"], line["result"]["TTL"]]));
+        assert_eq!(Value::from_iter(results), json!([["6", null], ["5", "60"], ["7", null]]));
+    }
+}
+
+#[tokio::test]
+async fn a_user_of_one_directory_can_omit_the_trailing_slash_except_to_delete() {
+    let keys = tree(&[("app", Some("x")), ("app/1", Some("x")), ("app2/1", Some("x"))]);
+    let (node, token, _) = with_login(keys, "/etcd/app").await;
+    let router = served(&node);
+    let prefix = json!({"key": base64("app"), "range_end": base64("apq")});
+    let post = async |request: &str, body: &Value| {
+        send(&router, CLIENT, request, &[("token", &token)], body.to_string()).await
+    };
+
+    let found = Got::whole(post("POST /v3/kv/range", &prefix).await).await.json();
+    assert_eq!((&found["count"], &found["kvs"][0]["key"]), (&json!("1"), &json!(base64("app/1"))));
+
+    let watch = post("POST /v3/watch", &json!({"create_request": prefix})).await;
+    let mut lines = watch.into_body().into_data_stream();
+    let created = lines.next().await.unwrap().unwrap();
+    let created = &serde_json::from_slice::<Value>(&created).unwrap()["result"];
+    assert_eq!((&created["created"], &created["canceled"]), (&json!(true), &Value::Null));
+
+    assert_eq!(post("POST /v3/kv/deleterange", &prefix).await.status(), 403);
+}
