@@ -15,7 +15,7 @@ use crate::types::{Data, Op, SessionId, Txn, ZnodePath};
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct OverrideChange {
     /// The path of the znode.
-    path: String,
+    pub(super) path: String,
     /// `set`, `create` or `delete`.
     op: &'static str,
     /// Its present data, as text; null if there are none.
