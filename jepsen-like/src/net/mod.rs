@@ -23,6 +23,7 @@
 mod owner;
 mod ports;
 mod proxy;
+mod sock_diag;
 mod switch;
 
 pub use ports::Ports;

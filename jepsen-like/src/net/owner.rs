@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
+use super::sock_diag;
+
 /// How many have asked for the kernel's list of sockets.
 static ASKED: AtomicU64 = AtomicU64::new(0);
 /// The latest list, and how many had asked when it was read.
@@ -31,10 +33,24 @@ fn inode(table: &str, local: SocketAddr) -> Option<u64> {
     table.match_indices(&wanted).filter_map(inode).find(|inode| *inode != 0)
 }
 
-/// Returns which of these processes has the socket with this local address; `None` when it is nobody's of them.
-/// Cost: reads the kernel's list of sockets and the open files of the processes.
-pub(super) fn owner(local: SocketAddr, pids: impl IntoIterator<Item = u32>) -> Option<u32> {
-    let inode = in_sockets(|table| inode(table, local)).ok()??;
+/// Returns the inode of a socket. Reads the list of all sockets only if the direct lookup fails.
+fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    if let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote)
+        && let Some(inode) = sock_diag::find_inode(local, remote)
+    {
+        return Some(inode);
+    }
+    in_sockets(|table| inode(table, local)).ok()?
+}
+
+/// Returns which of these processes has the socket with these addresses, or `None` if none has it.
+/// This reads the open files of the processes.
+pub(super) fn owner(
+    local: SocketAddr,
+    remote: SocketAddr,
+    pids: impl IntoIterator<Item = u32>,
+) -> Option<u32> {
+    let inode = find_inode(local, remote)?;
     let wanted = format!("socket:[{inode}]");
     pids.into_iter().find(|pid| {
         let files = fs::read_dir(format!("/proc/{pid}/fd"));
@@ -49,7 +65,7 @@ pub(super) fn owner(local: SocketAddr, pids: impl IntoIterator<Item = u32>) -> O
 mod tests {
     use std::net::{TcpListener, TcpStream};
 
-    use super::owner;
+    use super::{find_inode, in_sockets, inode, owner};
 
     #[test]
     fn the_process_at_the_other_end_of_a_connection_is_found() {
@@ -58,8 +74,12 @@ mod tests {
         let (_accepted, far_end) = listener.accept().unwrap();
         assert_eq!(far_end, connection.local_addr().unwrap());
         let own = std::process::id();
-        assert_eq!(owner(far_end, [1, own]), Some(own));
-        assert_eq!(owner(far_end, []), None);
+        let near_end = listener.local_addr().unwrap();
+        assert_eq!(owner(far_end, near_end, [1, own]), Some(own));
+        assert_eq!(owner(far_end, near_end, []), None);
+
+        let listed = in_sockets(|table| inode(table, far_end)).unwrap();
+        assert_eq!(find_inode(far_end, near_end), listed);
         drop(connection);
     }
 }

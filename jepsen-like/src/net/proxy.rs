@@ -68,9 +68,10 @@ impl Proxy {
                 tokio::select! {
                     accepted = listener.accept() => {
                         let Ok((client, far_end)) = accepted else { continue };
+                        let Ok(near_end) = client.local_addr() else { continue };
                         let (links, source) = (links.clone(), source.clone());
                         connections.spawn(async move {
-                            if let Some(from) = source.find(far_end).await {
+                            if let Some(from) = source.find(far_end, near_end).await {
                                 let ends = (from, End::Node(to));
                                 connect(client, node, ends, links).await;
                             }
@@ -96,14 +97,14 @@ impl Drop for Proxy {
 }
 
 impl Source {
-    async fn find(self, far_end: SocketAddr) -> Option<End> {
+    async fn find(self, far_end: SocketAddr, near_end: SocketAddr) -> Option<End> {
         match self {
             Source::Site(site) => Some(End::Site(site)),
             Source::Nodes(nodes) => {
                 let pids = nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 // It reads files of the kernel, which can take a while on a machine with many sockets.
                 let found = tokio::task::spawn_blocking(move || {
-                    let pid = owner::owner(far_end, pids.values().copied())?;
+                    let pid = owner::owner(far_end, near_end, pids.values().copied())?;
                     pids.into_iter().find(|(_, its)| *its == pid).map(|(node, _)| node)
                 });
                 found.await.ok().flatten().map(End::Node)
