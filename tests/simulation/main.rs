@@ -3,6 +3,7 @@
 //!
 //! A run has clients that read, write, append, keep sessions and subscribe, while nodes crash with and without their unsynced
 //! writes, pause, lose the network and are copied, and their wall clocks jump. `check` has the properties of every run.
+//! In runs of the `mixed` workload, sessions hold locks and instances while an operator intervenes.
 //!
 //! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and `ROOST_SIM_FROM=5000` begins with that one.
 //! `ROOST_SIM_SEED=17` runs only that seed and prints what happened. The simulation cannot find errors of sled, the kernel, real TCP, or
@@ -13,15 +14,18 @@ mod clients;
 mod copies;
 mod failover;
 mod faults;
+mod mixed;
 mod net;
 mod run;
 mod scenarios;
 mod world;
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use run::{Report, run};
+use run::{Report, run, run_mixed};
 
 /// How many seeds a run of the tests takes.
 const SEEDS: u64 = 12;
@@ -31,8 +35,27 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
+/// Returns the seeds that the environment asks for.
+fn choose_seeds() -> Range<u64> {
+    match (number("ROOST_SIM_SEED"), number("ROOST_SIM_FROM").unwrap_or(1)) {
+        (Some(seed), _) => seed..seed + 1,
+        (None, from) => from..from + number("ROOST_SIM_SEEDS").unwrap_or(SEEDS),
+    }
+}
+
+/// Prints the violations with the command that repeats them, and fails if there are any.
+fn assert_no_violations(reports: &[(u64, Report)], test: &str) {
+    let mut failed = Vec::new();
+    for (seed, report) in reports.iter().filter(|(_, it)| !it.violations.is_empty()) {
+        println!("seed {seed}: ROOST_SIM_SEED={seed} cargo test --test simulation {test}");
+        report.violations.iter().for_each(|what| println!("    {what}"));
+        failed.push(seed);
+    }
+    assert!(failed.is_empty(), "of {} seeds these fail: {failed:?}", reports.len());
+}
+
 /// Runs these seeds until one fails, on as many threads as there are processors, and returns the reports by seed.
-fn run_all(seeds: std::ops::Range<u64>) -> Vec<(u64, Report)> {
+fn run_all(seeds: Range<u64>, run: fn(u64) -> Report) -> Vec<(u64, Report)> {
     let next = AtomicU64::new(seeds.start);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let work = || {
@@ -62,12 +85,7 @@ fn run_all(seeds: std::ops::Range<u64>) -> Vec<(u64, Report)> {
 
 #[test]
 fn no_seed_violates_what_must_always_be_true() {
-    let seeds = match (number("ROOST_SIM_SEED"), number("ROOST_SIM_FROM").unwrap_or(1)) {
-        (Some(seed), _) => seed..seed + 1,
-        (None, from) => from..from + number("ROOST_SIM_SEEDS").unwrap_or(SEEDS),
-    };
-    let reports = run_all(seeds.clone());
-    let failed: Vec<_> = reports.iter().filter(|(_, it)| !it.violations.is_empty()).collect();
+    let reports = run_all(choose_seeds(), run);
     let sum = |of: fn(&Report) -> u64| reports.iter().map(|(_, report)| of(report)).sum::<u64>();
     println!(
         "{} seeds, {} simulated s: {} faults, {} elections, {} acknowledged writes, {} reads ({} values compared), {} changes received",
@@ -80,17 +98,37 @@ fn no_seed_violates_what_must_always_be_true() {
         sum(|it| it.reads_checked),
         sum(|it| it.changes_told),
     );
-    for (seed, report) in &failed {
-        println!("seed {seed}: ROOST_SIM_SEED={seed} cargo test --test simulation no_seed");
-        report.violations.iter().for_each(|what| println!("    {what}"));
-    }
-    let numbers: Vec<u64> = failed.iter().map(|(seed, _)| *seed).collect();
-    assert!(failed.is_empty(), "of {} seeds these fail: {numbers:?}", reports.len());
+    assert_no_violations(&reports, "no_seed");
     // A run in which nothing happens proves nothing.
     let count = reports.len() as u64;
     assert!(sum(|it| it.acknowledged) >= 50 * count, "too little was written");
     assert!(sum(|it| it.reads_checked) >= 50 * count, "too little was read");
     assert!(sum(|it| it.faults) >= 5 * count, "too little went wrong");
+}
+
+#[test]
+fn registry_features_never_weaken_a_lock() {
+    // These runs are longer than the others, so take only the first third of the seeds.
+    let Range { start, end } = choose_seeds();
+    let reports = run_all(start..start + (end - start).div_ceil(3), run_mixed);
+
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for (name, count) in reports.iter().flat_map(|(_, report)| &report.counts) {
+        *counts.entry(name).or_default() += count;
+    }
+    println!("{} seeds: {counts:?}", reports.len());
+    assert_no_violations(&reports, "registry_features");
+
+    // A run in which nothing happens proves nothing.
+    for name in mixed::COMMANDS.into_iter().chain(["grant", "steering step", "recovery"]) {
+        let count = counts.get(name).copied().unwrap_or(0);
+        assert!(count >= reports.len() as u64, "{name} happened only {count} times");
+    }
+}
+
+#[test]
+fn a_seed_gives_the_same_mixed_run_again() {
+    assert_eq!(run_mixed(3), run_mixed(3));
 }
 
 #[test]

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use crate::check::Checker;
 use crate::clients::{Client, KEYS, Role, create, done};
 use crate::faults::Faults;
+use crate::mixed::Workload;
 use crate::world::{Setup, World};
 
 /// For how long faults happen, s of the world's time.
@@ -38,6 +39,8 @@ pub(crate) struct Report {
     pub(crate) faults: u64,
     pub(crate) terms: usize,
     pub(crate) simulated_ms: u64,
+    /// How often each kind of thing has happened in the mixed workload.
+    pub(crate) counts: BTreeMap<&'static str, u64>,
 }
 
 thread_local! {
@@ -133,6 +136,46 @@ struct Run {
 
 /// Runs one seed.
 pub(crate) fn run(seed: u64) -> Report {
+    let mut run = begin(seed);
+    let mut faults = Faults::new(seed, run.world.now_us + 300_000);
+    let until_us = run.world.now_us + FAULTS_S * 1_000_000;
+    while run.world.now_us < until_us && run.checker.violations.is_empty() {
+        faults.step(&mut run.world, &mut run.checker);
+        run.step(true);
+    }
+    faults.end(&mut run.world);
+    let faults = faults.begun;
+    run.recover();
+    run.report(faults)
+}
+
+/// Runs one seed with the clients and the operator of [`mixed`](crate::mixed).
+pub(crate) fn run_mixed(seed: u64) -> Report {
+    let mut run = begin(seed);
+    run.clients.clear();
+
+    let until_us = run.world.now_us + FAULTS_S * 1_000_000;
+    let mut workload = Workload::start(&mut run.world, until_us);
+    let mut faults = Faults::new(seed, run.world.now_us + 300_000);
+    while run.world.now_us < until_us && run.checker.violations.is_empty() {
+        faults.step(&mut run.world, &mut run.checker);
+        run.step(false);
+        workload.step(&run.world);
+    }
+
+    faults.end(&mut run.world);
+    while !workload.is_done(run.world.now_us) && run.checker.violations.is_empty() {
+        run.step(false);
+        workload.step(&run.world);
+    }
+
+    run.recover();
+    let counts = workload.judge(&mut run.checker);
+    Report { counts, ..run.report(faults.begun) }
+}
+
+/// Starts a cluster whose size and settings depend on the seed.
+fn begin(seed: u64) -> Run {
     watch_for_panics();
     let mut random = StdRng::seed_from_u64(seed ^ 0x7365_7475);
     let mut setup = Setup::default();
@@ -147,17 +190,7 @@ pub(crate) fn run(seed: u64) -> Report {
     if random.random_range(0..4) == 0 {
         setup.commit_us = (3_000, 20_000);
     }
-    let mut run = Run::begin(seed, setup, &mut random);
-    let mut faults = Faults::new(seed, run.world.now_us + 300_000);
-    let until_us = run.world.now_us + FAULTS_S * 1_000_000;
-    while run.world.now_us < until_us && run.checker.violations.is_empty() {
-        faults.step(&mut run.world, &mut run.checker);
-        run.step(true);
-    }
-    faults.end(&mut run.world);
-    let faults = faults.begun;
-    run.recover();
-    run.report(faults)
+    Run::begin(seed, setup, &mut random)
 }
 
 impl Run {
@@ -279,6 +312,7 @@ impl Run {
             terms: self.checker.terms(),
             faults,
             simulated_ms: self.world.now_us / 1_000,
+            counts: BTreeMap::new(),
             violations: self.checker.violations,
         }
     }

@@ -14,7 +14,7 @@
 //! | `lock` | never two holders that both may believe it, and fencing numbers grow |
 //! | `lock_state` | a lock stays while it is held, is freed on time, and never comes back |
 //! | `steering` | drains, overrides and deregistrations decide which instances get traffic |
-//! | `recovery` | undo and restore bring back all data and sequence counters, and no lock |
+//! | `recovery` | undo and restore bring back all data and sequence counters, and no released lock |
 //! | `session` | never expired early, and gone when expired is said |
 //! | `watch` | a subscriber's replay is the history: no gap, no double, in order |
 //! | `multi` | all writes of a transaction or none, in every read |

@@ -1,8 +1,8 @@
 //! Checks what `roost undo` and `roost restore --path` bring back.
 //!
-//! All deleted data must return, and nothing else: a lock that returns would belong to a client
-//! that no longer knows about it. The sequence counter of the directory must continue, or two
-//! clients could get the same place in a lock's queue.
+//! All deleted data must return, and nothing else: the directory's lock has been released, so it
+//! would belong to a client that no longer knows about it. The sequence counter of the directory
+//! must continue, or two clients could get the same place in a lock's queue.
 
 use std::collections::BTreeMap;
 

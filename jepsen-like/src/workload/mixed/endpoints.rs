@@ -9,8 +9,10 @@ use tempfile::TempDir;
 
 use crate::client::{EtcdClient, HttpClient, TargetClient, ZkClient};
 use crate::target::{Cluster, Place};
-use crate::workload::{Clients, REQUEST_TIMEOUT};
+use crate::workload::Clients;
 
+/// Longer than in other workloads, because this one has many more clients on the same machine.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The request timeout in rounds, which are abandoned after a single failure.
 const ROUND_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 

@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use super::endpoints::Protocol;
 use super::{Context, operator};
 use crate::check::recovery::Recovery;
-use crate::client::{Claiming, Session, TargetClient};
-use crate::history::kv::KvCall;
+use crate::client::{Claiming, Session, TargetClient, Trouble};
+use crate::history::kv::{KvCall, Refusal};
 
 /// Sessions in rounds send no heartbeats. The session must outlive the recovery, because only then
 /// could its lock come back.
@@ -26,7 +26,8 @@ const SEQUENCE_DIGITS: usize = 10;
 
 #[derive(Clone, Copy, Debug)]
 enum Method {
-    /// The whole directory is deleted while the lock is held, and `roost undo` recovers it.
+    /// The whole directory is deleted while the lock is held. Then the holder tries to release the
+    /// lock, and `roost undo` recovers the directory.
     Undo,
     /// A backup is taken while the lock is held. Then the lock is released, the data is deleted,
     /// and `roost restore --path` recovers it.
@@ -135,6 +136,12 @@ impl<'a> Player<'a> {
                     client.delete_prefix(directory).await?;
                 } else {
                     self.run(&format!("rm -r --force {znode}")).await?;
+                }
+
+                // Lock recipes treat a missing entry as a successful release.
+                match client.release(session, &lock).await {
+                    Ok(_) | Err(Trouble::Refused(Refusal::NoNode)) => {}
+                    Err(trouble) => return Err(trouble.into()),
                 }
                 format!("undo {znode}")
             }
