@@ -7,8 +7,7 @@
 //! silently differ from what the client asked for.
 
 use super::calls::EtcdClient;
-use crate::access::{Access, Right};
-use crate::policy::Pattern;
+use crate::access::{Access, Grant, Right};
 use crate::types::{AclId, Data, KeyRange};
 
 impl EtcdClient {
@@ -44,7 +43,7 @@ fn narrow(access: &Access, authority: &[AclId], range: &KeyRange) -> Option<KeyR
     let beginnings = whole.beginnings()?;
     let mut grants = access.grants_of(authority);
     if access.may_below(authority, directory.parent_str()?, Right::Read)
-        || grants.any(|(_, grant)| matches_sibling(&grant.pattern, directory.as_str(), &beginnings))
+        || grants.any(|(_, grant)| matches_sibling(grant, directory.as_str(), &beginnings))
     {
         return None;
     }
@@ -53,16 +52,16 @@ fn narrow(access: &Access, authority: &[AclId], range: &KeyRange) -> Option<KeyR
     Some(KeyRange { key, end })
 }
 
-/// Returns whether `pattern` can match a path outside `directory` that starts with one of
+/// Returns whether `grant` can match a path outside `directory` that starts with one of
 /// `beginnings`, which have the same parent as the directory.
-fn matches_sibling(pattern: &Pattern, directory: &str, beginnings: &[String; 2]) -> bool {
+fn matches_sibling(grant: &Grant, directory: &str, beginnings: &[String; 2]) -> bool {
     let Some((parent, _)) = directory.rsplit_once('/') else { return true };
-    if !pattern.is_below(parent) {
+    if !grant.pattern.is_below(parent) {
         return false;
     }
 
     let depth = directory.matches('/').count();
-    match pattern.as_str().split('/').nth(depth) {
+    match grant.pattern.as_str().split('/').nth(depth) {
         None | Some("*" | "**") => true,
         Some(name) => {
             let path = format!("{parent}/{name}");
