@@ -51,4 +51,6 @@ pub use place::{
     Category, DIRECTORIES as OWN_DIRECTORIES, LayoutKind, List, ROOTS, mapped, mapping_path,
     namespaced, offers, own_directory, revision_path, sign,
 };
-pub use role::{EntryRole, StoredEntry, has_sequence_number, sequence_number};
+pub use role::{
+    EntryRole, StoredEntry, has_sequence_number, is_named_after_lease, sequence_number,
+};

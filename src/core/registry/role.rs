@@ -172,7 +172,7 @@ pub(super) fn is_key_instance(
 ) -> bool {
     // The Lock and Election services and the clients' own recipes name a candidate after its lease.
     // The application chooses the value, which may even be a complete registration.
-    if is_conditional && is_named_after(name, lease) {
+    if is_conditional && is_named_after_lease(name, lease) {
         return false;
     }
 
@@ -190,7 +190,7 @@ pub(super) fn is_key_instance(
 
 /// Returns whether the name of a key is the id of a lease. Go writes the id in hexadecimal, and the
 /// npm package `etcd3` writes it in decimal.
-fn is_named_after(name: &str, lease: SessionId) -> bool {
+pub fn is_named_after_lease(name: &str, lease: SessionId) -> bool {
     let id = name.strip_prefix('=').unwrap_or(name);
     let number = lease.lease_number();
 

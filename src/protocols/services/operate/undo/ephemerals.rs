@@ -11,7 +11,9 @@ use std::sync::OnceLock;
 use super::{Restorer, create_ops};
 use crate::access::Right;
 use crate::node::{DeletedZnode, Deletion, MissedWrites, Node, Request, on_behalf};
-use crate::registry::{CheckedService, EntryRole, StoredEntry, sequence_number};
+use crate::registry::{
+    CheckedService, EntryRole, StoredEntry, is_named_after_lease, sequence_number,
+};
 use crate::services::{Caller, ServiceError};
 use crate::traffic::{Tombstone, tombstone_scope};
 use crate::tree::{Tree, permits};
@@ -95,9 +97,14 @@ impl<'a> EphemeralRules<'a> {
         znode: &DeletedZnode,
         deletion: &Deletion,
     ) -> Option<&'static str> {
-        // The holder of an etcd lock identifies it by its create revision, which cannot return.
+        // The holder of an etcd lock identifies it by its create revision, which cannot return. A key
+        // from a plain put excludes nobody, so it is only data with a TTL. Keys from before feature
+        // level 5 do not record how they were created, but candidates are named after their lease.
         if znode.path.key().is_some() {
-            return Some(LEASED_KEY);
+            let may_be_lock = !tree.has(Feature::LocksAreNotInstances)
+                || deletion.is_conditional(&znode.path)
+                || is_named_after_lease(znode.path.name(), znode.session);
+            return may_be_lock.then_some(LEASED_KEY);
         }
 
         let parent = znode.path.parent_str()?;
