@@ -37,7 +37,7 @@ struct Line {
 #[derive(Debug, Subcommand)]
 enum LineVerb {
     #[command(flatten)]
-    Verb(Verb),
+    Verb(Box<Verb>),
     /// Exit the shell and close its session.
     #[command(visible_alias = "exit")]
     Quit,
@@ -79,6 +79,7 @@ pub(super) async fn execute(global: &GlobalArgs) -> Result<(), CliError> {
             Ok(None) => {}
             Ok(Some(Line { verb: LineVerb::Quit, .. })) => break,
             Ok(Some(Line { verb: LineVerb::Verb(verb), json })) => {
+                let verb = *verb;
                 context.output.json = json || global.json;
                 run_verb(verb, &mut context).await?;
             }
@@ -220,7 +221,8 @@ mod tests {
     fn a_line_is_split_like_a_shells_and_parsed_like_the_command_lines() {
         let line = parse(r#"create -e /a '{"x": 1}' --json"#).unwrap().unwrap();
         assert!(line.json);
-        let LineVerb::Verb(Verb::Create(create)) = line.verb else { panic!("not a create") };
+        let LineVerb::Verb(verb) = line.verb else { panic!("not a command") };
+        let Verb::Create(create) = *verb else { panic!("not a create") };
         assert!(create.ephemeral);
         assert_eq!(create.data, r#"{"x": 1}"#);
         assert!(matches!(parse("exit"), Ok(Some(Line { verb: LineVerb::Quit, .. }))));
