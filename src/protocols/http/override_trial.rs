@@ -75,4 +75,3 @@ fn data_with_overrides(tree: &Tree, path: &ZnodePath) -> Option<Data> {
 
     applied.get(path.as_str())?.data().cloned()
 }
-
