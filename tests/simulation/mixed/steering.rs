@@ -18,7 +18,7 @@ const TIMEOUT_MS: u32 = 60_000;
 /// Some turns happen before the deadline of a drain, and some after it.
 const DRAIN_DEADLINE_MS: u64 = 400;
 /// Each read that waits for an override pauses this much longer than the one before, 25 s in total.
-/// Planning overrides can take 2 s here, and the leader then rests for ten times as long.
+/// Planning overrides can take 2 s here. After two such runs, the leader rests ten times as long.
 const READ_BACKOFF_MS: u64 = 20;
 
 /// The framework whose paths and data an instance uses.
