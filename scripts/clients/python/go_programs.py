@@ -197,7 +197,8 @@ class Traefik(TraefikTest):
 
 class Prometheus(GoTest):
     def test_it_finds_its_targets_through_consul_eureka_and_zookeeper(self):
-        self.register("a", 9001, "-tag=v1", "-meta=zone=a", "-meta=a_b=<&>")
+        # If another test opened and closed this port, roost would take the instance for dead. So it is a reserved one.
+        self.register("a", self.web.split(":")[1], "-tag=v1", "-meta=zone=a", "-meta=a_b=<&>")
         member = {"serviceEndpoint": {"host": "127.0.0.1", "port": 9002}, "additionalEndpoints": {}, "status": "ALIVE", "shard": 0}
         self.registry.create(f"/{self.service}/member_0", json.dumps(member).encode(), makepath=True)
         self.addCleanup(delete_below, self.registry, f"/{self.service}")
@@ -225,7 +226,7 @@ class Prometheus(GoTest):
         wait_for(lambda: len(targets()) == 3, "a target of each")
         found = targets()
         addresses = {job: labels["__address__"] for job, labels in found.items()}
-        self.assertEqual(addresses, {"consul": "127.0.0.1:9001", "eureka": "127.0.0.1:9001", "serverset": "127.0.0.1:9002"})
+        self.assertEqual(addresses, {"consul": self.web, "eureka": self.web, "serverset": "127.0.0.1:9002"})
         self.assertEqual(found["consul"]["__meta_consul_tags"], ",v1,")
         self.assertEqual(found["consul"]["__meta_consul_service_metadata_zone"], "a")
         self.assertEqual(found["eureka"]["__meta_eureka_app_instance_status"], "UP")
