@@ -17,7 +17,6 @@ use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt;
@@ -34,7 +33,7 @@ use crate::node::{AuditFile, Node, NodeOptions, Purpose, StartError};
 use crate::panics;
 use crate::peer::{Net, TcpNet};
 use crate::process;
-use crate::threads::{Threads, boxed};
+use crate::threads::Threads;
 use crate::tls::{Listener, Port, Tls, TlsFiles, TlsMode, names_in};
 use crate::types::{Member, parse_address};
 
@@ -120,9 +119,7 @@ pub async fn run(
     warn_of_weaknesses(&options);
     parts::warn_of_original();
     let node = on(&threads, Node::start(options)).await?;
-    let heard = show_that_clients_are_heard(node.clone(), Handle::current());
-    let accompanied = node.clone();
-    on(&threads, async move { accompanied.accompany(heard) }).await;
+    node.accompany(show_that_clients_are_heard(node.clone()));
     let open_files_max = process::descriptors_max();
     tracing::info!(node = node.id(), http = %config.http.listen, peer = %peer_addr, open_files_max, "the node has started");
 
@@ -193,14 +190,9 @@ async fn on<T: Send + 'static>(
 }
 
 /// Tells the node again and again that the threads which serve clients have time for them.
-///
-/// This must run on other threads than `clients`. Only a task from outside waits in the same queue
-/// as the heartbeats of an overloaded node: a task that a timer wakes would overtake them.
-async fn show_that_clients_are_heard(node: Node, clients: Handle) {
+async fn show_that_clients_are_heard(node: Node) {
     loop {
-        let node = node.clone();
-        let _ =
-            clients.spawn(boxed(async move { node.monitoring().note_time_for_clients() })).await;
+        node.monitoring().note_time_for_clients();
         tokio::time::sleep(HEARING_INTERVAL).await;
     }
 }
