@@ -135,7 +135,7 @@ impl Tree {
         self.keys.hidden = hidden.map(|(key, _)| key.clone()).collect();
     }
 
-    /// Returns the result of a transaction that only reads, on this state. Refusals as for [`Op::Keys`], but a single range may have any
+    /// Returns the result of a transaction that only reads, on this state. Refusals as for [`Op::Keys`](crate::types::Op::Keys), but a single range may have any
     /// number of keys. It leaves out [hidden](Tree::hides_key) keys.
     pub fn read_keys(&self, txn: &KeyTxn, authority: &[AclId]) -> Result<KeysDone, Code> {
         let client = OpClient::new(SessionId::NONE, authority);
