@@ -132,6 +132,7 @@ pub(super) async fn execute(
     let clock = Clock::system();
     let following = async {
         let mut shown = None;
+        let mut took_before = Duration::ZERO;
         loop {
             let now_ms = clock.now_ms();
             let (old_read, new_read) = tokio::join!(old.read(), new.read());
@@ -152,13 +153,22 @@ pub(super) async fn execute(
                 shown = Some(state);
             }
             let took = Duration::from_millis(clock.now_ms() - now_ms);
-            tokio::time::sleep((took * REST).clamp(PAUSE, RENEWAL)).await;
+            tokio::time::sleep(pause_after(took, took_before)).await;
+            took_before = took;
         }
     };
     tokio::select! {
         failed = following => failed,
         () = interrupted() => Ok(()),
     }
+}
+
+/// Returns the pause before the next comparison, given the duration of the last two.
+///
+/// Large lists make every comparison slow. A single slow one is usually an election or a stalled
+/// server, and must not leave the copies out of date for five times as long.
+fn pause_after(took: Duration, took_before: Duration) -> Duration {
+    (took.min(took_before) * REST).clamp(PAUSE, RENEWAL)
 }
 
 /// Returns the state as JSON and as text.
@@ -179,5 +189,18 @@ fn state_report(name: &str, state: &Result<(Copied, Copied), String>) -> (Value,
             json!({"state": "failing", "reason": why}),
             format!("failing, copies stay for {LEASE_S} s unless they can be renewed: {why}\n"),
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_slow_comparison_does_not_delay_the_next() {
+        let slow = Duration::from_secs(6);
+
+        assert_eq!(pause_after(slow, Duration::from_millis(10)), PAUSE);
+        assert_eq!(pause_after(slow, slow), slow * REST);
     }
 }
