@@ -253,10 +253,9 @@ await_all
 if [ -e "$out/report.html" ] && [[ " ${parts[*]} " == *" chaos "* ]] && today 0 5; then
     if [ -n "$browser" ]; then step picture; else echo "check: no browser, so the report is not looked at"; fi
 fi
-# That an overloaded cluster loses no session. The long run also requires that it still does most of its work. That ratio is a
-# timing, and varies by a factor of three between runs of one binary on a shared machine. Measures, so it runs alone.
+# That an overloaded cluster still does most of its work. Measures, so it runs alone.
 if [[ " ${parts[*]} " == *" chaos "* ]] && today 0 4; then
-    protocols=(--protocol zookeeper --least 0)
+    protocols=(--protocol zookeeper)
     [ -z "$long" ] || protocols=()
     step scripts/bench/storm.py --binary "$target/debug/roost" --ratio --share 0.3 "${protocols[@]}"
 fi
