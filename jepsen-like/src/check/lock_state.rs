@@ -230,7 +230,7 @@ mod tests {
     const VALUE: &str = "127.0.0.11:1024";
     const GRACE_US: u64 = 20;
 
-    /// A lock that is granted at 10, and whose client falls silent at 50. The timeout is 100.
+    /// A lock that is granted at 10, and whose client stops heartbeats at 50. The timeout is 100.
     fn claim() -> Claim {
         let holding = Holding {
             process: 1,

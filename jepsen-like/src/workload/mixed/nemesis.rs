@@ -46,7 +46,7 @@ enum Action {
 const ACTIONS: [Action; 5] =
     [Action::Drain, Action::Override, Action::Deregister, Action::Undo, Action::Restore];
 
-/// Runs all actions in a random order, again and again. In overtime, it repeats only those that
+/// Repeatedly runs all actions in a random order. In overtime, it repeats only those that
 /// have not succeeded.
 pub(super) async fn run(context: Context) -> Result<(), String> {
     let mut nemesis = Nemesis { random: context.world.random(200), context, site: 1 };

@@ -7,7 +7,7 @@ use super::{CLIENT, base64, done, served};
 use crate::http_server::Presence;
 use crate::node::Node;
 
-/// Lets both instances of a service stop sending heartbeats, one after the other. Returns whether
+/// Lets both instances of a service stop sending heartbeats in turn. Returns whether
 /// removal protection keeps the second one.
 async fn is_last_instance_protected(closes_connection: bool) -> bool {
     let node = Node::in_memory().await;

@@ -141,7 +141,8 @@ fn load_missed_writes(node: &Node, deletion: &Deletion, end: Zxid) -> Option<Mis
     node.monitoring().missed_writes(deletion.zxids().min()?..end.0)
 }
 
-/// Returns how long an instance stays without a sign of life, ms, if its program knows no session and registers only once.
+/// Returns how long an instance stays without a heartbeat, in ms, if its client has no session of
+/// its own and registers only once.
 fn stay_ms(tree: &Tree, znode: &DeletedZnode) -> Option<u32> {
     let (_, checked) = CheckedService::in_data(znode.data.as_deref()?)?;
     tree.has(Feature::SessionInMulti).then(|| checked.timeout_ms())
