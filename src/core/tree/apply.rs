@@ -11,13 +11,12 @@ use crate::types::{
     Perms, Reply, SessionId, Txn, ZnodePath, Zxid,
 };
 
-/// The client of an op.
+/// The client on whose behalf an op runs.
 #[derive(Clone, Copy)]
 pub(super) struct OpClient<'a> {
     pub(super) session: SessionId,
     pub(super) authority: &'a [AclId],
-    /// Whether the op is part of an etcd transaction with conditions, see
-    /// [`KeyState::is_conditional`].
+    /// Whether the op is part of a conditional etcd transaction. See [`KeyState::is_conditional`].
     pub(super) is_conditional: bool,
 }
 
@@ -28,9 +27,10 @@ impl<'a> OpClient<'a> {
 }
 
 impl Tree {
-    /// Executes the op of a transaction, completely or not at all.
+    /// Executes the transaction's op atomically.
     pub(super) fn carry_out(&mut self, txn: &Txn) -> Result<Reply, Failure> {
         let client = OpClient::new(txn.session, &txn.authority);
+
         match &txn.op {
             Op::Multi(ops) => return self.multi(client, txn.origin.node, ops),
             Op::OpenSession { timeout_ms, password, owner } => {
@@ -72,7 +72,8 @@ impl Tree {
         .map_err(Failure::from)
     }
 
-    /// Executes an op that can be part of a multi. The others are `BadArguments`. A refused op changes nothing.
+    /// Executes an op that is allowed in a multi, and fails with `BadArguments` for any other op. A
+    /// rejected op changes nothing.
     pub(super) fn change_znode(&mut self, client: OpClient<'_>, op: &Op) -> Result<Reply, Code> {
         match op {
             Op::Create { parent, name, data, acl, mode } => {
@@ -85,10 +86,10 @@ impl Tree {
             }
             Op::SetOwn { path, data } => {
                 self.check_own(client, path)?;
-                let set = self.set_data(client, path, data.as_ref(), None, None)?;
-                // Its program has written this.
+                let reply = self.set_data(client, path, data.as_ref(), None, None)?;
+                // The write came from the instance's own provider, so the provider is alive.
                 self.note_back(path);
-                Ok(set)
+                Ok(reply)
             }
             Op::SetData { path, data, version } => {
                 self.set_data(client, path, data.as_ref(), *version, None)
@@ -102,7 +103,8 @@ impl Tree {
         }
     }
 
-    /// Source of the order of checks: ZooKeeper `PrepRequestProcessor.pRequest2TxnCreate`.
+    /// Creates a znode. The checks run in the same order as in ZooKeeper's
+    /// `PrepRequestProcessor.pRequest2TxnCreate`.
     fn create(
         &mut self,
         client: OpClient<'_>,
@@ -113,27 +115,39 @@ impl Tree {
         mode: CreateMode,
     ) -> Result<Reply, Code> {
         check_data(data)?;
-        Code::BadArguments.unless(parent_path.as_str() != HEALTH)?;
+        if parent_path.as_str() == HEALTH {
+            return Err(Code::BadArguments);
+        }
         check_no_finding(parent_path)?;
         let lifetime = self.lifetime(mode, client.session)?;
         let rules = fix_up(rules, client.authority, self.has(Feature::Users))?;
+
         let parent = self.existing(parent_path)?;
         check_permitted(parent, client, Perms::CREATE)?;
+
         let name = if mode.is_sequential() {
             format!("{name}{:010}", parent.created())
         } else {
             name.to_owned()
         };
         let path = parent_path.child(&name).map_err(|_| Code::BadArguments)?;
-        Code::BadArguments.unless(self.takes(&path))?;
+        if !self.takes(&path) {
+            return Err(Code::BadArguments);
+        }
+
+        // An existing znode is replaced only if a restarted provider registers again.
         let replaced = self.nodes.get(path.as_str());
         let is_ephemeral = matches!(lifetime, Lifetime::Ephemeral(_));
-        Code::NodeExists.unless(replaced.is_none_or(|present| {
-            is_ephemeral && self.is_restarted(&path, present, data, client.session)
-        }))?;
-        Code::NoChildrenForEphemerals.unless(parent.ephemeral_owner().is_none())?;
+        if let Some(existing) = replaced
+            && !(is_ephemeral && self.is_restarted(&path, existing, data, client.session))
+        {
+            return Err(Code::NodeExists);
+        }
+        if parent.ephemeral_owner().is_some() {
+            return Err(Code::NoChildrenForEphemerals);
+        }
 
-        let owner = Some(client.session).filter(|_| is_ephemeral);
+        let owner = is_ephemeral.then_some(client.session);
         let is_conditional = client.is_conditional && is_ephemeral;
         let entry = StoredEntry {
             path: path.as_str(),
@@ -146,12 +160,13 @@ impl Tree {
         }
 
         let bytes = data.map_or(0, |data| data.len());
-        let bytes = bytes.saturating_sub(replaced.map_or(0, |it| it.data_len()));
+        let bytes = bytes.saturating_sub(replaced.map_or(0, |znode| znode.data_len()));
         self.check_quota(&path, u64::from(replaced.is_none()), bytes as u64)?;
 
         if replaced.is_some() {
             self.unlink(&path);
         }
+
         let incarnation = Incarnation { path: &path, czxid: self.zxid, owner };
         let data =
             self.override_written_data(incarnation, self.data_for(&path, data), client.session);
@@ -161,7 +176,8 @@ impl Tree {
         Ok(Reply::Created { path, stat })
     }
 
-    /// Returns the lifetime for a mode. Errors: `BadArguments` for an ephemeral znode without a session, and for an invalid TTL.
+    /// Returns the lifetime of a znode created with `mode`. Fails with `BadArguments` for an
+    /// ephemeral znode without a session, or for a TTL that is out of range.
     fn lifetime(&self, mode: CreateMode, session: SessionId) -> Result<Lifetime, Code> {
         match mode {
             CreateMode::Persistent | CreateMode::PersistentSequential => Ok(Lifetime::Persistent),
@@ -178,29 +194,44 @@ impl Tree {
         }
     }
 
-    /// Source: ZooKeeper `PrepRequestProcessor.pRequest2Txn`, case delete.
+    /// Deletes a childless znode. Follows the `delete` case of ZooKeeper's
+    /// `PrepRequestProcessor.pRequest2Txn`.
     fn delete(
         &mut self,
         client: OpClient<'_>,
         path: &ZnodePath,
         version: Option<i32>,
     ) -> Result<Reply, Code> {
-        Code::BadArguments.unless(!BUILT_IN.contains(&path.as_str()))?;
+        if BUILT_IN.contains(&path.as_str()) {
+            return Err(Code::BadArguments);
+        }
         check_no_finding(path)?;
+
         let parent = path.parent_str().and_then(|parent| self.get(parent)).ok_or(Code::NoNode)?;
         check_permitted(parent, client, Perms::DELETE)?;
+
         let znode = self.existing(path)?;
         check_version(version, znode.version)?;
-        Code::NotEmpty.unless(znode.num_children() == 0)?;
+        if znode.num_children() != 0 {
+            return Err(Code::NotEmpty);
+        }
+
         self.unlink(path);
         Ok(Reply::Deleted)
     }
 
-    /// Checked here and not by the proposer, because meanwhile the session may end and another one take its name.
+    /// Checks that the client's session owns the ephemeral znode at `path`.
+    ///
+    /// The proposer cannot check this, because the session may end and another one may take over
+    /// the path before the op is applied.
     fn check_own(&self, client: OpClient<'_>, path: &ZnodePath) -> Result<(), Code> {
-        Code::NoAuth.unless(self.existing(path)?.ephemeral_owner() == Some(client.session))
+        if self.existing(path)?.ephemeral_owner() != Some(client.session) {
+            return Err(Code::NoAuth);
+        }
+        Ok(())
     }
 
+    /// Sets a znode's data on behalf of `client`, and its lifetime if `lifetime` is given.
     pub(super) fn set_data(
         &mut self,
         client: OpClient<'_>,
@@ -211,10 +242,11 @@ impl Tree {
     ) -> Result<Reply, Code> {
         check_data(data)?;
         check_no_finding(path)?;
+
         let znode = self.existing(path)?;
         check_permitted(znode, client, Perms::WRITE)?;
-        let more = data.map_or(0, |data| data.len()).saturating_sub(znode.data_len());
-        self.check_quota(path, 0, more as u64)?;
+        let added_bytes = data.map_or(0, |data| data.len()).saturating_sub(znode.data_len());
+        self.check_quota(path, 0, added_bytes as u64)?;
         check_version(version, znode.version)?;
 
         let incarnation = Incarnation { path, czxid: znode.czxid, owner: znode.ephemeral_owner() };
@@ -223,7 +255,8 @@ impl Tree {
         self.replace_data(path, data, lifetime)
     }
 
-    /// Sets the data of an existing znode, and its lifetime if there is a new one, without checking permissions.
+    /// Sets the data of an existing znode, and its lifetime if `lifetime` is given. Does not check
+    /// permissions.
     pub(super) fn replace_data(
         &mut self,
         path: &ZnodePath,
@@ -241,6 +274,7 @@ impl Tree {
             }
         });
         let (path, before, znode) = changed.ok_or(Code::NoNode)?;
+
         let needs_former = path.key().is_some() || is_health_note(path.as_str());
         let former = needs_former.then(|| Box::new((before.data.clone(), before.stat())));
         let event = self.event(EventKind::DataChanged, &path, &znode);
@@ -253,16 +287,17 @@ impl Tree {
         if self.shows_members(lines) {
             return Ok(Reply::Checked);
         }
+
         let data = Some(members_data(lines, self.zxid));
         check_data(data.as_ref())?;
         let (path, _) = self.nodes.get_key_value(CONFIG).ok_or(Code::NoNode)?;
         self.replace_data(&path.clone(), data, None)
     }
 
-    /// Returns whether `/zookeeper/config` shows just these members.
+    /// Returns whether `/zookeeper/config` lists exactly the members in `lines`.
     pub fn shows_members(&self, lines: &str) -> bool {
-        let shown = self.get(CONFIG);
-        shown.is_some_and(|znode| znode.data == Some(members_data(lines, znode.mzxid)))
+        let config = self.get(CONFIG);
+        config.is_some_and(|znode| znode.data == Some(members_data(lines, znode.mzxid)))
     }
 
     fn set_acl(
@@ -274,9 +309,11 @@ impl Tree {
     ) -> Result<Reply, Code> {
         check_no_finding(path)?;
         let rules = fix_up(rules, client.authority, self.has(Feature::Users))?;
+
         let znode = self.existing(path)?;
         check_permitted(znode, client, Perms::ADMIN)?;
         check_version(aversion, znode.aversion)?;
+
         self.replace_acl(path, rules);
         self.follow_acl(path);
         Ok(Reply::AclSet { stat: self.existing(path)?.stat() })
@@ -287,6 +324,7 @@ impl Tree {
         let Some(before) = self.get(path.as_str()).map(|znode| Arc::clone(&znode.acl)) else {
             return;
         };
+
         let list = lists::intern(&mut self.acls, rules);
         lists::release(&mut self.acls, &before);
         self.update(path.as_str(), |znode| {
@@ -310,15 +348,20 @@ impl Tree {
     fn check_due(&self, client: OpClient<'_>, path: &ZnodePath) -> Result<Reply, Code> {
         let znode = self.existing(path)?;
         check_permitted(znode, client, Perms::READ)?;
-        Code::BadVersion.unless(self.is_due(znode)).map(|()| Reply::Checked)
+        if !self.is_due(znode) {
+            return Err(Code::BadVersion);
+        }
+        Ok(Reply::Checked)
     }
 
+    /// Returns the znode at `path`, or fails with `NoNode`.
     fn existing(&self, path: &ZnodePath) -> Result<&Znode, Code> {
         self.get(path.as_str()).map(Arc::as_ref).ok_or(Code::NoNode)
     }
 }
 
-/// Returns the data of `/zookeeper/config` for members since this zxid. Source: ZooKeeper `QuorumMaj.toString`.
+/// Formats the contents of `/zookeeper/config`, with the zxid `since` as the configuration version.
+/// Follows ZooKeeper's `QuorumMaj.toString`.
 fn members_data(lines: &str, since: Zxid) -> Data {
     match lines {
         "" => Data::new(&[]),
@@ -327,12 +370,18 @@ fn members_data(lines: &str, since: Zxid) -> Data {
 }
 
 fn check_data(data: Option<&Data>) -> Result<(), Code> {
-    Code::BadArguments.unless(data.is_none_or(|data| data.len() <= DATA_BYTES_MAX))
+    if data.is_some_and(|data| data.len() > DATA_BYTES_MAX) {
+        return Err(Code::BadArguments);
+    }
+    Ok(())
 }
 
-/// Checks that a path is not below the znodes that only the tree writes.
+/// Rejects the paths of health records, which only the tree itself may write.
 pub(super) fn check_no_finding(path: &ZnodePath) -> Result<(), Code> {
-    Code::BadArguments.unless(!is_health_note(path.as_str()))
+    if is_health_note(path.as_str()) {
+        return Err(Code::BadArguments);
+    }
+    Ok(())
 }
 
 pub(super) fn check_permitted(
@@ -340,15 +389,22 @@ pub(super) fn check_permitted(
     client: OpClient<'_>,
     wanted: Perms,
 ) -> Result<(), Code> {
-    Code::NoAuth.unless(permits(&znode.acl, client.authority, wanted))
+    if !permits(&znode.acl, client.authority, wanted) {
+        return Err(Code::NoAuth);
+    }
+    Ok(())
 }
 
-fn check_version(expected: Option<i32>, present: i32) -> Result<(), Code> {
-    Code::BadVersion.unless(expected.is_none_or(|expected| expected == present))
+fn check_version(expected: Option<i32>, current: i32) -> Result<(), Code> {
+    if expected.is_some_and(|expected| expected != current) {
+        return Err(Code::BadVersion);
+    }
+    Ok(())
 }
 
 impl Tree {
-    /// Executes all ops, each on the result of the earlier ones, or none: then it restores the clone that was made before the first.
+    /// Executes `ops` in order, so that each op sees the effects of the earlier ones. If one fails,
+    /// rolls the tree back to its state before the first.
     pub(super) fn multi(
         &mut self,
         mut client: OpClient<'_>,
@@ -358,10 +414,12 @@ impl Tree {
         if ops.len() > MULTI_OPS_MAX {
             return Err(Failure::from(Code::BadArguments));
         }
+
+        // Cloning is O(1), which makes the rollback cheap.
         let before = self.clone();
         let mut replies = Vec::with_capacity(ops.len());
         for (index, op) in ops.iter().enumerate() {
-            let done = match op {
+            let result = match op {
                 Op::OpenSession { timeout_ms, password, owner }
                     if index == 0
                         && client.session.is_none()
@@ -375,7 +433,8 @@ impl Tree {
                 }
                 op => self.change_znode(client, op),
             };
-            match done {
+
+            match result {
                 Ok(reply) => replies.push(reply),
                 Err(code) => {
                     *self = before;
@@ -383,6 +442,7 @@ impl Tree {
                 }
             }
         }
+
         Ok(Reply::Multi(replies))
     }
 }
@@ -418,13 +478,14 @@ mod tests {
         tree.update("/", |root| root.offspring_mut().created = i32::MAX);
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n2147483647");
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n-2147483648");
+
         tree.update("/", |root| root.offspring_mut().created = -7);
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n-000000007");
         assert_eq!(tree.digest(), tree.recomputed_digest());
     }
 
     #[test]
-    fn names_may_be_long_once_every_member_knows_it() {
+    fn long_names_need_the_feature() {
         let mut tree = Tree::new();
         let name = "n".repeat(PARENT_PATH_BYTES_MAX);
         let op = Op::Create {
@@ -436,6 +497,7 @@ mod tests {
         };
         assert_eq!(op.path_bytes(), PARENT_PATH_BYTES_MAX + 1);
         assert_eq!(done(&mut tree, SessionId::NONE, op).unwrap_err().code, Code::BadArguments);
+
         apply(&mut tree, Op::RaiseLevel { to: Requirement::of(1).unwrap(), term: 1 });
         assert_eq!(create(&mut tree, CreateMode::Persistent, &name), format!("/{name}"));
     }
@@ -456,6 +518,7 @@ mod tests {
             assert_eq!(stat.version, stat.aversion);
             stat.version
         };
+
         assert_eq!((next(i32::MAX), next(-2), next(-3)), (i32::MIN, 0, -2));
     }
 
@@ -473,23 +536,29 @@ mod tests {
     }
 
     #[test]
-    fn a_multi_that_begins_with_a_session_does_the_rest_in_its_name_or_opens_none() {
+    fn a_multi_opens_a_session_and_uses_it_atomically() {
         let mut tree = Tree::new().with_all_features();
-        let done = multi(&mut tree, SessionId::NONE, vec![open(), ephemeral("a"), ephemeral("b")]);
-        let Ok(Reply::Multi(replies)) = done else { panic!("{done:?}") };
+        let result =
+            multi(&mut tree, SessionId::NONE, vec![open(), ephemeral("a"), ephemeral("b")]);
+        let Ok(Reply::Multi(replies)) = result else { panic!("{result:?}") };
         let Reply::Session { session, .. } = replies[0] else { panic!("{replies:?}") };
         assert_eq!(tree.get("/b").unwrap().ephemeral_owner(), Some(session));
         assert_eq!(tree.session(session).unwrap().num_ephemerals(), 2);
 
-        let clash = multi(&mut tree, SessionId::NONE, vec![open(), ephemeral("c"), ephemeral("a")]);
-        assert_eq!(clash, Err(Failure { code: Code::NodeExists, multi_index: Some(2) }));
+        let conflict =
+            multi(&mut tree, SessionId::NONE, vec![open(), ephemeral("c"), ephemeral("a")]);
+        assert_eq!(conflict, Err(Failure { code: Code::NodeExists, multi_index: Some(2) }));
         assert_eq!(tree.sessions_after(SessionId::NONE).count(), 1);
         assert_eq!(tree.digest(), tree.recomputed_digest());
 
-        let refused = |index| Err(Failure { code: Code::BadArguments, multi_index: Some(index) });
-        assert_eq!(multi(&mut tree, SessionId::NONE, vec![open(), open()]), refused(1));
-        assert_eq!(multi(&mut tree, session, vec![open()]), refused(0));
+        let rejected_at =
+            |index| Err(Failure { code: Code::BadArguments, multi_index: Some(index) });
+        assert_eq!(multi(&mut tree, SessionId::NONE, vec![open(), open()]), rejected_at(1));
+        assert_eq!(multi(&mut tree, session, vec![open()]), rejected_at(0));
         let mut older = Tree::new();
-        assert_eq!(multi(&mut older, SessionId::NONE, vec![open(), ephemeral("a")]), refused(0));
+        assert_eq!(
+            multi(&mut older, SessionId::NONE, vec![open(), ephemeral("a")]),
+            rejected_at(0)
+        );
     }
 }

@@ -1,4 +1,5 @@
-//! Edits of znodes. Only this file changes the links between them and their sessions, and updates what is derived from them.
+//! Low-level edits to znodes and sessions. Only this file changes the links between them and
+//! updates the derived state.
 
 use super::znode::DeletionTime;
 use super::{Lifetime, Tree, Znode, digest, lists};
@@ -8,7 +9,7 @@ use crate::types::{
 use std::sync::Arc;
 
 impl Tree {
-    /// Creates a znode below an existing parent, with its event. Returns its stat.
+    /// Creates a znode under an existing parent, emits its event and returns its stat.
     pub(super) fn make(
         &mut self,
         path: &ZnodePath,
@@ -19,7 +20,7 @@ impl Tree {
         self.make_with_state(path, data, rules, lifetime, None)
     }
 
-    /// Like [`Tree::make`], for an etcd key that may start with another state than the default.
+    /// Like [`Tree::create_znode`], for an etcd key that may start in a non-default state.
     pub(super) fn make_with_state(
         &mut self,
         path: &ZnodePath,
@@ -39,15 +40,18 @@ impl Tree {
             lifetime,
             ..Znode::default()
         };
+
         let stat = znode.stat();
         self.events.push(self.event(EventKind::Created, path, &znode));
         self.link(path, znode, true);
         stat
     }
 
-    /// Adds a znode to its existing parent and to its session. `counted`: whether the parent counts it as created.
+    /// Inserts a znode and links it to its parent, which must exist, and to its session. If
+    /// `counted` is true, the parent's count of created children is incremented.
     pub(super) fn link(&mut self, path: &ZnodePath, znode: Znode, counted: bool) {
         debug_assert!(!self.nodes.contains_key(path.as_str()), "the path is free");
+
         let zxid = znode.czxid;
         if let Some(parent) = path.parent_str() {
             self.update(parent, |parent| {
@@ -57,11 +61,13 @@ impl Tree {
                 offspring.created = offspring.created.wrapping_add(i32::from(counted));
             });
         }
+
         let znode = self.put(path.clone(), znode);
         self.follow(path, None, Some(&znode));
     }
 
-    /// Adds a znode to the table, the sums and its session, without linking it to its parent. Returns it, shared with the table.
+    /// Inserts a znode into the table and updates the totals and its session, but does not link it
+    /// to its parent. Returns the stored znode.
     pub(super) fn put(&mut self, path: ZnodePath, znode: Znode) -> Arc<Znode> {
         self.rolling += digest::of_znode(&path, &znode);
         self.data_bytes += (path.as_str().len() + znode.data_len()) as u64;
@@ -69,22 +75,26 @@ impl Tree {
         if let Some(due) = znode.due() {
             self.due.insert((due, path.clone()));
         }
+
         let znode = Arc::new(znode);
         self.nodes.insert(path, Arc::clone(&znode));
         znode
     }
 
-    /// Removes a childless znode, with its event. Returns false if there is no such znode.
+    /// Removes a childless znode and emits its event. Returns false if the znode does not exist.
     pub(super) fn unlink(&mut self, path: &ZnodePath) -> bool {
         let Some(znode) = self.nodes.remove(path.as_str()) else { return false };
         debug_assert_eq!(znode.num_children(), 0, "only leaves are removed");
+
         self.rolling -= digest::of_znode(path, &znode);
         self.data_bytes -= (path.as_str().len() + znode.data_len()) as u64;
         self.follow_owner(path, znode.ephemeral_owner(), None);
         if let Some(due) = znode.due() {
-            self.due.remove(&(due, path.clone()));
+            let removed = self.due.remove(&(due, path.clone()));
+            debug_assert!(removed.is_some(), "the due index must contain {path}");
         }
         lists::release(&mut self.acls, &znode.acl);
+
         let (zxid, now_ms) = (self.zxid, self.time.cluster_ms);
         if let Some(parent) = path.parent_str() {
             self.update(parent, |parent| {
@@ -94,33 +104,40 @@ impl Tree {
                 offspring.lost_ms = now_ms;
             });
         }
+
         self.follow(path, Some(&znode), None);
         self.events.push(self.event(EventKind::Deleted, path, &znode));
         true
     }
 
-    /// Removes znodes without events. They are in the order of their paths, and none has other children.
+    /// Removes znodes without emitting events. `paths` must be sorted and must include all of their
+    /// children.
     pub(super) fn unlink_all(&mut self, paths: Vec<ZnodePath>) {
-        // Children go before their parents.
+        // Iterate in reverse to remove children before their parents.
         for path in paths.iter().rev() {
             self.unlink(path);
         }
         self.events.clear();
     }
 
-    /// Updates all that is derived from a znode after it was created, changed or deleted. Cost: little for most znodes.
+    /// Updates all derived state after a znode was created, changed or deleted. This is cheap for
+    /// most znodes.
     fn follow(&mut self, path: &ZnodePath, before: Option<&Znode>, after: Option<&Znode>) {
-        for (znode, by) in [(before, -1), (after, 1)] {
-            if let Some(znode) = znode {
-                self.count_provider(path, znode, by);
-            }
+        if let Some(znode) = before {
+            self.count_provider(path, znode, -1);
         }
+        if let Some(znode) = after {
+            self.count_provider(path, znode, 1);
+        }
+
         let usage = |znode: Option<&Znode>| znode.map_or((0, 0), |znode| (1, znode.data_len()));
         self.count_usage(path, usage(before), usage(after));
+
         self.follow_limits(path);
         self.follow_policy(path);
         self.follow_access(path);
         self.follow_services(path, before, after);
+
         if let Some(before) = before {
             self.record_replacement(path, before, after);
         }
@@ -129,22 +146,31 @@ impl Tree {
             self.follow_key(path, after.is_some());
             self.record_forgotten_keys(oldest);
         }
+
         self.follow_health(path, before, after);
     }
 
-    /// Changes anything of a znode except its data and its ephemeral owner.
+    /// Applies `change` to a znode's metadata. `change` must not modify the data or the ephemeral
+    /// owner.
     pub(super) fn update(&mut self, path: &str, change: impl FnOnce(&mut Znode)) {
         let Some((path, slot)) = self.nodes.get_key_value_mut(path) else { return };
-        self.rolling -= digest::of_meta(path, slot);
         let due_before = slot.due();
+        let owner = slot.ephemeral_owner();
+        let data_len = slot.data_len();
+
+        self.rolling -= digest::of_meta(path, slot);
         change(Arc::make_mut(slot));
-        let due_after = slot.due();
         self.rolling += digest::of_meta(path, slot);
+        debug_assert_eq!(slot.ephemeral_owner(), owner, "a metadata update must keep the owner");
+        debug_assert_eq!(slot.data_len(), data_len, "a metadata update must keep the data");
+
+        let due_after = slot.due();
         let path = path.clone();
         self.follow_due(&path, due_before, due_after);
     }
 
-    /// Replaces the data of a znode. `change` sets the other fields. Returns its path, shared with the table, its former and its new value.
+    /// Replaces a znode's data and applies `change` to its other fields. Returns the stored path
+    /// and the znode before and after the update, or `None` if the znode does not exist.
     pub(super) fn update_data(
         &mut self,
         path: &str,
@@ -153,10 +179,13 @@ impl Tree {
     ) -> Option<(ZnodePath, Arc<Znode>, Arc<Znode>)> {
         let (path, slot) = self.nodes.get_key_value_mut(path)?;
         let (path, before) = (path.clone(), Arc::clone(slot));
+
         let znode = Arc::make_mut(slot);
         znode.data = data;
         change(znode);
         let after = Arc::clone(slot);
+        debug_assert_eq!(before.czxid, after.czxid, "a data update must keep the creation zxid");
+
         self.rolling += digest::of_change(&path, &before, &after);
         self.follow_due(&path, before.due(), after.due());
         self.follow_owner(&path, before.ephemeral_owner(), after.ephemeral_owner());
@@ -166,7 +195,7 @@ impl Tree {
         Some((path, before, after))
     }
 
-    /// Moves a znode from one session to another.
+    /// Moves an ephemeral znode from the session `before` to the session `after`.
     fn follow_owner(
         &mut self,
         path: &ZnodePath,
@@ -176,6 +205,7 @@ impl Tree {
         if before == after {
             return;
         }
+
         if let Some(owner) = before {
             self.ephemerals -= 1;
             self.update_session(owner, |session| session.ephemerals.remove(path.as_str()));
@@ -186,20 +216,27 @@ impl Tree {
         }
     }
 
-    /// Updates the index of due znodes.
+    /// Updates the due index after a znode's deletion time may have changed.
     fn follow_due(
         &mut self,
         path: &ZnodePath,
         before: Option<DeletionTime>,
         after: Option<DeletionTime>,
     ) {
-        if before != after {
-            before.map(|due| self.due.remove(&(due, path.clone())));
-            after.map(|due| self.due.insert((due, path.clone())));
+        if before == after {
+            return;
+        }
+
+        if let Some(due) = before {
+            self.due.remove(&(due, path.clone()));
+        }
+        if let Some(due) = after {
+            self.due.insert((due, path.clone()));
         }
     }
 
-    /// Changes an existing session.
+    /// Applies `change` to a session, keeping the digest and the per-network counts up to date.
+    /// Does nothing if the session does not exist.
     pub(super) fn update_session(
         &mut self,
         id: SessionId,
@@ -207,21 +244,23 @@ impl Tree {
     ) {
         let Some(slot) = self.sessions.get_mut(&id) else { return };
         let before = slot.source;
+
         self.rolling -= digest::of_session(id, slot);
         change(Arc::make_mut(slot));
         self.rolling += digest::of_session(id, slot);
+
         let after = slot.source;
         self.follow_source(before, after);
     }
 
-    /// Adds a session.
+    /// Inserts a new session.
     pub(super) fn put_session(&mut self, id: SessionId, session: super::Session) {
         self.rolling += digest::of_session(id, &session);
         self.follow_source(None, session.source);
         self.sessions.insert(id, Arc::new(session));
     }
 
-    /// Removes a session without ephemeral znodes.
+    /// Removes a session, whose ephemeral znodes must already be deleted.
     pub(super) fn remove_session(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             debug_assert_eq!(session.ephemerals.len(), 0, "ephemerals go before their session");
@@ -230,19 +269,23 @@ impl Tree {
         }
     }
 
-    /// Stores the incarnation and the last sequence number of an origin.
+    /// Records `last`, the incarnation and sequence number of the latest transaction from `node`.
     pub(super) fn set_origin(&mut self, node: NodeId, last: (u64, u64)) {
         match self.origins.binary_search_by_key(&node, |(known, _)| *known) {
-            Ok(at) => {
-                self.rolling -= digest::of_origin(node, self.origins[at].1);
-                self.origins[at].1 = last;
+            Ok(index) => {
+                debug_assert!(
+                    last > self.origins[index].1,
+                    "an origin's position must only advance"
+                );
+                self.rolling -= digest::of_origin(node, self.origins[index].1);
+                self.origins[index].1 = last;
             }
-            Err(at) => self.origins.insert(at, (node, last)),
+            Err(index) => self.origins.insert(index, (node, last)),
         }
         self.rolling += digest::of_origin(node, last);
     }
 
-    /// Returns the event for a change of this znode. Its parent exists.
+    /// Builds the event for a change to `znode`, whose parent must exist.
     pub(super) fn event(&self, kind: EventKind, path: &ZnodePath, znode: &Znode) -> Event {
         let parent = path.parent_str().and_then(|parent| self.get(parent));
         Event {
@@ -270,20 +313,25 @@ mod tests {
     use crate::types::{Acl, AclId, Perms, ZnodePath};
 
     #[test]
-    fn equal_lists_are_one_list_which_goes_with_its_last_user() {
+    fn equal_acls_are_shared_and_freed_with_their_last_znode() {
         let mut tree = Tree::new();
         let lists_before = tree.acls.lists.len();
         let id = AclId::new("x509", "CN=a");
         let rules = vec![Acl { perms: Perms::READ, id }];
         let paths = ["/a", "/b"].map(|path| ZnodePath::parse(path).unwrap());
+
         for path in &paths {
             let acl = lists::intern(&mut tree.acls, rules.clone());
             tree.link(path, Znode { acl, ..Znode::default() }, true);
         }
+
         let lists = ["/a", "/b"].map(|path| tree.get(path).unwrap().acl());
         assert!(Arc::ptr_eq(lists[0], lists[1]));
         assert_eq!(tree.acls.lists.get(rules.as_slice()), Some(&2));
-        paths.iter().for_each(|path| assert!(tree.unlink(path)));
+
+        for path in &paths {
+            assert!(tree.unlink(path));
+        }
         assert_eq!(tree.acls.lists.len(), lists_before);
     }
 }

@@ -1,7 +1,8 @@
 //! Sequence counters, which number the sequential children of a znode.
 //!
-//! Locks and queues rely on a new child getting a higher number than all earlier ones. A znode that
-//! is created again starts at zero, so undo and restore raise its counter. Nothing lowers one.
+//! Locks and queues rely on each new child getting a higher number than all earlier ones. The
+//! counter of a recreated znode starts at zero, so undo and restore raise it. No op lowers a
+//! counter.
 
 use super::apply::{OpClient, check_no_finding, check_permitted};
 use super::{Tree, Znode};
@@ -33,8 +34,8 @@ impl Tree {
             return Err(Code::NoChildrenForEphemerals);
         }
 
-        // A client that creates a znode also chooses its access control list, which need not allow
-        // any children.
+        // Skip the permission check for a znode that this transaction created. The client chose its
+        // access control list, which may not allow creating children.
         if znode.czxid != self.zxid {
             check_permitted(znode, client, Perms::CREATE)?;
         }
@@ -45,7 +46,8 @@ impl Tree {
                 let offspring = znode.offspring_mut();
                 offspring.created = next.cast_signed();
 
-                // An empty container now counts as used. Give it the full time to get children.
+                // An empty container now counts as used, so give it the full grace period to get
+                // children.
                 offspring.lost_ms = now_ms;
             });
         }

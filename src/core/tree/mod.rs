@@ -1,23 +1,30 @@
 //! The replicated state machine.
 //!
-//! A [`Tree`] is a plain value. [`Tree::apply`] takes one transaction of the log and changes the value. The outcome depends
-//! only on the value and the transaction, so two trees that applied the same transactions are equal, on any machine and with
-//! any batching.
+//! A [`Tree`] is a plain value, and [`Tree::apply`] updates it with one transaction from the log.
+//! The outcome depends only on the tree and the transaction, so two trees that have applied the
+//! same transactions are equal, on any machine and regardless of batching.
 //!
-//! Rules, besides the invariants in ARCHITECTURE.md:
+//! In addition to the invariants in ARCHITECTURE.md, these rules hold:
 //!
-//! - A refusal is a [`Code`] in the answer. Arithmetic on values from outside wraps or saturates.
-//! - Every znode but the root has a parent, which lists it. An ephemeral znode has no children and belongs to a live session,
-//!   which lists it. Only `change.rs` edits these links and what is derived from them.
-//! - A clone is O(1) and never changes. Readers and the snapshot writer keep one while `apply` continues.
+//! - A rejection is reported as a [`Code`] in the result. Arithmetic on untrusted values wraps or
+//!   saturates.
+//! - Every znode except the root has a parent that lists it as a child. An ephemeral znode has no
+//!   children and belongs to a live session that lists it. Only `change.rs` edits these links and
+//!   the state derived from them.
+//! - A clone is O(1) and is unaffected by later transactions. Readers and the snapshot writer work
+//!   on a clone while `apply` continues.
 //!
-//! The tree contains no clock (the transaction carries the time), no liveness of sessions (the leader proposes `Expire`), no
-//! watches (it returns events) and no I/O.
+//! The tree does no I/O. It has no clock (each batch carries the time), does not track session
+//! liveness (the leader proposes `Expire`) and has no watches (it returns events).
 //!
-//! Differences to ZooKeeper: the deletion of due container and TTL znodes is checked again when it is applied. TTLs use the
-//! cluster's clock, not `mtime`. A repeated idempotency key returns the first answer. Data, lists and results have bounds
-//! (`limits`), which are checked here too. Closing a session deletes its ephemerals in path order. An access control list
-//! cannot contain unknown permissions.
+//! Differences from ZooKeeper:
+//!
+//! - Whether a container or TTL znode is due is checked again when its deletion is applied.
+//! - TTLs are based on the cluster clock instead of `mtime`.
+//! - A repeated idempotency key returns the original result.
+//! - Data, lists and results have size limits (see `limits`), which the tree enforces too.
+//! - Closing a session deletes its ephemeral znodes in path order.
+//! - An access control list cannot contain unknown permissions.
 
 mod apply;
 mod change;
@@ -99,52 +106,60 @@ use znode::DeletionTime;
 
 /// The znodes that always exist and cannot be deleted, parents first.
 const BUILT_IN: [&str; 4] = ["/", "/zookeeper", CONFIG, "/zookeeper/quota"];
-/// Lists the members of the cluster.
+/// The znode that lists the members of the cluster.
 const CONFIG: &str = "/zookeeper/config";
 
-/// The replicated state at one zxid. A clone is O(1).
+/// The replicated state at one zxid. Cloning is O(1).
 #[derive(Clone)]
 pub struct Tree {
     nodes: PathTable<Arc<Znode>>,
     sessions: OrdMap<SessionId, Arc<Session>>,
-    /// How many sessions the clients at each address have, as far as it is known. Derived from the sessions.
+    /// The number of sessions per client network, for sessions whose source address is known.
+    /// Derived from `sessions`.
     sessions_by_site: OrdMap<ClientNetwork, usize>,
-    /// For each node, in ascending order: its incarnation and the last accepted sequence number.
+    /// The incarnation and last accepted sequence number of each origin, sorted by node id.
     origins: Vec<(NodeId, (u64, u64))>,
+
+    /// The stored results of transactions with idempotency keys.
     results: Results,
     acls: AclTable,
-    /// Derived from the znodes below `/zookeeper/quota` and the subtrees that they limit.
+    /// Derived from the znodes under `/zookeeper/quota` and the subtrees that they limit.
     quotas: Quotas,
-    /// Derived from the znodes below `/roost/policies`.
+    /// Derived from the znodes under `/roost/policies`.
     policies: Policies,
-    /// Derived from the znodes below `/roost/access`.
+    /// Derived from the znodes under `/roost/access`.
     access: Access,
-    /// The number of providers among the children of a path, if there are any. Derived from the ephemeral znodes.
+    /// The number of providers among the children of each path that has any. Derived from the
+    /// ephemeral znodes.
     providers: PathTable<u64>,
     /// Derived from the znodes in service lists.
     services: Services,
     keys: KeyIndex,
     watch_history: WatchHistory,
-    /// Childless container and TTL znodes, by the time at which they can be deleted.
+    /// Childless container and TTL znodes, ordered by the time at which they can be deleted.
     due: OrdSet<(DeletionTime, ZnodePath)>,
     zxid: Zxid,
-    /// The replicated rules in use, see [`Feature`].
+    /// The active feature level. See [`Feature`].
     level: FeatureLevel,
-    /// The number of sessions that were ever opened: the low 56 bits of the latest id.
+    /// The session counter, which supplies the low bits of the most recent session id.
     sessions_opened: u64,
-    /// [`SESSIONS_MAX`], or less in tests.
+    /// The session limit. This is [`SESSIONS_MAX`] except in tests.
     sessions_max: usize,
     time: TxnTime,
-    /// The sum of the hashes of all records.
+    /// The sum of the hashes of all records, updated with every change. The digest is based on it.
     rolling: RecordHash,
+
+    /// The total size of all paths and data.
     data_bytes: u64,
+
+    /// The number of ephemeral znodes.
     ephemerals: u64,
     /// The events of the transaction that is being applied.
     events: Vec<Event>,
 }
 
 impl fmt::Debug for Tree {
-    /// Prints what identifies a state instead of its million znodes.
+    /// Prints a summary that identifies the state, because a tree can hold millions of znodes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (znodes, sessions) = (self.znode_count(), self.session_count());
         write!(
@@ -163,8 +178,10 @@ impl Default for Tree {
 }
 
 impl Tree {
-    /// Returns the state before any transaction, with the [`BUILT_IN`] znodes. As in ZooKeeper, their parents do not count them as created,
-    /// so `/` starts with cversion -1 and `/zookeeper` with -2.
+    /// Creates the initial state, which contains only the [`BUILT_IN`] znodes.
+    ///
+    /// As in ZooKeeper, their parents do not count them as created, so `/` starts with cversion -1
+    /// and `/zookeeper` with -2.
     pub fn new() -> Tree {
         let mut tree = Tree::empty();
         for path in BUILT_IN {
@@ -180,7 +197,7 @@ impl Tree {
         tree
     }
 
-    /// Like [`Tree::new`], with another limit than [`SESSIONS_MAX`].
+    /// Like [`Tree::new`], but with a session limit other than [`SESSIONS_MAX`].
     #[cfg(any(test, feature = "testing"))]
     pub fn with_room_for(sessions_max: usize) -> Tree {
         Tree { sessions_max, ..Tree::new() }
@@ -194,7 +211,7 @@ impl Tree {
         tree
     }
 
-    /// Returns a tree without a root.
+    /// Creates a tree with no znodes at all, not even the root.
     fn empty() -> Tree {
         Tree {
             nodes: PathTable::default(),
@@ -223,26 +240,34 @@ impl Tree {
         }
     }
 
-    /// Applies one transaction of the log, and returns its outcome. `time` is that of its batch; the cluster clock never goes
-    /// back. Transactions of an origin with node 0 are always applied. Cost: O(log n) for each changed znode.
+    /// Applies one transaction from the log and returns its outcome. Takes O(log n) for each
+    /// changed znode.
+    ///
+    /// `time` is the time of the transaction's batch. The cluster clock never goes backwards, even
+    /// if `time` does. Transactions whose origin is node 0 skip the sequence check and are always
+    /// applied.
     pub fn apply(&mut self, time: TxnTime, txn: &Txn) -> Outcome {
-        if let Some(ignored) = self.ignored(txn.origin) {
-            return ignored;
+        if let Some(outcome) = self.ignored(txn.origin) {
+            return outcome;
         }
+
         let Origin { node, incarnation, seq } = txn.origin;
         if (1..=NODE_ID_MAX).contains(&node) {
             self.set_origin(node, (incarnation, seq));
         }
+
         self.time.wall_ms = match self.has(Feature::TimestampsFollowClock) {
             true => time.wall_ms,
             false => self.time.wall_ms.max(time.wall_ms),
         };
         self.time.cluster_ms = self.time.cluster_ms.max(time.cluster_ms);
+
         self.zxid = self.zxid.next();
         Outcome::Applied(self.take_up(txn))
     }
 
-    /// Returns why a transaction of this origin has to be ignored. `None` if it is the next one.
+    /// Checks the sequence number of `origin`. Returns `Duplicate` or `Gap` if the transaction must
+    /// be ignored, and `None` if it should be applied.
     fn ignored(&self, origin: Origin) -> Option<Outcome> {
         if !(1..=NODE_ID_MAX).contains(&origin.node) {
             return None;
@@ -256,36 +281,55 @@ impl Tree {
                 Ordering::Greater => 1,
             },
         };
-        (origin.seq != expected).then_some(Outcome::Gap { expected })
+
+        if origin.seq != expected {
+            return Some(Outcome::Gap { expected });
+        }
+        None
     }
 
+    /// Processes a transaction that has been assigned its zxid: deduplicates it by idempotency key,
+    /// validates it, executes it and stores the result.
     fn take_up(&mut self, txn: &Txn) -> Applied {
         let zxid = self.zxid;
         let key = txn.idempotency_key.as_deref();
-        if let Some((zxid, result)) = key.and_then(|key| self.first_result(txn.session, key)) {
-            return Applied { zxid, result: result.clone(), events: Vec::new() };
+
+        if let Some((first_zxid, result)) = key.and_then(|key| self.first_result(txn.session, key))
+        {
+            debug_assert!(first_zxid < zxid, "a stored result must be from an earlier transaction");
+            return Applied { zxid: first_zxid, result: result.clone(), events: Vec::new() };
         }
         if let Err(code) = self.check_request(txn) {
             return Applied { zxid, result: Err(Failure::from(code)), events: Vec::new() };
         }
-        // Most transactions have one event. A growing vector would start with room for four, and the ring keeps it.
+
+        // Most transactions produce one event. An empty `Vec` would grow to a capacity of four, and
+        // the watch ring would retain the unused space.
         self.events = Vec::with_capacity(1);
         let result = self.carry_out(txn);
         self.note_source(txn, &result);
+
+        // Apply the side effects of the op within the same transaction.
         self.settle_health();
         self.settle_overrides();
         self.settle_hidden_keys();
+        debug_assert_eq!(self.zxid, zxid, "a transaction must consume exactly one zxid");
+
         if let Some(key) = key {
             self.rolling += self.results.insert(zxid, txn.session, key, &result);
         }
         Applied { zxid, result, events: mem::take(&mut self.events) }
     }
 
-    /// Checks the transaction itself, without its op. The result is not stored for its idempotency key, because nothing was
-    /// tried, and the same request can succeed over the right connection.
+    /// Validates the transaction's envelope, but not its op.
+    ///
+    /// A failure here is not stored under the idempotency key, because the op was not attempted and
+    /// the same request may succeed over the right connection.
     fn check_request(&self, txn: &Txn) -> Result<(), Code> {
         let is_valid_key = idempotency::is_valid(txn.idempotency_key.as_deref());
-        Code::BadArguments.unless(txn.origin.node <= NODE_ID_MAX && is_valid_key)?;
+        if txn.origin.node > NODE_ID_MAX || !is_valid_key {
+            return Err(Code::BadArguments);
+        }
         self.check_session(txn.session, txn.owner)
     }
 }

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// A set of permissions as bits, with ZooKeeper's values.
+/// A bit set of permissions. The bits have the same values as in ZooKeeper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Perms(pub u32);
 
@@ -17,7 +17,7 @@ impl Perms {
     pub const DELETE: Perms = Perms(8);
     /// Change the access control list.
     pub const ADMIN: Perms = Perms(16);
-    /// Everything.
+    /// All permissions.
     pub const ALL: Perms = Perms(31);
 
     const LETTERS: [(char, Perms); 5] = [
@@ -28,71 +28,77 @@ impl Perms {
         ('a', Perms::ADMIN),
     ];
 
-    /// Returns the letters of `cdrwa` for these permissions, as zkCli has them.
+    /// Formats the permissions as letters from `cdrwa`, in the order that zkCli uses.
     pub fn letters(self) -> String {
         let allowed = Perms::LETTERS.iter().filter(|(_, bit)| self.allows(*bit));
         allowed.map(|(letter, _)| *letter).collect()
     }
 
-    /// Reads such letters. Error: the first other character.
+    /// Parses permission letters (`cdrwa`). Fails with the first invalid character.
     pub fn parse(letters: &str) -> Result<Perms, char> {
-        letters.chars().try_fold(Perms(0), |perms, letter| {
-            let known = Perms::LETTERS.iter().find(|(known, _)| *known == letter);
-            known.map(|(_, bit)| Perms(perms.0 | bit.0)).ok_or(letter)
-        })
+        let mut perms = Perms(0);
+        for letter in letters.chars() {
+            let Some((_, bit)) = Perms::LETTERS.iter().find(|(known, _)| *known == letter) else {
+                return Err(letter);
+            };
+            perms.0 |= bit.0;
+        }
+        Ok(perms)
     }
 
-    /// Returns whether one of the wanted bits is set.
+    /// Returns whether at least one of the permissions in `wanted` is granted.
     pub fn allows(self, wanted: Perms) -> bool {
         self.0 & wanted.0 != 0
     }
 }
 
-/// An identity: a scheme (`world`, `digest`, `ip`, `auth`, `x509`, `sasl`, `super`) and a name within it.
+/// An identity: a scheme (`world`, `digest`, `ip`, `auth`, `x509`, `sasl`, `super`) and a name
+/// within it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AclId {
-    /// The scheme.
+    /// The authentication scheme.
     pub scheme: String,
-    /// The name, in the form that the scheme defines.
+    /// The name, in a format that depends on the scheme.
     pub id: String,
 }
 
 impl AclId {
-    /// Returns the identity with this scheme and name.
+    /// Creates the identity `scheme:id`.
     pub fn new(scheme: &str, id: &str) -> AclId {
         AclId { scheme: scheme.to_owned(), id: id.to_owned() }
     }
 }
 
-/// One rule: what somebody may do.
+/// An entry of an access control list, which grants permissions to an identity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Acl {
-    /// What.
+    /// The permissions that are granted.
     pub perms: Perms,
-    /// Who.
+    /// The identity that they are granted to.
     pub id: AclId,
 }
 
 impl Acl {
-    /// Returns the rule that everybody may do this.
+    /// Returns an entry that grants `perms` to `world:anyone`.
     pub fn everyone(perms: Perms) -> Acl {
         Acl { perms, id: AclId::new("world", "anyone") }
     }
 }
 
-/// Parses an access control list, `scheme:id:perms` joined by commas. The id may contain colons.
+/// Parses a comma-separated list of `scheme:id:perms` entries. The id may contain colons.
 pub fn parse_acl(text: &str) -> Result<Vec<Acl>, String> {
     text.split(',').map(parse_rule).collect()
 }
 
 fn parse_rule(text: &str) -> Result<Acl, String> {
-    let wrong = || format!("the rule {text:?} does not have the form scheme:id:perms");
-    let (scheme, rest) = text.split_once(':').ok_or_else(wrong)?;
-    let (id, letters) = rest.rsplit_once(':').ok_or_else(wrong)?;
+    let malformed = || format!("the rule {text:?} does not have the form scheme:id:perms");
+    let (scheme, rest) = text.split_once(':').ok_or_else(malformed)?;
+    let (id, letters) = rest.rsplit_once(':').ok_or_else(malformed)?;
     let unknown = |letter: char| format!("{letter:?} is not a permission: use letters from cdrwa");
     let perms = Perms::parse(letters).map_err(unknown)?;
     Ok(Acl { perms, id: AclId::new(scheme, id) })
 }
 
-/// The rules of a znode, shared by all znodes with equal ones. Empty means open to everyone.
+/// The access control list of a znode. Znodes with equal lists share one allocation. An empty list
+/// allows everything.
 pub type AclList = Arc<[Acl]>;

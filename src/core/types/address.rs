@@ -1,29 +1,36 @@
 use core::net::IpAddr;
 
-/// Returns the host and the port of `host`, `host:port`, `[v6]:port` or a bare IPv6 address; `None` for what has no host.
+/// Splits `host`, `host:port`, `[v6]:port` or a bare IPv6 address into a normalized host and a
+/// port. Returns `None` if the host is missing or the address is malformed.
 pub fn parse_address(text: &str) -> Option<(String, Option<u16>)> {
     if let Ok(ip) = text.parse::<IpAddr>() {
         return Some((ip.to_canonical().to_string(), None));
     }
+
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) => (host, Some(port.parse().ok()?)),
         None => (text, None),
     };
+
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    (!bare.is_empty() && !bare.contains('/')).then(|| (normal_host(bare), port))
+    if bare.is_empty() || bare.contains('/') {
+        return None;
+    }
+    Some((normal_host(bare), port))
 }
 
-/// Returns whether a text is an IP address, with or without a port, and not a host name.
+/// Returns whether `text` is an IP address, with or without a port, as opposed to a host name.
 pub fn says_ip(text: &str) -> bool {
     parse_address(text).is_some_and(|(host, _)| host.parse::<IpAddr>().is_ok())
 }
 
-/// Returns a host without the brackets in which IPv6 addresses can stand.
+/// Strips the brackets around an IPv6 address, if there are any.
 pub fn bare_host(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// Returns a host as it is compared: an address in its canonical form, a name in lower case.
+/// Normalizes `host` for comparison: IP addresses take their canonical form, and names are
+/// lowercased.
 pub fn normal_host(host: &str) -> String {
     match host.parse::<IpAddr>() {
         Ok(ip) => ip.to_canonical().to_string(),
@@ -36,7 +43,7 @@ mod tests {
     use super::parse_address;
 
     #[test]
-    fn an_address_has_one_form() {
+    fn parse_address_normalizes_the_host() {
         for (text, expected) in [
             ("10.0.0.1", Some(("10.0.0.1", None))),
             ("10.0.0.1:80", Some(("10.0.0.1", Some(80)))),

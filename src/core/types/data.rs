@@ -7,12 +7,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{AclList, KeyTransition, SessionId, ZnodePath, Zxid, table};
 
-/// The bytes of a znode. A clone is O(1). Absent data (`None`) are not the same as empty data.
+/// The contents of a znode. Cloning is O(1). Null data (`None`) is distinct from empty data.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Data(Arc<[u8]>);
 
 impl Data {
-    /// Copies the bytes.
+    /// Copies `bytes` into a new shared buffer.
     pub fn new(bytes: &[u8]) -> Data {
         Data(Arc::from(bytes))
     }
@@ -49,42 +49,42 @@ impl Serialize for Data {
     }
 }
 
-/// Only from formats whose bytes can be borrowed.
+/// Works only with formats that can lend their bytes to the deserializer.
 impl<'de> Deserialize<'de> for Data {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Data, D::Error> {
         <&[u8]>::deserialize(deserializer).map(Data::new)
     }
 }
 
-/// The eleven fields that clients see of a znode. Source: zookeeper.jute `Stat`.
+/// The metadata of a znode as clients see it. Matches `Stat` in `zookeeper.jute`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stat {
-    /// Transaction that created the znode.
+    /// The transaction that created the znode.
     pub czxid: Zxid,
-    /// Transaction that last changed its data.
+    /// The transaction that last changed the data.
     pub mzxid: Zxid,
-    /// When it was created, ms of wall clock since 1970 as the leader read it.
+    /// The creation time in milliseconds since the Unix epoch, by the leader's wall clock.
     pub ctime_ms: u64,
-    /// When its data last changed, same unit.
+    /// The time of the last data change, in the same unit as `ctime_ms`.
     pub mtime_ms: u64,
-    /// Changes of the data since creation.
+    /// The number of data changes since the znode was created.
     pub version: i32,
-    /// Children created plus children deleted.
+    /// The number of children created plus the number of children deleted.
     pub cversion: i32,
-    /// Changes of the access control list.
+    /// The number of changes to the access control list.
     pub aversion: i32,
-    /// Session that owns the znode when it is ephemeral, else [`SessionId::NONE`].
+    /// The session that owns an ephemeral znode, or [`SessionId::NONE`] for other znodes.
     pub ephemeral_owner: SessionId,
-    /// Bytes of data; 0 for null data.
+    /// The length of the data in bytes, or 0 for null data.
     pub data_length: u32,
-    /// Direct children.
+    /// The number of direct children.
     pub num_children: u32,
-    /// Transaction that last created or deleted a child.
+    /// The transaction that last created or deleted a child.
     pub pzxid: Zxid,
 }
 
 table! {
-    /// What a watch of ZooKeeper reports about its path.
+    /// The type of event that a ZooKeeper watch reports for its path.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum EventType {
         /// The znode was created.
@@ -97,40 +97,45 @@ table! {
         NodeChildrenChanged = 4,
     }
 
-    /// Returns ZooKeeper's number.
+    /// Returns the number that identifies the event type in the ZooKeeper protocol.
     pub fn number(self) -> i32;
 }
 
 /// What happened to a znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum EventKind {
-    /// It came into being.
+    /// The znode was created.
     Created,
-    /// It is gone.
+    /// The znode was deleted.
     Deleted,
-    /// Its data was set.
+    /// The znode's data was set.
     DataChanged,
 }
 
-/// One change of one znode, as applied. A change of a parent's child list is implied by `Created` and `Deleted`.
+/// An applied change to a single znode. There is no separate event for the parent's list of
+/// children, because `Created` and `Deleted` imply that change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// What happened.
+    /// The kind of change.
     pub kind: EventKind,
-    /// To which znode.
+    /// The znode that changed.
     pub path: ZnodePath,
-    /// The data after the change; before it for `Deleted`.
+    /// The data after the change. For `Deleted`, the last data that the znode had.
     pub data: Option<Data>,
-    /// The stat after the change; before it for `Deleted`.
+    /// The stat after the change. For `Deleted`, the last stat that the znode had.
     pub stat: Stat,
-    /// The access control list of the znode, before the change for `Deleted`: who may not read it may not hear of it.
+    /// The znode's access control list (for `Deleted`, its last one). Only clients that may read
+    /// the znode are notified.
     pub acl: AclList,
-    /// That of its parent, its own for the root: decides who may hear that the list of children has changed.
+    /// The parent's access control list, or the root's own. It decides who is notified that the
+    /// list of children changed.
     pub parent_acl: AclList,
-    /// For `Deleted`: the owner fell silent. Otherwise it left, or somebody removed the znode.
+    /// For `Deleted`: true if the znode was removed because its owner stopped sending heartbeats,
+    /// false if the owner left or a client deleted the znode.
     pub is_silent: bool,
-    /// For a changed [key](super::KEYS) or health note: its data and stat before the change.
+    /// The data and stat before the change. Set only when a [key](super::KEYS) or a health record
+    /// is updated.
     pub former: Option<Box<(Option<Data>, Stat)>>,
-    /// For a key whose state is not the default: that state before and after the change.
+    /// The key's state before and after the change. `None` if both are the default state.
     pub key_states: Option<Box<KeyTransition>>,
 }

@@ -3,64 +3,64 @@ use std::fmt;
 
 use crate::limits::MESSAGE_BYTES_MAX;
 
-/// An attempt that did not work, for a reason outside the replicated state.
+/// A request that failed for a reason outside the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// A bound is reached; nothing was done. Retry after this many ms.
+    /// A limit was reached. The request had no effect and can be retried.
     Busy {
-        /// The bound's name.
+        /// The name of the queue or resource that is full.
         what: &'static str,
-        /// Advice on when to try again.
+        /// How long the client should wait before it retries.
         retry_after_ms: u64,
     },
-    /// No leader could be reached within the time allowed; nothing was done.
+    /// No leader was reachable before the timeout. The request had no effect.
     NoLeader,
-    /// The request may or may not have been done.
+    /// The request may or may not have been applied.
     OutcomeUnknown,
-    /// The read could not be served within the time allowed.
+    /// The named read timed out.
     Timeout(&'static str),
-    /// The request is refused as it stands; the text says what to change.
+    /// The request was rejected. The message explains what to change.
     Refused(String),
-    /// The request says something that has no meaning; nothing was done.
+    /// The request is invalid and had no effect.
     Invalid {
-        /// What, and why, for a person.
+        /// A human-readable explanation.
         why: String,
-        /// Which op of a multi, from 0.
+        /// The zero-based index of the invalid op, if the request is a multi.
         multi_index: Option<u32>,
     },
-    /// A policy forbids the request; nothing was done.
+    /// A policy denied the request, which had no effect.
     Forbidden {
-        /// The policy, and behind a slash its rule.
+        /// The policy and its rule, as `policy/rule`.
         rule: String,
-        /// Why, for a person.
+        /// A human-readable explanation.
         why: String,
-        /// Which op of a multi, from 0.
+        /// The zero-based index of the denied op, if the request is a multi.
         multi_index: Option<u32>,
     },
-    /// The client lacks a permission; nothing was done.
+    /// The client lacks a permission. The request had no effect.
     NotPermitted {
-        /// Which, for a person.
+        /// A human-readable message that names the missing permission.
         why: String,
-        /// Which op of a multi, from 0.
+        /// The zero-based index of the denied op, if the request is a multi.
         multi_index: Option<u32>,
     },
-    /// Something in the request is larger than its bound.
+    /// A part of the request exceeds its size limit.
     TooLarge {
-        /// What is too large.
+        /// The part that is too large.
         what: &'static str,
-        /// Its bound, in the unit that `what` implies.
+        /// The limit, in the unit that `what` implies.
         limit: u64,
     },
     /// The node is not a member of a cluster yet.
     NotInitialized,
-    /// The node is stopping.
+    /// The node is shutting down.
     Stopping,
-    /// The local store or a socket failed; the text names which and what to do.
+    /// Local storage or a socket failed. The message says what failed and how to fix it.
     Io(String),
 }
 
 impl Error {
-    /// Returns the stable name in JSON answers, snake_case.
+    /// Returns the stable snake_case name that identifies the error in JSON responses.
     pub fn name(&self) -> &'static str {
         match self {
             Error::Busy { .. } => "busy",
@@ -103,16 +103,21 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// Returns a message without its middle if it is longer than [`MESSAGE_BYTES_MAX`]: then it quotes a long value.
+/// Cuts out the middle of `message` if it is longer than [`MESSAGE_BYTES_MAX`].
+///
+/// A message only gets that long by quoting a large value, so the useful parts are at both ends.
 pub fn shortened<'a>(message: impl Into<Cow<'a, str>>) -> Cow<'a, str> {
     let message = message.into();
     if message.len() <= MESSAGE_BYTES_MAX {
         return message;
     }
+
+    // Leave space for the marker that replaces the middle.
     let kept = MESSAGE_BYTES_MAX / 2 - 20;
-    let is_boundary = |at: &usize| message.is_char_boundary(*at);
+    let is_boundary = |index: &usize| message.is_char_boundary(*index);
     let begin = (0..=kept).rev().find(is_boundary).unwrap_or(0);
     let end = (message.len() - kept..).find(is_boundary).unwrap_or(message.len());
+
     format!("{} [{} more bytes] {}", &message[..begin], end - begin, &message[end..]).into()
 }
 
@@ -121,8 +126,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_with_a_long_value_says_what_is_wrong_with_it() {
+    fn a_truncated_message_keeps_both_ends() {
         assert_eq!(shortened("name is \"a\""), "name is \"a\"");
+
         for value in ["x".repeat(4 << 20), "\u{e9}\u{20ac}".repeat(1 << 20)] {
             let short = shortened(format!("name is {value:?}: expected a number"));
             assert!(short.len() <= MESSAGE_BYTES_MAX, "{}", short.len());

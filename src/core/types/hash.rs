@@ -1,6 +1,6 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Returns a hash of a value. It is the same as long as the program runs.
+/// Hashes `value`. The result is only guaranteed to be stable for the lifetime of the process.
 pub fn hash(value: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     value.hash(&mut hasher);

@@ -3,10 +3,11 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Identifies a member of the cluster permanently: a node that has lost its disk joins again with a new id. Range: 1..=255.
+/// The permanent id of a cluster member, from 1 to 255. A node that loses its disk rejoins with a
+/// new id.
 pub type NodeId = u64;
 
-/// The position of a transaction in the total order. It is not the index of the Raft log.
+/// The position of a transaction in the total order. This is not the Raft log index.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -25,18 +26,24 @@ impl fmt::Display for Zxid {
     }
 }
 
-/// Identifies a session. 0 means "no session". The high byte is the node that opened it, then come four zero bits and a replicated
-/// counter; the high bytes 0x80 and 0xff never occur, ZooKeeper reserves them in `ephemeralOwner`. All other ids are leases of etcd's
-/// clients, which can choose any positive number.
-/// Text form: `0x` and 16 hex digits.
+/// Identifies a session or an etcd lease. 0 means "no session".
+///
+/// A session id consists of one byte for the node that opened the session, four zero bits and a
+/// replicated counter. The high byte is never 0x80 or 0xff, because ZooKeeper reserves those values
+/// in `ephemeralOwner`. All other ids are etcd leases, for which clients can choose any positive
+/// number.
+///
+/// The text form is `0x` followed by 16 hex digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u64);
 
-/// Bits of the counter in a session id. Even in µs since 1970, with which it continues after a restore, it needs no more.
+/// The width of the counter in a session id. After a restore, the counter continues from the number
+/// of microseconds since the Unix epoch, which still fits.
 pub(crate) const SESSION_COUNTER_BITS: u32 = 52;
-/// Where the byte begins that identifies the node.
+/// The bit position of the node id within a session id.
 pub(crate) const SESSION_NODE_AT: u32 = 56;
-/// The bits in which a lease differs from the number that its client has chosen, if that could be the session of a node.
+/// The bits to flip in a client-chosen lease number that would otherwise look like the id of a
+/// regular session.
 const MOVED_LEASE: u64 = 0xff << SESSION_NODE_AT | 1 << SESSION_COUNTER_BITS;
 
 impl SessionId {
@@ -50,25 +57,27 @@ impl SessionId {
 
     /// Returns whether this is the id of a lease.
     pub fn is_lease(self) -> bool {
-        let is_of_node =
+        let is_node_session =
             self.0 >> SESSION_NODE_AT != 0 && self.0 >> SESSION_COUNTER_BITS & 0xf == 0;
-        !self.is_none() && !is_of_node
+        !self.is_none() && !is_node_session
     }
 
-    /// Returns the lease that etcd's clients know by this number. It does not exist if the number is negative.
+    /// Converts an etcd lease number to a session id. A negative number maps to an id that never
+    /// exists.
     pub fn of_lease(number: i64) -> SessionId {
         match u64::try_from(number) {
             Ok(id) if id == 0 || SessionId(id).is_lease() => SessionId(id),
             Ok(id) => SessionId(id ^ MOVED_LEASE),
-            // The counter begins with 1.
+            // No session has this id, because the counter starts at 1.
             Err(_) => SessionId(1 << SESSION_NODE_AT),
         }
     }
 
-    /// Returns the number by which etcd's clients know this lease.
+    /// Returns the lease number that etcd clients see for this id.
     pub fn lease_number(self) -> i64 {
-        let is_moved = self.is_lease() && i64::try_from(self.0).is_err();
-        (if is_moved { self.0 ^ MOVED_LEASE } else { self.0 }) as i64
+        let is_remapped = self.is_lease() && i64::try_from(self.0).is_err();
+        let number = if is_remapped { self.0 ^ MOVED_LEASE } else { self.0 };
+        number as i64
     }
 }
 
@@ -96,29 +105,32 @@ impl FromStr for SessionId {
     }
 }
 
-/// Where a transaction entered the cluster, and its place among those of this node: the tree applies them in order, each once.
+/// The node through which a transaction entered the cluster, and the transaction's position in that
+/// node's sequence. The tree applies each node's transactions in order and exactly once.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Origin {
-    /// The node that a client spoke to.
+    /// The node that received the client's request.
     pub node: NodeId,
-    /// Counts the starts of that node, durably; a later start has a greater incarnation.
+    /// A durable counter that increases every time the node starts.
     pub incarnation: u64,
-    /// Counts the transactions of that incarnation, from 1.
+    /// The sequence number of the transaction within the incarnation, starting at 1.
     pub seq: u64,
 }
 
-/// The connection that may write for a session. Writes over an earlier one are refused with [`SessionMoved`](super::Code::SessionMoved).
+/// The connection that may write on behalf of a session. Writes over an earlier connection are
+/// rejected with [`SessionMoved`](super::Code::SessionMoved).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Owner {
     /// The node that holds the connection.
     pub node: NodeId,
-    /// Tells apart the connections of that node, over all its incarnations.
+    /// Distinguishes the node's connections, across all of its incarnations.
     pub generation: u64,
 }
 
-/// Order-free hash of the whole replicated state at one zxid: equal on all nodes that applied the same log.
+/// An order-independent hash of the whole replicated state at one zxid. It is equal on all nodes
+/// that have applied the same log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Digest(pub u64);
 
@@ -133,20 +145,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_positive_number_is_a_lease_and_no_session_of_a_node() {
+    fn lease_numbers_round_trip_and_never_collide_with_sessions() {
         let numbers = [1, 77, 1 << 52, 1 << 56, 7_587_870_094_321_234_567, i64::MAX];
-        let near =
+        let edge_cases =
             (56..63).flat_map(|bit| [(1 << bit) - 1, (1 << bit) + 1, (1 << bit) + (9 << 52)]);
-        for number in numbers.into_iter().chain(near) {
+        for number in numbers.into_iter().chain(edge_cases) {
             let lease = SessionId::of_lease(number);
             assert!(lease.is_lease() && lease.lease_number() == number, "{number:#x}: {lease}");
             assert_ne!(lease.0 >> SESSION_NODE_AT, 0xff, "ZooKeeper's clients would see a TTL");
         }
         assert!(SessionId::of_lease(0).is_none());
+
         for node in 1..=255 {
             let session = SessionId(node << SESSION_NODE_AT | 1_790_000_000_000_000);
             assert!(!session.is_lease(), "{session}");
         }
+
         for number in [-1, i64::MIN, i64::MIN + 1] {
             assert!(!SessionId::of_lease(number).is_lease(), "{number}");
         }

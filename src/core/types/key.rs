@@ -1,8 +1,11 @@
-//! Keys of etcd's protocol, which are znodes below [`KEYS`].
+//! etcd keys, which are stored as znodes under [`KEYS`].
 //!
-//! The parts of a key are directories. The last part is a znode whose name begins with `=`, so the keys `a` and `a/b` can both exist. `^`
-//! and two digits stand for a byte that a path cannot contain, for `^` itself, and for the first byte of a directory called `.`, `..` or
-//! `=…`. A lone `^` is a directory without a name.
+//! A key is split at its slashes. Every segment except the last becomes a directory. The last
+//! segment becomes a znode whose name starts with `=`, so the keys `a` and `a/b` can coexist.
+//!
+//! `^` followed by two hex digits escapes a byte. This is used for bytes that are not allowed in a
+//! path, for `^` itself, and for the first byte of a directory named `.`, `..` or `=…`. A lone `^`
+//! is a directory with an empty name.
 
 use std::ops::{Bound, RangeBounds};
 
@@ -11,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::path::is_refused;
 use super::{Data, PathError, SessionId, ZnodePath, Zxid};
 
-/// The znode below which all keys are.
+/// The znode under which all etcd keys are stored.
 pub const KEYS: &str = "/etcd";
 
 /// Returns whether a path is under [`KEYS`]. Unlike [`ZnodePath::key`], this does not allocate.
@@ -20,52 +23,60 @@ pub fn is_below_keys(path: &str) -> bool {
 }
 
 impl ZnodePath {
-    /// Returns the path of the znode for a key. Errors: the key is empty, or too long for a path.
+    /// Returns the path of the znode that stores `key`. Fails if the key is empty or too long for a
+    /// path.
     pub fn of_key(key: &[u8]) -> Result<ZnodePath, PathError> {
         if key.is_empty() {
             return Err(PathError { reason: "the key is empty".to_owned() });
         }
-        let name_at = directory_end(key);
-        let mut text = directory(&key[..name_at]);
+
+        let name_start = directory_end(key);
+        let mut text = directory(&key[..name_start]);
         text.push_str("/=");
-        escape(&key[name_at..], &mut text);
+        escape(&key[name_start..], &mut text);
         ZnodePath::parse(&text)
     }
 
-    /// Returns the key whose znode has this path. `None` if it has another kind of path.
+    /// Returns the key that is stored at this path, or `None` if this is not the path of a key.
     pub fn key(&self) -> Option<Data> {
-        let below = self.as_str().strip_prefix(KEYS)?.strip_prefix('/')?;
-        let (above, name) = below.rsplit_once('/').map_or((None, below), |(a, b)| (Some(a), b));
-        let mut key = Vec::with_capacity(below.len());
-        for part in above.into_iter().flat_map(|above| above.split('/')) {
-            if part.starts_with('=') {
-                return None;
+        let relative = self.as_str().strip_prefix(KEYS)?.strip_prefix('/')?;
+        let mut key = Vec::with_capacity(relative.len());
+
+        let mut name = relative;
+        if let Some((directories, last)) = relative.rsplit_once('/') {
+            for part in directories.split('/') {
+                if part.starts_with('=') {
+                    return None;
+                }
+                if part != "^" {
+                    unescape(part, &mut key)?;
+                }
+                key.push(b'/');
             }
-            if part != "^" {
-                unescape(part, &mut key)?;
-            }
-            key.push(b'/');
+            name = last;
         }
         unescape(name.strip_prefix('=')?, &mut key)?;
-        // A name with needless escapes is not that of the key.
-        let is_own = if below.contains('^') {
+
+        // Each key has exactly one path, so reject paths with unnecessary escapes.
+        let is_canonical = if relative.contains('^') {
             ZnodePath::of_key(&key).is_ok_and(|path| path == *self)
         } else {
             !key.is_empty()
         };
-        is_own.then(|| Data::new(&key))
+        is_canonical.then(|| Data::new(&key))
     }
 }
 
-/// Returns where the last part of a key begins.
+/// Returns the offset at which the last segment of `key` starts.
 fn directory_end(key: &[u8]) -> usize {
     key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)
 }
 
-/// Returns the text of the path for the directories of a key. `key` is empty or ends with a slash.
+/// Returns the znode path for the directory part of a key. `key` must be empty or end with a slash.
 fn directory(key: &[u8]) -> String {
     let mut text = KEYS.to_owned();
     let Some((_, parts)) = key.split_last() else { return text };
+
     for part in parts.split(|byte| *byte == b'/') {
         text.push('/');
         match part {
@@ -79,53 +90,62 @@ fn directory(key: &[u8]) -> String {
             part => escape(part, &mut text),
         }
     }
+
     text
 }
 
-fn escape_byte(byte: u8, to: &mut String) {
-    to.push_str(&format!("^{byte:02X}"));
+fn escape_byte(byte: u8, out: &mut String) {
+    out.push_str(&format!("^{byte:02X}"));
 }
 
-fn escape(bytes: &[u8], to: &mut String) {
+/// Appends `bytes` to `out`, escaping `^` and everything that is not allowed in a path.
+fn escape(bytes: &[u8], out: &mut String) {
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
             if char == '^' || is_refused(char) {
-                char.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| escape_byte(byte, to));
+                for byte in char.encode_utf8(&mut [0; 4]).bytes() {
+                    escape_byte(byte, out);
+                }
             } else {
-                to.push(char);
+                out.push(char);
             }
         }
-        chunk.invalid().iter().for_each(|byte| escape_byte(*byte, to));
+
+        for byte in chunk.invalid() {
+            escape_byte(*byte, out);
+        }
     }
 }
 
-/// `None` if an escape is cut off or has no digits.
-fn unescape(name: &str, to: &mut Vec<u8>) -> Option<()> {
+/// Appends the unescaped bytes of `name` to `out`. Returns `None` if an escape is truncated or is
+/// not hexadecimal.
+fn unescape(name: &str, out: &mut Vec<u8>) -> Option<()> {
     let mut parts = name.split('^');
-    to.extend(parts.next()?.bytes());
+    out.extend(parts.next()?.bytes());
     for part in parts {
-        to.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
-        to.extend(part[2..].bytes());
+        out.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
+        out.extend(part[2..].bytes());
     }
     Some(())
 }
 
-/// A range of keys, as etcd's clients write it.
+/// A range of keys in etcd's notation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The first key. Never empty in a valid request.
     pub key: Data,
-    /// Empty: only `key`. One zero byte: all keys from `key` on. Otherwise the first key behind the range.
+    /// The exclusive end of the range. If empty, the range contains only `key`. A single zero byte
+    /// means that the range has no upper bound.
     pub end: Data,
 }
 
 impl KeyRange {
-    /// Returns the range of one key.
+    /// Returns the range that contains only `key`.
     pub fn one(key: Data) -> KeyRange {
         KeyRange { key, end: Data::new(&[]) }
     }
 
-    /// Returns the bounds of the range. `None` if nothing can be in it.
+    /// Returns the bounds of the range, or `None` if the range is empty.
     pub fn bounds(&self) -> Option<impl RangeBounds<[u8]>> {
         let key = &self.key[..];
         let end = match &self.end[..] {
@@ -137,43 +157,51 @@ impl KeyRange {
         Some((Bound::Included(key), end))
     }
 
-    /// Returns whether a key is in the range.
+    /// Returns whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         self.bounds().is_some_and(|bounds| bounds.contains(key))
     }
 
-    /// Returns the deepest path that contains the znodes of all keys in the range: that of the key, if there is only one.
+    /// Returns the root of the smallest subtree that contains every key in the range. For a single
+    /// key, this is the key's own path.
     pub fn top(&self) -> Result<ZnodePath, PathError> {
         if self.end.is_empty() {
             return ZnodePath::of_key(&self.key);
         }
-        let shared = self.shared();
-        ZnodePath::parse(&directory(&shared[..directory_end(shared)]))
+
+        let prefix = self.shared();
+        ZnodePath::parse(&directory(&prefix[..directory_end(prefix)]))
     }
 
-    /// If all keys in the range share the beginning of a name, returns the texts with one of which all their paths begin: that name can be a
-    /// directory, or the last part.
+    /// If the common prefix of the range ends in the middle of a segment, returns two path
+    /// prefixes, one of which matches the path of every key in the range. There are two because the
+    /// segment can be either a directory or the last segment of a key.
     pub fn beginnings(&self) -> Option<[String; 2]> {
-        let shared = self.shared();
-        let (above, name) = shared.split_at(directory_end(shared));
-        // Such a directory has an escape that longer names do not have. The same is true for a part of a character.
+        let prefix = self.shared();
+        let (parent, name) = prefix.split_at(directory_end(prefix));
+
+        // The directories `.` and `..` are escaped, but longer names that start with dots are not.
+        // The same goes for an incomplete UTF-8 character.
         let is_same_in_longer_names = str::from_utf8(name).is_ok() && !matches!(name, b"." | b"..");
         if self.end.is_empty() || name.is_empty() || !is_same_in_longer_names {
             return None;
         }
-        let mut last = directory(above) + "/=";
-        escape(name, &mut last);
-        Some([directory(&[shared, b"/"].concat()), last])
+
+        let mut as_last_segment = directory(parent) + "/=";
+        escape(name, &mut as_last_segment);
+        Some([directory(&[prefix, b"/"].concat()), as_last_segment])
     }
 
-    /// Returns the bytes with which all keys in the range begin.
+    /// Returns the prefix that all keys in the range have in common.
     fn shared(&self) -> &[u8] {
         let (key, end) = (&self.key[..], &self.end[..]);
         if end == [0] {
             return &[];
         }
+
         let common = key.iter().zip(end).take_while(|(a, b)| a == b).count();
-        // The end of all keys that begin with a text is the text with its last byte increased.
+        // etcd encodes a prefix range by incrementing the last byte of the prefix to form `end`.
+        // That byte differs between `key` and `end`, but is still common to all keys.
         let is_prefix = end.len() == common + 1
             && key.get(common).is_some_and(|byte| byte.checked_add(1) == Some(end[common]));
         &key[..common + usize::from(is_prefix)]
@@ -185,15 +213,15 @@ impl KeyRange {
 pub struct KeyValue {
     /// The key.
     pub key: Data,
-    /// The value. Empty if it was not wanted.
+    /// The value, or empty if the request did not ask for values.
     pub value: Data,
-    /// The transaction that created it: `create_revision`.
+    /// The transaction that created the key (etcd's `create_revision`).
     pub created: Zxid,
-    /// The transaction that last changed it: `mod_revision`.
+    /// The transaction that last changed the key (etcd's `mod_revision`).
     pub modified: Zxid,
-    /// 1 after its creation, and 1 more after each change.
+    /// Starts at 1 when the key is created and increases with every change.
     pub version: i64,
-    /// The session that it ends with, or [`SessionId::NONE`].
+    /// The lease that the key is attached to, or [`SessionId::NONE`].
     pub lease: SessionId,
 }
 
@@ -204,7 +232,7 @@ mod tests {
     use crate::types::Data;
 
     #[test]
-    fn each_key_has_its_own_path_and_each_such_path_is_a_key() {
+    fn keys_and_paths_map_one_to_one() {
         let pairs: [(&[u8], &str); 16] = [
             (b"user.rpc/75", "/etcd/user.rpc/=75"),
             (b"a", "/etcd/=a"),
@@ -227,6 +255,8 @@ mod tests {
             let found = ZnodePath::of_key(key).unwrap();
             assert_eq!((found.as_str(), found.key().as_deref()), (path, Some(key)));
         }
+
+        // None of these paths is the canonical path of a key.
         for other in [
             "/etcd",
             "/etcd/a",
@@ -242,13 +272,14 @@ mod tests {
         ] {
             assert_eq!(ZnodePath::parse(other).unwrap().key(), None, "{other}");
         }
+
         let long = vec![b'a'; PARENT_PATH_BYTES_MAX];
         assert!(ZnodePath::of_key(&long).is_ok() && ZnodePath::of_key(b"").is_err());
         assert!(ZnodePath::of_key(&[&long[..], b"/b"].concat()).is_err());
     }
 
     #[test]
-    fn a_range_lies_below_the_deepest_directory_that_all_its_keys_share() {
+    fn a_range_is_rooted_at_the_deepest_common_directory() {
         let ranges: [(&[u8], &[u8], &str); 9] = [
             (b"a/b", b"", "/etcd/a/=b"),
             (b"a/b/", b"a/b0", "/etcd/a/b"),
@@ -264,6 +295,7 @@ mod tests {
             let range = KeyRange { key: Data::new(key), end: Data::new(end) };
             assert_eq!(range.top().unwrap().as_str(), top, "{range:?}");
         }
+
         let beginnings = |key: &str, end: &str| {
             let [key, end] = [key, end].map(|text| Data::new(text.as_bytes()));
             KeyRange { key, end }.beginnings()

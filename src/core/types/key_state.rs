@@ -11,10 +11,10 @@ use super::{Data, Event, EventKind, KeyOrder, KeyQuery, KeyRange, KeyValue, Stat
 /// level 5.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyState {
-    /// Whether a transaction with conditions attached the key to its lease.
+    /// Whether a conditional transaction attached the key to its lease.
     ///
-    /// Locks and elections create their keys in this way, and their values can look like the
-    /// registration of an instance.
+    /// Locks and elections create their keys this way. The flag tells them apart from instance
+    /// registrations, whose values can look the same.
     pub is_conditional: bool,
 
     /// The transaction that hid the key from ranges, or `None` if it is visible.
@@ -59,7 +59,7 @@ impl KeyState {
         self.reappearance.map_or(czxid, |reappearance| reappearance.zxid)
     }
 
-    /// Returns etcd's `version` for a key whose znode has this version.
+    /// Returns etcd's `version` for a key whose znode has the version `znode_version`.
     pub fn version(&self, znode_version: i32) -> i64 {
         let first = self.reappearance.map_or(0, |reappearance| reappearance.version);
 
@@ -121,6 +121,8 @@ impl Event {
         self.key_in(range, &self.data, &self.stat, self.key_transition().after)
     }
 
+    /// Builds the key as a watcher of `range` sees it in `state`. Returns `None` if the key is
+    /// hidden from that watcher or lies outside the range.
     fn key_in(
         &self,
         range: &KeyRange,

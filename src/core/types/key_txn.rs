@@ -1,4 +1,4 @@
-//! Transactions over [keys](super::KEYS), with the rules of etcd.
+//! Transactions on [keys](super::KEYS), with etcd's semantics.
 
 #![allow(missing_docs, reason = "the names say it")]
 
@@ -11,31 +11,37 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::{Data, KeyRange, KeyValue, SessionId, ZnodePath, Zxid};
 use crate::limits::{DATA_BYTES_MAX, KEY_REQUESTS_MAX, KEY_REQUESTS_TOTAL_MAX, KEY_TXN_LEVELS_MAX};
 
-/// Decodes an inner transaction, or the reply to it, and refuses too many levels, which would use up the stack.
+/// Deserializes a nested transaction or its reply. Limits the nesting depth to prevent a stack
+/// overflow.
 fn inner<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
     thread_local!(static LEVEL: Cell<usize> = const { Cell::new(0) });
+
     let level = LEVEL.get();
     if level == KEY_TXN_LEVELS_MAX {
         return Err(serde::de::Error::custom("too many levels of transactions"));
     }
+
     LEVEL.set(level + 1);
     let decoded = T::deserialize(deserializer);
     LEVEL.set(level);
     decoded
 }
 
-/// Conditions, and what to do depending on them. A single request is a transaction without conditions.
+/// An etcd transaction: conditions, and the requests to run depending on whether they hold. A plain
+/// request is a transaction without conditions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyTxn {
-    /// All must hold. They are evaluated on the state before the transaction, also those of inner transactions.
+    /// The conditions, all of which must hold. They are evaluated against the state before the
+    /// transaction, even in nested transactions.
     pub conditions: Vec<KeyCondition>,
-    /// What to do if they hold, in order.
+    /// The requests to run, in order, if the conditions hold.
     pub then: Vec<KeyRequest>,
-    /// What to do otherwise.
+    /// The requests to run if a condition does not hold.
     pub otherwise: Vec<KeyRequest>,
 }
 
-/// A condition for each key of a range. If there is none, all numbers are 0, and a comparison of values fails.
+/// A condition that every key in a range must satisfy. If the range contains no keys, numeric
+/// fields compare as 0 and value comparisons fail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyCondition {
     pub range: KeyRange,
@@ -44,10 +50,10 @@ pub struct KeyCondition {
     pub than: KeyFact,
 }
 
-/// How two values compare.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
-    /// The key's own value is equal to the given one.
+    /// The key's field equals the operand.
     Equal,
     Greater,
     Less,
@@ -55,24 +61,25 @@ pub enum Relation {
 }
 
 impl Relation {
-    /// Returns whether this is how a value compares to another one.
-    pub fn holds(self, found: Ordering) -> bool {
+    /// Returns whether `ordering`, the result of comparing the key's field to the operand,
+    /// satisfies the operator.
+    pub fn holds(self, ordering: Ordering) -> bool {
         match self {
-            Relation::Equal => found.is_eq(),
-            Relation::Greater => found.is_gt(),
-            Relation::Less => found.is_lt(),
-            Relation::NotEqual => found.is_ne(),
+            Relation::Equal => ordering.is_eq(),
+            Relation::Greater => ordering.is_gt(),
+            Relation::Less => ordering.is_lt(),
+            Relation::NotEqual => ordering.is_ne(),
         }
     }
 }
 
-/// A fact about a key that conditions compare.
+/// The field of a key that a condition compares, along with the operand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyFact {
     Version(i64),
-    /// `create_revision`.
+    /// etcd's `create_revision`.
     Created(i64),
-    /// `mod_revision`.
+    /// etcd's `mod_revision`.
     Modified(i64),
     Value(Data),
     Lease(i64),
@@ -84,40 +91,42 @@ pub enum KeyRequest {
     Range(KeyQuery),
     Put {
         key: Data,
-        /// Its value. `None` keeps the present one (`ignore_value`).
+        /// The new value. `None` keeps the current value (etcd's `ignore_value`).
         value: Option<Data>,
-        /// The lease that it ends with, or [`SessionId::NONE`]. `None` keeps the present one (`ignore_lease`).
+        /// The lease to attach the key to, or [`SessionId::NONE`]. `None` keeps the current lease
+        /// (etcd's `ignore_lease`).
         lease: Option<SessionId>,
-        /// Whether the reply contains the former value.
+        /// Whether the reply includes the previous value.
         wants_former: bool,
     },
     Delete {
         range: KeyRange,
-        /// Whether the reply contains their values.
+        /// Whether the reply includes the deleted keys and their values.
         wants_former: bool,
     },
     Txn(#[serde(deserialize_with = "inner")] KeyTxn),
 }
 
-/// Which keys are wanted, and in which order.
+/// A range request: which keys to return, and in what order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyQuery {
     pub range: KeyRange,
-    /// The greatest number of keys; 0 for all.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: u64,
     pub wanted: Wanted,
-    /// Only keys that were created in these revisions: at least the first, at most the second. 0 stands for no bound.
+    /// The inclusive minimum and maximum creation revision. A bound of 0 is ignored.
     pub created: (i64, i64),
-    /// Only keys that were last changed in these revisions.
+    /// The inclusive minimum and maximum modification revision. A bound of 0 is ignored.
     pub modified: (i64, i64),
     pub by: KeyOrder,
-    /// Whether the greatest comes first.
+    /// Whether to sort in descending order.
     pub descending: bool,
-    /// Whether only the first keys in the range are sorted, as many as the limit and one more. etcd does so if a request has no order.
+    /// Whether to sort only the first `limit + 1` keys of the range. This is what etcd does if a
+    /// request specifies no sort order.
     pub sorts_page: bool,
 }
 
-/// What is wanted of the keys in a range.
+/// What a query returns for the keys in its range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wanted {
     Values,
@@ -125,20 +134,20 @@ pub enum Wanted {
     Count,
 }
 
-/// By what keys are sorted.
+/// The field by which a query sorts keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyOrder {
     Key,
     Version,
-    /// `create_revision`.
+    /// etcd's `create_revision`.
     Created,
-    /// `mod_revision`.
+    /// etcd's `mod_revision`.
     Modified,
     Value,
 }
 
 impl KeyQuery {
-    /// Returns a query for all keys of a range with their values.
+    /// Creates a query for all keys in `range`, with their values.
     pub fn new(range: KeyRange) -> KeyQuery {
         KeyQuery {
             range,
@@ -153,32 +162,32 @@ impl KeyQuery {
     }
 }
 
-/// The keys that a query has found.
+/// The result of a [`KeyQuery`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyPage {
-    /// The keys, in the wanted order.
+    /// The keys, in the requested order.
     pub keys: Vec<KeyValue>,
-    /// The number of keys in the range, whatever the limit and the filters leave out.
+    /// The total number of keys in the range, regardless of the limit and the filters.
     pub count: u64,
-    /// Whether the limit has left out some.
+    /// Whether keys were omitted because of the limit.
     pub more: bool,
 }
 
-/// The last change of a key.
+/// The most recent change to a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyChange {
     pub zxid: Zxid,
     pub key: Data,
-    /// The key as it is since then. `None` if it was deleted.
+    /// The key after the change, or `None` if it was deleted.
     pub now: Option<KeyValue>,
 }
 
-/// What a transaction has done.
+/// The result of a [`KeyTxn`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeysDone {
     /// Whether all conditions were met.
     pub succeeded: bool,
-    /// One reply for each request of the list that was carried out.
+    /// One reply for each request in the branch that ran.
     pub replies: Vec<KeyReply>,
 }
 
@@ -186,82 +195,105 @@ pub struct KeysDone {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyReply {
     Range(KeyPage),
-    /// To `Put`: the former value, if it was wanted and existed.
+    /// The previous value, if the key existed and the request asked for it.
     Put(Option<KeyValue>),
     Deleted {
         count: u64,
-        /// Their values, if they were wanted.
+        /// The deleted keys and their values, if the request asked for them.
         former: Vec<KeyValue>,
     },
     Txn(#[serde(deserialize_with = "inner")] KeysDone),
 }
 
-/// Why a transaction is invalid in any state.
+/// The reason why a transaction is invalid, regardless of the state of the tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvalidKeys {
-    /// A request has no key: `key is not provided`.
+    /// A request has an empty key (etcd's `key is not provided`).
     NoKey,
-    /// `too many operations in txn request`, or too many levels of transactions.
+    /// The transaction has too many requests or is nested too deeply (etcd's
+    /// `too many operations in txn request`).
     TooManyRequests,
-    /// A key is put twice, or put and deleted: `duplicate key given in txn request`.
+    /// A key is put twice, or is both put and deleted (etcd's
+    /// `duplicate key given in txn request`).
     DuplicateKey,
-    /// A key is too long, with the reason.
+    /// A key is too long to be stored as a path. Contains the error message.
     Path(String),
-    /// A value is too large: `request is too large`.
+    /// A value is too large (etcd's `request is too large`).
     TooLarge,
 }
 
 impl KeyTxn {
-    /// Returns a transaction that only carries out one request. Its reply has one reply.
+    /// Creates a transaction that runs a single request. Its result contains exactly one reply.
     pub fn of(request: KeyRequest) -> KeyTxn {
         KeyTxn { then: vec![request], ..KeyTxn::default() }
     }
 
-    /// Checks everything that does not depend on the state. Interfaces call it before they propose the transaction.
+    /// Validates everything that does not depend on the state of the tree. Protocols call this
+    /// before they propose the transaction.
     pub fn check(&self) -> Result<(), InvalidKeys> {
-        self.check_size(KEY_REQUESTS_MAX, 0, &mut { KEY_REQUESTS_TOTAL_MAX })?;
+        let mut total_budget = KEY_REQUESTS_TOTAL_MAX;
+        self.check_size(KEY_REQUESTS_MAX, 0, &mut total_budget)?;
+
         Changed::by(&self.then)?;
         Changed::by(&self.otherwise)?;
         Ok(())
     }
 
-    /// Checks the requests one by one. Each list can have as many as there is room for, and inner ones what is left.
-    fn check_size(&self, room: usize, level: usize, total: &mut usize) -> Result<(), InvalidKeys> {
+    /// Checks the size limits and validates each request.
+    ///
+    /// Each list may have up to `budget` entries, and nested transactions get what the longest list
+    /// leaves over. `total_budget` is shared by all lists at all nesting levels.
+    fn check_size(
+        &self,
+        budget: usize,
+        level: usize,
+        total_budget: &mut usize,
+    ) -> Result<(), InvalidKeys> {
         let sizes = [self.conditions.len(), self.then.len(), self.otherwise.len()];
-        let left = room.checked_sub(*sizes.iter().max().unwrap_or(&0));
-        let left =
-            left.filter(|_| level <= KEY_TXN_LEVELS_MAX).zip(total.checked_sub(sizes.iter().sum()));
-        let (room, rest) = left.ok_or(InvalidKeys::TooManyRequests)?;
-        *total = rest;
-        let has_key = |key: &Data| if key.is_empty() { Err(InvalidKeys::NoKey) } else { Ok(()) };
-        self.conditions.iter().try_for_each(|condition| has_key(&condition.range.key))?;
+        let longest = *sizes.iter().max().unwrap_or(&0);
+        let total: usize = sizes.iter().sum();
+        if longest > budget || level > KEY_TXN_LEVELS_MAX || total > *total_budget {
+            return Err(InvalidKeys::TooManyRequests);
+        }
+        *total_budget -= total;
+
+        let require_key =
+            |key: &Data| if key.is_empty() { Err(InvalidKeys::NoKey) } else { Ok(()) };
+        for condition in &self.conditions {
+            require_key(&condition.range.key)?;
+        }
+
         for request in self.then.iter().chain(&self.otherwise) {
             match request {
-                KeyRequest::Range(query) => has_key(&query.range.key)?,
-                KeyRequest::Delete { range, .. } => has_key(&range.key)?,
-                KeyRequest::Txn(txn) => txn.check_size(room, level + 1, total)?,
+                KeyRequest::Range(query) => require_key(&query.range.key)?,
+                KeyRequest::Delete { range, .. } => require_key(&range.key)?,
+                KeyRequest::Txn(txn) => {
+                    txn.check_size(budget - longest, level + 1, total_budget)?
+                }
                 KeyRequest::Put { key, value, .. } => {
-                    has_key(key)?;
-                    ZnodePath::of_key(key).map_err(|wrong| InvalidKeys::Path(wrong.reason))?;
+                    require_key(key)?;
+                    ZnodePath::of_key(key).map_err(|err| InvalidKeys::Path(err.reason))?;
                     if value.as_ref().is_some_and(|value| value.len() > DATA_BYTES_MAX) {
                         return Err(InvalidKeys::TooLarge);
                     }
                 }
             }
         }
+
         Ok(())
     }
 
-    /// Returns whether it only reads, so that it needs no entry in the log. Then [`Tree::read_keys`](crate::tree::Tree::read_keys) answers.
+    /// Returns whether the transaction is read-only. A read-only transaction needs no log entry and
+    /// is served by [`Tree::read_keys`](crate::tree::Tree::read_keys).
     pub fn is_read(&self) -> bool {
         !self.has(|request| !matches!(request, KeyRequest::Range(_)))
     }
 
-    /// Returns whether there is such a request, maybe in an inner transaction.
-    pub fn has(&self, is_meant: fn(&KeyRequest) -> bool) -> bool {
+    /// Returns whether any request, including those in nested transactions, satisfies `predicate`.
+    pub fn has(&self, predicate: fn(&KeyRequest) -> bool) -> bool {
         self.then.iter().chain(&self.otherwise).any(|request| match request {
-            KeyRequest::Txn(inner) => inner.has(is_meant),
-            request => is_meant(request),
+            KeyRequest::Txn(inner) => inner.has(predicate),
+            request => predicate(request),
         })
     }
 }
@@ -274,40 +306,50 @@ struct Changed<'a> {
 }
 
 impl<'a> Changed<'a> {
-    /// Error: `DuplicateKey`. As in etcd, the order decides between inner transactions: what one has put, a later one can delete.
+    /// Collects the keys that `requests` may change. Fails with `DuplicateKey` if two requests
+    /// conflict.
+    ///
+    /// As in etcd, the order of nested transactions matters: a later one may delete a key that an
+    /// earlier one has put.
     fn by(requests: &'a [KeyRequest]) -> Result<Changed<'a>, InvalidKeys> {
-        let mut all = Changed::default();
+        let mut writes = Changed::default();
+
         for request in requests {
-            // A range without an end does not count in etcd, so programs can delete all keys and put some in one transaction.
+            // etcd ignores unbounded ranges in this check, so clients can delete all keys and put
+            // new ones in one transaction.
             if let KeyRequest::Delete { range, .. } = request
                 && range.end[..] != [0]
             {
-                all.deleted.push(range);
+                writes.deleted.push(range);
             }
         }
+
         for request in requests {
             if let KeyRequest::Txn(txn) = request {
                 let (then, otherwise) = (Changed::by(&txn.then)?, Changed::by(&txn.otherwise)?);
-                // Only one of both is carried out.
-                all.add(&then.put | &otherwise.put)?;
-                all.deleted.extend(then.deleted.into_iter().chain(otherwise.deleted));
+                // Only one branch runs, so both may put the same key.
+                writes.add(&then.put | &otherwise.put)?;
+                writes.deleted.extend(then.deleted.into_iter().chain(otherwise.deleted));
             }
         }
+
         for request in requests {
             if let KeyRequest::Put { key, .. } = request {
-                all.add(HashSet::from([&key[..]]))?;
+                writes.add(HashSet::from([&key[..]]))?;
             }
         }
-        Ok(all)
+
+        Ok(writes)
     }
 
+    /// Adds the keys in `put`. Fails with `DuplicateKey` if one of them is already put or deleted.
     fn add(&mut self, put: HashSet<&'a [u8]>) -> Result<(), InvalidKeys> {
-        let is_free = |key: &&[u8]| {
-            !self.put.contains(key) && !self.deleted.iter().any(|range| range.contains(key))
-        };
-        if !put.iter().all(is_free) {
-            return Err(InvalidKeys::DuplicateKey);
+        for key in &put {
+            if self.put.contains(key) || self.deleted.iter().any(|range| range.contains(key)) {
+                return Err(InvalidKeys::DuplicateKey);
+            }
         }
+
         self.put.extend(put);
         Ok(())
     }
@@ -336,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn no_key_is_changed_twice_in_lists_that_can_both_be_carried_out() {
+    fn conflicting_writes_are_rejected_unless_in_exclusive_branches() {
         let inner = |then, otherwise| KeyRequest::Txn(txn([then], [otherwise]));
         for good in [
             txn([put("a"), put("b")], [put("a")]),
@@ -348,6 +390,7 @@ mod tests {
         ] {
             assert_eq!(good.check(), Ok(()), "{good:?}");
         }
+
         for bad in [
             txn([put("a"), put("a")], []),
             txn([], [put("a"), delete("a", "")]),
@@ -358,15 +401,17 @@ mod tests {
         ] {
             assert_eq!(bad.check(), Err(InvalidKeys::DuplicateKey), "{bad:?}");
         }
+
         assert_eq!(txn([put("")], []).check(), Err(InvalidKeys::NoKey));
     }
 
     #[test]
-    fn the_requests_and_levels_of_a_transaction_are_limited() {
+    fn request_count_and_nesting_depth_are_limited() {
         let puts = |count: usize| (0..count).map(|n| put(&n.to_string())).collect();
         let with = |then| KeyTxn { then, ..KeyTxn::default() };
         assert_eq!(with(puts(KEY_REQUESTS_MAX)).check(), Ok(()));
         assert_eq!(with(puts(KEY_REQUESTS_MAX + 1)).check(), Err(InvalidKeys::TooManyRequests));
+
         let full = KeyRequest::Txn(with(puts(KEY_REQUESTS_MAX)));
         assert_eq!(txn([full], []).check(), Err(InvalidKeys::TooManyRequests));
 
@@ -374,11 +419,12 @@ mod tests {
         for _ in 0..KEY_TXN_LEVELS_MAX {
             nested = KeyTxn::of(KeyRequest::Txn(nested));
         }
-        let read = |txn: &KeyTxn| decode::<KeyTxn>(&encode(txn), 10_000);
-        assert_eq!((nested.check(), read(&nested)), (Ok(()), Ok(nested.clone())));
+        let round_trip = |txn: &KeyTxn| decode::<KeyTxn>(&encode(txn), 10_000);
+        assert_eq!((nested.check(), round_trip(&nested)), (Ok(()), Ok(nested.clone())));
+
         let deeper = KeyTxn::of(KeyRequest::Txn(nested.clone()));
         assert_eq!(deeper.check(), Err(InvalidKeys::TooManyRequests));
-        assert!(read(&deeper).unwrap_err().contains("too many levels"));
-        assert_eq!(read(&nested), Ok(nested), "it decodes again after a refusal");
+        assert!(round_trip(&deeper).unwrap_err().contains("too many levels"));
+        assert_eq!(round_trip(&nested), Ok(nested), "it decodes again after a refusal");
     }
 }

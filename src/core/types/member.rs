@@ -4,84 +4,87 @@ use serde::{Deserialize, Serialize};
 
 use super::{Digest, FeatureLevel, NodeId, Zxid};
 
-/// Identifies a cluster permanently; chosen at random when it is bootstrapped. Text form: 32 hex digits.
+/// The permanent id of a cluster, chosen at random when the cluster is bootstrapped. The text form
+/// is 32 hex digits.
 pub type ClusterId = u128;
 
 /// A node and its addresses.
-// The membership and backups contain it, too: its fields stay as they are.
+// This type is stored in the Raft membership and in backups, so its fields must not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = NewMember))]
 pub struct Member {
-    /// The node's id, 1 to 255. The id of another node, even a removed one, cannot be used again.
+    /// The node's id, from 1 to 255. An id cannot be reused, even after its node has been removed.
     pub node: u64,
-    /// `host:port` for other nodes.
+    /// The `host:port` that other nodes connect to.
     pub peer_addr: String,
-    /// `host:port` for HTTP clients.
+    /// The `host:port` that HTTP clients connect to.
     pub http_addr: String,
-    /// `host:port` for ZooKeeper clients, if the node serves them.
+    /// The `host:port` that ZooKeeper clients connect to, if the node has a ZooKeeper listener.
     pub zk_addr: Option<String>,
 }
 
-/// A member as the leader sees it. It travels between nodes of different versions: its fields stay as they are.
+/// A member as the leader sees it. Nodes of different versions exchange this type, so its fields
+/// must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Who.
+    /// The member's id and addresses.
     pub member: Member,
-    /// Whether it votes; a learner only receives the log.
+    /// Whether the member votes. A learner only receives the log.
     pub voter: bool,
-    /// Last log index known to be on its disk; `None` while unknown.
+    /// The last log index known to be on the member's disk, or `None` if not known yet.
     pub matched: Option<u64>,
-    /// Log entries that it is behind the leader.
+    /// The number of log entries by which the member trails the leader.
     pub lag: Option<u64>,
 }
 
-/// What a member has told the leader of its program and clock.
+/// The version and clock information that a member has reported to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Program {
-    /// The program's version.
+    /// The member's roost version.
     pub version: String,
-    /// The highest feature level that it knows.
+    /// The highest feature level that the member supports.
     pub feature_level: FeatureLevel,
-    /// How far its wall clock is ahead of the leader's, about, ms.
+    /// Approximately how far the member's wall clock is ahead of the leader's, in milliseconds.
     pub clock_ahead_ms: i64,
 }
 
-/// A node's view of the cluster, with `matched` and `lag` from the leader where it could be asked.
+/// A node's view of the cluster. The members' `matched` and `lag` come from the leader, if it was
+/// reachable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// The cluster, once this node belongs to one.
+    /// The cluster id, or `None` until this node belongs to a cluster.
     pub cluster_id: Option<ClusterId>,
-    /// This node.
+    /// This node's id.
     pub node: NodeId,
-    /// The leader as this node knows it.
+    /// The current leader, as far as this node knows.
     pub leader: Option<NodeId>,
     /// This node's Raft term.
     pub term: u64,
     /// `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub state: &'static str,
-    /// The members, by id.
+    /// The members, ordered by id.
     pub members: Vec<MemberStatus>,
-    /// The programs of the members, as far as the leader knows them. Version 0.1 does not report its program.
+    /// What each member has reported to the leader. Members that run version 0.1 report nothing.
     pub programs: BTreeMap<NodeId, Program>,
-    /// The change of the members that is not finished, if there is one, for people.
+    /// A human-readable description of the membership change in progress, if any.
     pub change: Option<String>,
-    /// Why the cluster accepts no writes through this node, for people; `None` if it does.
+    /// A human-readable reason why writes through this node fail, or `None` if they are accepted.
     pub obstacle: Option<String>,
-    /// Last index in this node's log.
+    /// The last index in this node's log.
     pub last_log: Option<u64>,
-    /// Last index that this node knows to be committed.
+    /// The last index that this node knows to be committed.
     pub committed: Option<u64>,
-    /// Last index in this node's state.
+    /// The last index that this node has applied.
     pub applied: Option<u64>,
-    /// Last index in this node's newest snapshot.
+    /// The last index covered by this node's newest snapshot.
     pub snapshot: Option<u64>,
-    /// Last index removed from this node's log.
+    /// The last index purged from this node's log.
     pub purged: Option<u64>,
-    /// The feature level in this node's state.
+    /// The active feature level in this node's state.
     pub feature_level: FeatureLevel,
-    /// Last transaction in this node's state.
+    /// The last transaction that this node has applied.
     pub zxid: Zxid,
-    /// Digest of this node's state at that zxid.
+    /// The digest of this node's state at `zxid`.
     pub digest: Digest,
 }

@@ -1,4 +1,5 @@
-//! The types that all modules share. They have no rules beyond their own validity: a [`ZnodePath`] is always a valid path.
+//! Types shared by all modules. They enforce their own validity and contain no other logic. For
+//! example, a [`ZnodePath`] is always a valid path.
 
 mod acl;
 mod address;

@@ -9,10 +9,11 @@ use super::{
     ZnodePath, Zxid, table,
 };
 
-/// The secret that proves a session is one's own.
+/// The secret with which a client proves that it owns a session.
 pub type Password = [u8; 16];
 
-/// Decodes the list of a multi. Refuses a multi inside a multi, because deep ones would use up the stack.
+/// Deserializes the items of a multi. Rejects nested multis, because deep nesting would overflow
+/// the stack.
 fn flat<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<Vec<T>, D::Error> {
@@ -20,27 +21,30 @@ fn flat<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     if INSIDE.replace(true) {
         return Err(serde::de::Error::custom("a multi inside a multi"));
     }
+
     let items = Vec::deserialize(deserializer);
     INSIDE.set(false);
     items
 }
 
-/// How long a znode lives and whether its name gets a sequence number.
+/// The lifetime of a new znode, and whether a sequence number is appended to its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum CreateMode {
-    /// Until it is deleted.
+    /// The znode lives until it is deleted.
     Persistent,
-    /// As above, the name followed by ten digits that grow with each child of the parent.
+    /// Like `Persistent`, but the name gets a ten-digit suffix that increases with each child of
+    /// the parent.
     PersistentSequential,
-    /// Until the session of the transaction ends.
+    /// The znode lives until the transaction's session ends.
     Ephemeral,
-    /// As above, with a sequence number.
+    /// Like `Ephemeral`, with a sequence number.
     EphemeralSequential,
-    /// Until its last child is deleted.
+    /// The znode lives until its last child is deleted.
     Container,
-    /// Until it has had no children and no change of data for this time, ms. Range: 1..=2^40-1.
+    /// The znode is deleted once it has been childless and unmodified for the given number of
+    /// milliseconds, from 1 to 2^40 - 1.
     Ttl(u64),
-    /// As above, with a sequence number.
+    /// Like `Ttl`, with a sequence number.
     TtlSequential(u64),
 }
 
@@ -55,12 +59,12 @@ impl CreateMode {
         )
     }
 
-    /// Returns whether the znode belongs to the session.
+    /// Returns whether the znode is owned by the session that creates it.
     pub fn is_ephemeral(self) -> bool {
         matches!(self, CreateMode::Ephemeral | CreateMode::EphemeralSequential)
     }
 
-    /// Returns the TTL in ms of the two TTL modes.
+    /// Returns the TTL in milliseconds, or `None` for modes without a TTL.
     pub fn ttl_ms(self) -> Option<u64> {
         match self {
             CreateMode::Ttl(ms) | CreateMode::TtlSequential(ms) => Some(ms),
@@ -69,16 +73,20 @@ impl CreateMode {
     }
 }
 
-/// A requested change of the replicated state. [`Tree::apply`](crate::tree::Tree::apply) has a result for every op. A `version` is the one
-/// that the znode must have. The leader of a `term` proposes the op, which does nothing in an entry of a later one.
+/// A requested change to the replicated state. [`Tree::apply`](crate::tree::Tree::apply) produces a
+/// result for every op.
+///
+/// A `version` field is the version that the znode must have for the op to succeed. A `term` field
+/// is the term of the leader that proposed the op. Such an op has no effect if it ends up in a log
+/// entry of a later term.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     Create {
         parent: ZnodePath,
-        /// The name, or its prefix for sequential modes (then it may be empty).
+        /// The name of the znode. In sequential modes this is a prefix, which may be empty.
         name: String,
         data: Option<Data>,
-        /// The rules; empty for open to everyone.
+        /// The access control list. An empty list allows everything.
         acl: Vec<Acl>,
         mode: CreateMode,
     },
@@ -97,122 +105,147 @@ pub enum Op {
         acl: Vec<Acl>,
         aversion: Option<i32>,
     },
-    /// Checks that a znode exists, and its version.
+    /// Checks that a znode exists and has the expected version.
     Check {
         path: ZnodePath,
         version: Option<i32>,
     },
-    /// Does all of these ops or none. Only changes of single znodes and checks are possible.
+    /// Applies all of the ops atomically, or none of them. Only checks and changes to individual
+    /// znodes are allowed.
     Multi(#[serde(deserialize_with = "flat")] Vec<Op>),
-    /// Opens a session; the tree chooses its id. As the first op of a multi, it opens the session for which the other ops are done.
+    /// Opens a session with an id that the tree assigns. As the first op of a multi, it opens the
+    /// session in which the remaining ops run.
     OpenSession {
         timeout_ms: u32,
-        /// The secret, chosen at random by the origin.
+        /// The session's secret, generated at random by the origin node.
         password: Password,
-        /// The connection it belongs to; `None` for a session that any node may act for.
+        /// The connection that owns the session, or `None` if any node may act on its behalf.
         owner: Option<Owner>,
     },
-    /// Gives a session to another connection.
+    /// Moves a session to another connection.
     AttachSession {
         session: SessionId,
         password: Password,
         owner: Option<Owner>,
         timeout_ms: u32,
     },
-    /// Ends a session and deletes its ephemerals. Also what expiry proposes, with no session in the transaction.
+    /// Closes a session and deletes its ephemeral znodes. Expiry also proposes this op, in a
+    /// transaction without a session.
     CloseSession {
         session: SessionId,
-        /// Only if nothing has attached to it since: the owner that the expirer saw. `None` closes in any case.
+        /// If set, the session is closed only if it still has this owner, which is the one that the
+        /// proposer saw. `None` closes it unconditionally.
         unless_moved_from: Option<Option<Owner>>,
     },
-    /// Deletes container and TTL znodes that are due, and ignores the other candidates. Proposed by the leader.
+    /// Deletes those of the given container and TTL znodes that are due, and ignores the rest.
+    /// Proposed by the leader.
     Reap {
         paths: Vec<ZnodePath>,
     },
-    /// Deletes an ephemeral znode of the transaction's session like `Delete`. For a znode of another session, the result is `NoAuth`.
+    /// Like `Delete`, but only for an ephemeral znode of the transaction's session. Fails with
+    /// `NoAuth` for any other znode.
     DeleteOwn {
         path: ZnodePath,
     },
-    /// Replaces the data of an ephemeral znode of the transaction's session like `SetData`. For a znode of another session, the result is
-    /// `NoAuth`.
+    /// Like `SetData`, but only for an ephemeral znode of the transaction's session. Fails with
+    /// `NoAuth` for any other znode.
     SetOwn {
         path: ZnodePath,
         data: Option<Data>,
     },
-    /// Makes `/zookeeper/config` show these members. Proposed by the leader. Nothing changes if it does already.
+    /// Publishes the member list in `/zookeeper/config`, unless it is already up to date. Proposed
+    /// by the leader.
     SetMembers {
-        /// A line for each member, each with its end; empty for nothing to show.
+        /// One newline-terminated line per member, or empty if there is nothing to publish.
         lines: String,
     },
-    /// What earlier versions have proposed instead of `Expire`.
+    /// The predecessor of `Expire`, which earlier versions proposed.
     ExpireSession {
         session: SessionId,
         unless_moved_from: Option<Owner>,
         term: u64,
     },
-    /// Deletes the candidates that are still the chosen znodes, and ignores the others.
+    /// Deletes the candidate znodes, skipping those that were deleted or recreated after they were
+    /// selected.
     Deregister {
-        /// The znodes that were chosen, each with the zxid at which it was created.
+        /// The selected znodes, each with the zxid of its creation.
         candidates: Vec<(ZnodePath, Zxid)>,
     },
-    /// Ends a silent session like `CloseSession`, or postpones its end if a service would lose too many providers. With a term, it does
-    /// nothing in an entry of a later term, because the new leader has given the session its full timeout again.
+    /// Expires an unresponsive session like `CloseSession`, or holds it if a service would lose too
+    /// many providers.
+    ///
+    /// If `term` is set, the op has no effect in an entry of a later term, because the new leader
+    /// has reset the session's timeout.
     Expire {
         session: SessionId,
-        /// Only if it still belongs to this owner.
+        /// The session expires only if it still has this owner.
         unless_moved_from: Option<Owner>,
         why: Silence,
-        /// The term of the leader that has noticed the silence. `None` if the op is valid under any leader.
+        /// The term of the leader that detected the timeout, or `None` if the op is valid under any
+        /// leader.
         term: Option<u64>,
     },
-    /// Notes whether an instance works, as probes of the leader have found. Void in a later term. `NoNode` if its registration is gone.
+    /// Records whether an instance passes the leader's probes. Has no effect in a later term. Fails
+    /// with `NoNode` if the registration no longer exists.
     SetHealth {
         path: ZnodePath,
-        /// The zxid of its registration.
+        /// The zxid at which the instance was registered.
         czxid: Zxid,
         works: bool,
         term: u64,
     },
-    /// Checks that a container or TTL znode is due: that `Reap` would delete it. `BadVersion` if it is not.
+    /// Checks that a container or TTL znode is due, meaning that `Reap` would delete it. Fails with
+    /// `BadVersion` otherwise.
     CheckDue {
         path: ZnodePath,
     },
-    /// Raises the feature level of the cluster. The leader proposes this when all members know the level. In an entry of a later term it
-    /// does nothing, because new members may not know it. A program that does not know the level cannot read this op, and stops.
+    /// Raises the cluster's feature level. The leader proposes this once all members support the
+    /// level.
+    ///
+    /// The op has no effect in an entry of a later term, because members that joined in the
+    /// meantime may not support the level. A binary that does not support the level fails to decode
+    /// the op, and stops.
     RaiseLevel {
         to: Requirement,
         term: u64,
     },
-    /// Notes that the programs of instances are dead, or back. Void in a later term. Skips registrations that are gone or have moved.
+    /// Marks the providers of instances as dead, or as alive again. Has no effect in a later term.
+    /// Skips registrations that no longer exist or whose session has moved.
     SetDead {
-        /// The instances: each with the zxid of its registration, and the owner of its session.
+        /// The instances, each with the zxid of its registration and the owner of its session.
         instances: Vec<(ZnodePath, Zxid, Option<Owner>)>,
         dead: bool,
         term: u64,
     },
-    /// Carries out a transaction of an etcd client. Needs [`Feature::Keys`](super::Feature::Keys).
+    /// Runs an etcd transaction. Needs [`Feature::Keys`](super::Feature::Keys).
     ///
-    /// Refusals: `NoNode`: a key whose value or lease is to be kept does not exist. `SessionExpired`: a lease does not exist. `BadArguments`
-    /// after [`KeyTxn::check`]: it reads or deletes too much. `NotEmpty`: a client of another protocol has created znodes below a key.
-    /// `NoAuth` and `QuotaExceeded` as for other ops.
+    /// Fails with:
+    ///
+    /// - `NoNode` if a put keeps the value or lease of a key that does not exist.
+    /// - `SessionExpired` if a lease does not exist.
+    /// - `BadArguments` if the transaction passed [`KeyTxn::check`] but reads or deletes too much.
+    /// - `NotEmpty` if a client of another protocol has created znodes under a key.
+    /// - `NoAuth` or `QuotaExceeded`, like any other op.
     Keys(KeyTxn),
-    /// Opens a session that no connection owns: a lease of an etcd client. Needs [`Feature::Keys`](super::Feature::Keys). `NodeExists` if the
-    /// id is taken, `BadArguments` if it is not that of a lease.
+    /// Grants an etcd lease, which is a session that no connection owns. Needs
+    /// [`Feature::Keys`](super::Feature::Keys).
+    ///
+    /// Fails with `NodeExists` if the id is taken, and with `BadArguments` if it is not a lease id.
     Grant {
-        /// Its id. [`SessionId::NONE`] lets the tree choose one.
+        /// The lease id, or [`SessionId::NONE`] to let the tree assign one.
         lease: SessionId,
         timeout_ms: u32,
-        /// The secret, chosen at random by the origin.
+        /// The session's secret, generated at random by the origin node.
         password: Password,
     },
-    /// Makes the instance at `path` show exactly the overrides and the drain that apply to it. The
-    /// leader proposes this after an override was set or removed. Needs
+    /// Updates the instance at `path` to reflect exactly the overrides and the drain that apply to
+    /// it. The leader proposes this after an override was set or removed. Needs
     /// [`Feature::OverridesInWrites`](super::Feature::OverridesInWrites).
     ApplyOverrides {
         path: ZnodePath,
     },
-    /// Raises the number that the next sequential child of a znode gets to at least `next`. Needs
-    /// [`Feature::RestoredCounters`](super::Feature::RestoredCounters).
+    /// Raises a znode's sequence counter, so that its next sequential child gets a number of at
+    /// least `next`. Needs [`Feature::RestoredCounters`](super::Feature::RestoredCounters).
     RaiseCounter {
         path: ZnodePath,
         next: u32,
@@ -220,18 +253,19 @@ pub enum Op {
 }
 
 impl Op {
-    /// Changes nothing. Like any other op it takes a zxid and the next number of its origin's sequence.
+    /// An op that changes nothing. Like any other op, it consumes a zxid and a sequence number of
+    /// its origin.
     pub const NOOP: Op = Op::Reap { paths: Vec::new() };
 
-    /// Returns the ops of a multi, or else the op itself.
+    /// Returns the ops of a multi, or a slice containing just this op.
     pub fn parts(&self) -> &[Op] {
         match self {
             Op::Multi(ops) => ops.as_slice(),
-            one => std::slice::from_ref(one),
+            op => std::slice::from_ref(op),
         }
     }
 
-    /// Returns whether it opens a session, by itself or as the first op of a multi.
+    /// Returns whether the op opens a session, either directly or as the first op of a multi.
     pub fn opens_session(&self) -> bool {
         match self {
             Op::Multi(ops) => matches!(ops.first(), Some(Op::OpenSession { .. })),
@@ -239,7 +273,7 @@ impl Op {
         }
     }
 
-    /// Returns the length of its longest path, bytes.
+    /// Returns the length in bytes of the longest path in the op.
     pub fn path_bytes(&self) -> usize {
         match self {
             Op::Create { parent, name, .. } if parent.is_root() => 1 + name.len(),
@@ -253,63 +287,72 @@ impl Op {
             | Op::RaiseCounter { path, .. }
             | Op::CheckDue { path } => path.as_str().len(),
             Op::Multi(ops) => ops.iter().map(Op::path_bytes).max().unwrap_or(0),
-            // They name only znodes that exist, or every node that knows them takes long paths.
+            // The remaining ops either refer only to existing znodes, or were introduced after long
+            // paths, so every node that understands them accepts long paths.
             _ => 0,
         }
     }
 }
 
 table! {
-    /// What the leader knows about a silent session.
+    /// What the leader knows about a session that has stopped sending heartbeats.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub enum Silence {
-        /// Only that it is silent: its end may be postponed.
+        /// Nothing is known beyond the missing heartbeats. The session may be held.
         Silent = "it was silent for its timeout",
-        /// Nothing listens any more at its registered addresses: its end is not postponed.
+        /// Its registered addresses refuse connections. The session is not held.
         Refused = "its port refuses connections",
-        /// Its end was confirmed. Only for a session whose end is postponed; otherwise the result is `NoNode`.
+        /// An operator confirmed the expiry. Valid only for a held session, and fails with `NoNode`
+        /// otherwise.
         Confirmed = "an operator has confirmed that it is gone",
-        /// Its addresses answer: its end is postponed for as long as a policy permits.
+        /// Its registered addresses accept connections. The session is held for as long as a policy
+        /// permits.
         Answers = "it was silent for too long, although its port answers",
-        /// Its client has closed the connection and has not come back, and no other provider of its services lost a connection
-        /// at that time. The client is dead, so only `min_keep` of a removal policy puts the end off.
+        /// Its client closed the connection and did not reconnect, while no other provider of the
+        /// same services lost its connection. The client is dead, so only the `min_keep` of a
+        /// removal policy holds the session.
         Disconnected = "its client closed the connection and did not return",
     }
 
-    /// Returns in words why a session that ended in this way has ended.
+    /// Returns a human-readable reason for the expiry.
     pub fn reason(self) -> &'static str;
 }
 
-/// An op with everything that decides its outcome: no clock, session or identity is looked up while it is applied.
+/// An op together with everything else that determines its outcome. Applying it consults no clock,
+/// connection or identity outside the tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
-    /// Where it entered the cluster.
+    /// The node through which the transaction entered the cluster.
     pub origin: Origin,
-    /// The session of the client; [`SessionId::NONE`] for requests without a session.
+    /// The client's session, or [`SessionId::NONE`] for a request without a session.
     pub session: SessionId,
-    /// The connection that the session uses.
+    /// The connection over which the request arrived, which must own the session.
     pub owner: Option<Owner>,
-    /// The identities that the client has proved, and its reason if it gives one. `super` bypasses access control.
+    /// The identities that the client has authenticated as, plus its stated reason for the change,
+    /// if any. `super` bypasses access control.
     pub authority: Vec<AclId>,
-    /// A client's name for this request: another transaction with the same session and key gets the first one's result.
+    /// A client-chosen key for the request. A later transaction with the same session and key
+    /// returns the result of the first one.
     pub idempotency_key: Option<String>,
     pub op: Op,
 }
 
 impl Txn {
-    /// Returns a transaction of a client with these identities, which counts for no origin.
+    /// Creates a transaction without an origin, which is therefore exempt from sequence checks.
     pub fn new(session: SessionId, authority: Vec<AclId>, op: Op) -> Txn {
         let origin = Origin::default();
         Txn { origin, session, owner: None, authority, idempotency_key: None, op }
     }
 }
 
-/// The leader's clocks, as carried by a batch.
+/// The leader's clock readings, which every batch carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnTime {
-    /// Wall clock, ms since 1970: only for people to read, in `ctime` and `mtime`.
+    /// The wall clock in milliseconds since the Unix epoch. It is informational, for `ctime` and
+    /// `mtime`.
     pub wall_ms: u64,
-    /// The cluster's own clock, ms: advances with the leader's monotonic clock, never goes back, decides TTLs.
+    /// The cluster clock in milliseconds, which drives TTLs. It advances with the leader's
+    /// monotonic clock and never goes backwards.
     pub cluster_ms: u64,
 }
 
@@ -317,28 +360,29 @@ pub struct TxnTime {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     Created {
-        /// The real path, with the sequence number.
+        /// The actual path, including any sequence number.
         path: ZnodePath,
         stat: Stat,
     },
     Deleted,
-    /// Of `SetData`, `SetOwn`, `SetMembers` and `SetHealth`.
+    /// The reply to `SetData`, `SetOwn`, `SetMembers` and `SetHealth`.
     DataSet {
         stat: Stat,
     },
     AclSet {
         stat: Stat,
     },
-    /// Of `Check`, `CheckDue`, `RaiseLevel` and `SetDead`, and of `SetMembers` and `SetHealth` when there was nothing to change.
+    /// The reply to `Check`, `CheckDue`, `RaiseLevel` and `SetDead`, and to a `SetMembers` or
+    /// `SetHealth` that changed nothing.
     Checked,
-    /// Of `Multi`: one per op, in order.
+    /// The reply to `Multi`, with one item per op, in order.
     Multi(#[serde(deserialize_with = "flat")] Vec<Reply>),
-    /// Of `OpenSession`, `AttachSession` and `Grant`.
+    /// The reply to `OpenSession`, `AttachSession` and `Grant`.
     Session {
         session: SessionId,
         timeout_ms: u32,
     },
-    /// Of `CloseSession`, `Expire` and `Reap`.
+    /// The reply to `CloseSession`, `Expire` and `Reap`.
     Removed {
         znodes: u32,
     },
@@ -346,19 +390,19 @@ pub enum Reply {
         /// The deleted znodes, in the order of the candidates.
         paths: Vec<ZnodePath>,
     },
-    /// Of `Expire` if the end of the session is postponed.
+    /// The reply to an `Expire` whose session is held.
     Held {
-        /// The longest time until its end, ms of the cluster clock.
+        /// The maximum remaining duration of the hold, in milliseconds of the cluster clock.
         for_ms: u64,
     },
     Keys(KeysDone),
 }
 
-/// Why a transaction was refused.
+/// The reason why a transaction was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
     pub code: Code,
-    /// Which op of a multi, from 0.
+    /// The zero-based index of the failed op, if the transaction is a multi.
     pub multi_index: Option<u32>,
 }
 
@@ -368,27 +412,31 @@ impl From<Code> for Failure {
     }
 }
 
-/// What applying one transaction did. A refused one changes nothing but takes a zxid too.
+/// The effect of applying a transaction. A rejected transaction changes nothing, but still consumes
+/// a zxid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// Its place in the order of all transactions; that of the first one if its idempotency key was seen before.
+    /// The transaction's position in the total order. For a repeated idempotency key, this is the
+    /// zxid of the original transaction.
     pub zxid: Zxid,
-    /// The client's answer.
+    /// The response for the client.
     pub result: Result<Reply, Failure>,
     /// The events for watches, in order.
     pub events: Vec<Event>,
 }
 
-/// What the tree did with a transaction of the log.
+/// What the tree did with a transaction from the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The tree applied it, with success or a refusal.
+    /// The transaction was applied, and either succeeded or was rejected.
     Applied(Applied),
-    /// The tree ignored it: it has applied this or a later transaction of the origin, or the origin has restarted since.
+    /// The transaction was ignored, because the tree has already applied it or a later one from the
+    /// same origin, or because the origin has restarted since.
     Duplicate,
-    /// The tree ignored it: earlier transactions of this origin are missing. The origin has to send them again from `expected` on.
+    /// The transaction was ignored, because earlier ones from the same origin are missing. The
+    /// origin must resend them, starting at `expected`.
     Gap {
-        /// The next sequence number of the origin.
+        /// The sequence number that the tree expects next from the origin.
         expected: u64,
     },
 }
@@ -399,11 +447,12 @@ mod tests {
     use crate::codec::{decode, encode};
 
     #[test]
-    fn a_multi_decodes_again_after_one_that_nests_deeper_than_any_stack_was_refused() {
-        // Any encoding of a multi of one begins with the tag of the variant and the length of the list.
+    fn a_deeply_nested_multi_is_rejected_and_decoding_recovers() {
+        // The first 12 bytes of a one-element multi are the variant tag and the list length.
         let one_level = &encode(&Op::Multi(vec![Op::Multi(Vec::new())]))[..12];
         let bytes = one_level.repeat(400_000);
         assert!(decode::<Op>(&bytes, bytes.len()).unwrap_err().contains("multi inside a multi"));
+
         let flat = Op::Multi(vec![Op::NOOP]);
         assert_eq!(decode::<Op>(&encode(&flat), 1000), Ok(flat));
     }

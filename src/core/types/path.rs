@@ -7,23 +7,26 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits::{PARENT_PATH_BYTES_MAX, PATH_BYTES_MAX};
 
-/// Characters that would end an element of a path, or begin an escape.
+/// The characters to escape in a znode name: control characters, the path separator and the escape
+/// character itself.
 const IN_NAME: AsciiSet = CONTROLS.add(b'/').add(b'%');
 
-/// Escapes a text, so that it can be part of the name of a znode.
+/// Percent-encodes `text` for use in the name of a znode.
 pub fn escaped(text: &str) -> PercentEncode<'_> {
     utf8_percent_encode(text, &IN_NAME)
 }
 
-/// The absolute path of a znode, valid as in ZooKeeper. The path of its parent has at most [`PARENT_PATH_BYTES_MAX`] bytes. So names can be
-/// long, as Dubbo's are, but going through all ancestors stays cheap. A clone is O(1).
+/// The absolute path of a znode, validated by ZooKeeper's rules. Cloning is O(1).
+///
+/// The parent's path is limited to [`PARENT_PATH_BYTES_MAX`] bytes. This allows long names, such as
+/// Dubbo's, while walking all ancestors stays cheap.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ZnodePath(Arc<str>);
 
-/// Says why a text is not a path.
+/// The error returned when a string is not a valid path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathError {
-    /// What is wrong and where, as one sentence for a person.
+    /// A human-readable sentence that says what is wrong and where.
     pub reason: String,
 }
 
@@ -41,26 +44,28 @@ impl ZnodePath {
         ZnodePath(Arc::from("/"))
     }
 
-    /// Checks a text and returns it as a path. Cost: O(length). Source: ZooKeeper `PathUtils.validatePath`.
+    /// Validates `text` as a path, in O(length). Follows ZooKeeper's `PathUtils.validatePath`.
     pub fn parse(text: &str) -> Result<ZnodePath, PathError> {
         check(text)?;
         Ok(ZnodePath(Arc::from(text)))
     }
 
-    /// Splits the path of a sequential create into parent and prefix, which can be empty, `.` or `..`, because ten digits follow.
+    /// Splits the path of a sequential create into its parent and a name prefix. The prefix may be
+    /// empty, `.` or `..`, because ten digits will be appended to it.
     pub fn parse_sequential(text: &str) -> Result<(ZnodePath, String), PathError> {
         check(&format!("{text}0000000000"))?;
-        let at = text.rfind('/').unwrap_or(0);
-        let parent = if at == 0 { ZnodePath::root() } else { ZnodePath(Arc::from(&text[..at])) };
-        Ok((parent, text[at + 1..].to_owned()))
+        let slash = text.rfind('/').unwrap_or(0);
+        let parent =
+            if slash == 0 { ZnodePath::root() } else { ZnodePath(Arc::from(&text[..slash])) };
+        Ok((parent, text[slash + 1..].to_owned()))
     }
 
-    /// Returns the text.
+    /// Returns the path as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Returns how many hold this text.
+    /// Returns the reference count of the underlying string.
     #[cfg(test)]
     pub(crate) fn shares(&self) -> usize {
         Arc::strong_count(&self.0)
@@ -71,26 +76,26 @@ impl ZnodePath {
         self.0.len() == 1
     }
 
-    /// Returns the last element; empty for the root.
+    /// Returns the last segment of the path, which is empty for the root.
     pub fn name(&self) -> &str {
-        &self.0[last_slash(&self.0).map_or(0, |at| at + 1)..]
+        &self.0[last_slash(&self.0).map_or(0, |slash| slash + 1)..]
     }
 
-    /// Returns the text of the parent's path, `None` for the root. Allocates nothing.
+    /// Returns the parent's path without allocating, or `None` for the root.
     pub fn parent_str(&self) -> Option<&str> {
         if self.is_root() {
             return None;
         }
-        let at = last_slash(&self.0).unwrap_or(0);
-        Some(if at == 0 { "/" } else { &self.0[..at] })
+        let slash = last_slash(&self.0).unwrap_or(0);
+        Some(if slash == 0 { "/" } else { &self.0[..slash] })
     }
 
-    /// Returns the parent, `None` for the root.
+    /// Returns the parent's path, or `None` for the root.
     pub fn parent(&self) -> Option<ZnodePath> {
         self.parent_str().map(|parent| ZnodePath(Arc::from(parent)))
     }
 
-    /// Returns the path of the child with this name.
+    /// Returns the path of the child called `name`.
     pub fn child(&self, name: &str) -> Result<ZnodePath, PathError> {
         if name.contains('/') {
             return Err(PathError { reason: format!("the name {name:?} contains a slash") });
@@ -99,27 +104,28 @@ impl ZnodePath {
         ZnodePath::parse(&format!("{base}/{name}"))
     }
 
-    /// Returns whether `other` is this path or lies below it.
+    /// Returns whether `other` is this path or one of its descendants.
     pub fn contains(&self, other: &str) -> bool {
         self.is_root()
             || (other.starts_with(self.as_str())
                 && (other.len() == self.0.len() || other.as_bytes()[self.0.len()] == b'/'))
     }
 
-    /// Returns the deepest path that contains all of these; `/` for none.
+    /// Returns the deepest path that contains all of `paths`, or `/` if there are none.
     pub fn common<'a>(mut paths: impl Iterator<Item = &'a ZnodePath>) -> &'a str {
         let Some(first) = paths.next() else { return "/" };
-        let mut above = first.self_and_ancestors();
-        let mut top = above.next().unwrap_or("/");
+        let mut candidates = first.self_and_ancestors();
+        let mut common = candidates.next().unwrap_or("/");
+
         for path in paths {
-            while !path.self_and_ancestors().any(|one| one == top) {
-                top = above.next().unwrap_or("/");
+            while !path.self_and_ancestors().any(|ancestor| ancestor == common) {
+                common = candidates.next().unwrap_or("/");
             }
         }
-        top
+        common
     }
 
-    /// Yields the texts of this path and of all its ancestors, longest first, ending with `/`.
+    /// Iterates over this path and its ancestors, from the path itself up to `/`.
     pub fn self_and_ancestors(&self) -> impl Iterator<Item = &str> {
         let mut next = Some(self.as_str());
         std::iter::from_fn(move || {
@@ -127,7 +133,7 @@ impl ZnodePath {
             next = match last_slash(current) {
                 _ if current.len() == 1 => None,
                 Some(0) | None => Some("/"),
-                Some(at) => Some(&current[..at]),
+                Some(slash) => Some(&current[..slash]),
             };
             Some(current)
         })
@@ -139,46 +145,53 @@ fn last_slash(text: &str) -> Option<usize> {
 }
 
 fn check(text: &str) -> Result<(), PathError> {
-    let refuse = |reason: String| Err(PathError { reason });
+    let reject = |reason: String| Err(PathError { reason });
+
     if text.len() > PATH_BYTES_MAX {
-        return refuse(format!(
+        return reject(format!(
             "the path is {} bytes long, the limit is {PATH_BYTES_MAX}",
             text.len()
         ));
     }
     let parent_bytes = last_slash(text).unwrap_or(0);
     if parent_bytes > PARENT_PATH_BYTES_MAX {
-        return refuse(format!(
+        return reject(format!(
             "the path of the parent is {parent_bytes} bytes long, the limit is {PARENT_PATH_BYTES_MAX}"
         ));
     }
+
     let Some(rest) = text.strip_prefix('/') else {
-        return refuse(format!("the path {text:?} does not start with a slash"));
+        return reject(format!("the path {text:?} does not start with a slash"));
     };
     if rest.is_empty() {
         return Ok(());
     }
+
     for element in rest.split('/') {
         if element.is_empty() {
-            return refuse(format!("the path {text:?} has an empty element"));
+            return reject(format!("the path {text:?} has an empty element"));
         }
         if element == "." || element == ".." {
-            return refuse(format!("the path {text:?} has the relative element {element:?}"));
+            return reject(format!("the path {text:?} has the relative element {element:?}"));
         }
     }
+
+    // Fast path: all printable ASCII characters are allowed.
     if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         return Ok(());
     }
     match text.char_indices().find(|(_, c)| is_refused(*c)) {
-        Some((at, c)) => {
-            refuse(format!("the path has the character U+{:04X} at byte {at}", u32::from(c)))
+        Some((offset, c)) => {
+            reject(format!("the path has the character U+{:04X} at byte {offset}", u32::from(c)))
         }
         None => Ok(()),
     }
 }
 
-/// Returns whether a path cannot contain this character. Java sees one beyond U+FFFF as two from U+D800 to U+DFFF, so its clients can neither
-/// make nor read it.
+/// Returns whether `c` is not allowed in a path.
+///
+/// This includes all characters above U+FFFF. Java represents them as surrogate pairs, which
+/// ZooKeeper forbids, so Java clients could neither create nor read such a path.
 pub(super) fn is_refused(c: char) -> bool {
     matches!(u32::from(c), 0..=0x1f | 0x7f..=0x9f | 0xd800..=0xf8ff | 0xfff0..)
 }
@@ -213,7 +226,7 @@ impl Serialize for ZnodePath {
     }
 }
 
-/// Only from formats whose texts can be borrowed.
+/// Works only with formats that can lend their strings to the deserializer.
 impl<'de> Deserialize<'de> for ZnodePath {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ZnodePath, D::Error> {
         ZnodePath::parse(<&str>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
@@ -225,10 +238,11 @@ mod tests {
     use super::ZnodePath;
 
     #[test]
-    fn accepts_and_refuses_what_zookeeper_does() {
+    fn validation_matches_zookeeper() {
         for good in ["/", "/a", "/a/b", "/a.b/..c", "/é\u{a0}"] {
             assert!(ZnodePath::parse(good).is_ok(), "{good:?}");
         }
+
         for bad in [
             "",
             "a",
@@ -253,9 +267,10 @@ mod tests {
         for (text, parent, prefix) in
             [("/t/", "/t", ""), ("/x/..", "/x", ".."), ("/job-", "/", "job-"), ("/", "/", "")]
         {
-            let (got_parent, got_prefix) = ZnodePath::parse_sequential(text).unwrap();
-            assert_eq!((got_parent.as_str(), got_prefix.as_str()), (parent, prefix));
+            let (actual_parent, actual_prefix) = ZnodePath::parse_sequential(text).unwrap();
+            assert_eq!((actual_parent.as_str(), actual_prefix.as_str()), (parent, prefix));
         }
+
         assert!(ZnodePath::parse_sequential("/a//").is_err());
         assert!(ZnodePath::parse_sequential("a").is_err());
     }

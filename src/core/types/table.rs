@@ -1,7 +1,11 @@
-//! Macros for the whole program: checks, `Debug` without content, and enums in which each value has a fact, such as a name or a number.
-//! The fact is written beside the value, so neither can be forgotten.
+//! Macros used throughout roost: `table!` for enums with associated data, `ensure!` for validation,
+//! and `opaque!` for a `Debug` that hides the contents.
 
-/// Declares such an enum and the method that returns the fact. `ALL` has the values in their order.
+/// Declares an enum in which every variant has an associated value, such as a name or a number,
+/// along with a method that returns the value.
+///
+/// The value is written next to its variant, so it cannot be forgotten. The generated constant
+/// `ALL` lists the variants in declaration order.
 #[macro_export]
 macro_rules! table {
     (
@@ -15,7 +19,7 @@ macro_rules! table {
         $vis enum $Type { $($(#[$doc])* $Value,)* }
 
         impl $Type {
-            /// All values, in their order.
+            /// All variants, in declaration order.
             $vis const ALL: [$Type; [$($Type::$Value),*].len()] = [$($Type::$Value),*];
 
             $(#[$how])*
@@ -26,7 +30,7 @@ macro_rules! table {
     };
 }
 
-/// Returns an error with this text unless the condition holds.
+/// Returns early with a formatted error message if the condition is false.
 #[macro_export]
 macro_rules! ensure {
     ($holds:expr, $($text:tt)+) => {
@@ -36,7 +40,8 @@ macro_rules! ensure {
     };
 }
 
-/// Implements `Debug` with only the name, for types with secrets or nothing to show.
+/// Implements `Debug` to print only the type's name. Use it for types that contain secrets or have
+/// nothing useful to show.
 #[macro_export]
 macro_rules! opaque {
     ($Type:ident) => {
