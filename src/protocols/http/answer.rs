@@ -6,7 +6,7 @@ use super::HttpResult;
 use crate::api::Done;
 use crate::types::{Stat, Zxid};
 
-/// The header with the zxid of the state that an answer shows, or of the write that it confirms.
+/// The response header with the zxid of the state that was read, or of the write that was applied.
 pub(crate) const ZXID: HeaderName = HeaderName::from_static("roost-zxid");
 pub(crate) const NODE: HeaderName = HeaderName::from_static("roost-node");
 pub(crate) const AGE_MS: HeaderName = HeaderName::from_static("roost-age-ms");
@@ -15,18 +15,19 @@ pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json"
 pub(crate) const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
 pub(crate) fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
-    // Enough for most answers, which contain one stat.
+    // Large enough for most responses, which contain a single stat.
     let mut bytes = Vec::with_capacity(384);
     serde_json::to_writer(&mut bytes, value).expect("answers can always be encoded");
     (status, with_type(JSON, bytes)).into_response()
 }
 
+/// Builds a JSON response with the `Roost-Zxid` header.
 pub(crate) fn json_at<T: Serialize>(status: StatusCode, zxid: Zxid, value: &T) -> Response {
     at(zxid, json(status, value))
 }
 
-pub(crate) fn bytes_at(kind: HeaderValue, zxid: Zxid, body: impl IntoResponse) -> Response {
-    at(zxid, with_type(kind, body))
+pub(crate) fn bytes_at(content_type: HeaderValue, zxid: Zxid, body: impl IntoResponse) -> Response {
+    at(zxid, with_type(content_type, body))
 }
 
 fn at(zxid: Zxid, mut response: Response) -> Response {
@@ -38,7 +39,7 @@ pub(crate) fn ok<T: Serialize>(zxid: Zxid, value: &T) -> HttpResult {
     Ok(json_at(StatusCode::OK, zxid, value))
 }
 
-/// Returns the answer to a write of which only the zxid is worth saying.
+/// Builds the response to a write whose only result is its zxid.
 pub(crate) fn done(zxid: Zxid) -> HttpResult {
     ok(zxid, &Done { zxid: zxid.0 })
 }
@@ -47,18 +48,19 @@ pub(crate) fn empty_at(status: StatusCode, zxid: Zxid) -> Response {
     at(zxid, status.into_response())
 }
 
-pub(crate) fn with_type(kind: HeaderValue, body: impl IntoResponse) -> Response {
-    ([(header::CONTENT_TYPE, kind)], body).into_response()
+pub(crate) fn with_type(content_type: HeaderValue, body: impl IntoResponse) -> Response {
+    ([(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
-/// Returns a file of the console or the manual. `kept` says how long browsers may keep it, and `policy` what a page may load.
+/// Builds the response for a static file of the console or the manual. The content type is derived
+/// from `name`, and `policy` is the Content-Security-Policy.
 pub(crate) fn file(
     name: &str,
     content: impl IntoResponse,
-    kept: &'static str,
+    cache_control: &'static str,
     policy: HeaderValue,
 ) -> Response {
-    let kind = match name.rsplit_once('.') {
+    let content_type = match name.rsplit_once('.') {
         Some((_, "html")) => "text/html; charset=utf-8",
         Some((_, "js")) => "text/javascript; charset=utf-8",
         Some((_, "css")) => "text/css; charset=utf-8",
@@ -66,9 +68,10 @@ pub(crate) fn file(
         Some((_, "png")) => "image/png",
         _ => "text/plain; charset=utf-8",
     };
+
     let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
-        (header::CACHE_CONTROL, HeaderValue::from_static(kept)),
+        (header::CONTENT_TYPE, HeaderValue::from_static(content_type)),
+        (header::CACHE_CONTROL, HeaderValue::from_static(cache_control)),
         (header::CONTENT_SECURITY_POLICY, policy),
         (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
@@ -76,19 +79,22 @@ pub(crate) fn file(
     (headers, content).into_response()
 }
 
-/// Returns the answer that leads a browser to an address. It is relative, because proxies may add a prefix to the path.
+/// Builds a temporary redirect. `to` should be relative, because a proxy may add a prefix to the
+/// path.
 pub(crate) fn moved(to: &'static str) -> Response {
     let headers = [(header::LOCATION, to), (header::VARY, "accept")];
     (StatusCode::TEMPORARY_REDIRECT, headers).into_response()
 }
 
-/// Returns the entity tag of a znode's data that no other data at this path have, also after the znode was deleted and created again or
-/// the cluster was restored. It begins with the version.
+/// Returns an ETag that uniquely identifies the znode's data at its path, even if the znode is
+/// deleted and recreated or the cluster is restored from a backup. The tag starts with the data
+/// version.
 pub(crate) fn exact_etag(stat: &Stat) -> String {
     let state = (stat.mtime_ms << 20) | (stat.mzxid.0 & 0xf_ffff);
     format!("\"{}-{state:x}\"", stat.version)
 }
 
+/// Returns an ETag that consists of the version alone.
 pub(crate) fn etag(version: i32) -> String {
     format!("\"{version}\"")
 }

@@ -13,82 +13,96 @@ use crate::types::{AclId, Perms, ZnodePath};
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct AuditParams {
-    /// Only lines after this number: the `next` of the previous answer.
+    /// Return only entries after this sequence number. To get the next page, pass `next` from the
+    /// previous response.
     #[serde(default)]
     after: u64,
-    /// Show the latest lines first.
+    /// Return the newest entries first.
     #[serde(default)]
     latest: bool,
-    /// Only lines before this number. Only with `latest`: the `next` of the previous answer.
+    /// Return only entries before this sequence number. Requires `latest`. To get the next page,
+    /// pass `next` from the previous response.
     before: Option<u64>,
-    /// Only what people did, and what was denied, without what programs do with instances that may be their own, and the registry by itself.
+    /// Return only actions by people, and denied requests. This omits routine registrations by
+    /// providers and changes that roost makes by itself.
     #[serde(default)]
     people: bool,
-    /// Only what was done, without what was denied or failed.
+    /// Return only successful actions, omitting denied and failed ones.
     #[serde(default)]
     done: bool,
-    /// Only lines that contain all these words, in any case: in the path, the action, its result, the client, the reason, the policy or
-    /// the rule.
+    /// Return only entries that contain all of these words, ignoring case. Searches the path,
+    /// action, result, client, reason, policy and rule.
     #[serde(default)]
     text: String,
-    /// The maximum number of lines, 1 to 10000. Default: 10000.
+    /// The maximum number of entries, from 1 to 10000. Default: 10000.
     limit: Option<usize>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Audit {
-    /// The lines, the oldest first, or with `latest` the latest first.
+    /// The audit log entries, oldest first. With `latest`, newest first.
     lines: Vec<LineBody>,
-    /// The `after` of the next request, or with `latest` its `before`.
+    /// The cursor for the next page. Pass it as `after`, or as `before` if `latest` is set.
     next: u64,
-    /// The state of the node that answered.
+    /// The zxid of the responding node's state.
     zxid: u64,
 }
 
-/// An action that was performed or denied.
+/// An audit log entry: an action that was performed or denied.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = AuditLine)]
 pub(crate) struct LineBody {
-    /// The number of the line since this node started.
+    /// The entry's sequence number, counted from the start of this node's process.
     seq: u64,
-    /// The transaction. For a denial: the state in which the node checked the request.
+    /// The zxid of the transaction. For a denial, the zxid of the state against which the request
+    /// was checked.
     zxid: u64,
-    /// The leader's time, in ms since 1970. For a denial: the node's time.
+    /// The leader's time, in ms since the Unix epoch. For a denial, the node's own time.
     at_ms: u64,
     /// The node that received the request.
     node: u64,
-    /// The verified identities of the client: `ip:…`, `sasl:USER`, `digest:NAME`, `x509:…`, `super`. If there are none, or only
-    /// `super`, the cluster itself made the change.
+    /// The client's verified identities: `ip:…`, `sasl:USER`, `digest:NAME`, `x509:…` or `super`.
+    /// If the list is empty or contains only `super`, the cluster itself made the change.
     who: Vec<String>,
-    /// The session of the client.
+    /// The client's session.
     session: Option<String>,
-    /// Changes: `create`, `set`, `set_acl`, `delete`, `expire` (the end of a TTL), `deregister` (of an instance of others). What programs do with
-    /// instances that may be their own: `register`, `update`, `leave`. Denials: `login`, `write`, `subscribe`, or the missing permission. `disconnect` and `override`: what a policy with `mode: observe` would have done. `restore`: the
-    /// node loaded a whole state, so earlier lines may be missing.
+    /// The action.
+    ///
+    /// - Changes: `create`, `set`, `set_acl`, `delete`, `expire` (a TTL ran out) and `deregister`
+    ///   (of another client's instance).
+    /// - Actions of providers on instances that may be their own: `register`, `update` and `leave`.
+    /// - Denials: `login`, `write`, `subscribe`, or the name of the missing permission.
+    /// - What a policy with `mode: observe` would have done: `disconnect` and `override`.
+    /// - `restore`: the node loaded a complete state, so earlier entries may be missing.
     op: &'static str,
     /// The path of the znode.
     path: String,
-    /// Who made the change, from the request or from the znode.
+    /// The author of the change, taken from the request or the znode.
     set_by: Option<String>,
-    /// Why, from the request (`--reason`) or from the znode.
+    /// The reason for the change, taken from the request (`--reason`) or the znode.
     reason: Option<String>,
-    /// The policy, user, token or permission that was set or removed, without who, why and secrets.
+    /// The policy, user, token or grant that was set or removed. Author, reason and secrets are
+    /// omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Object>)]
     policy: Option<Map<String, Value>>,
     /// `ok`, an error code, `denied`, or `observed`.
     result: &'static str,
-    /// The policy and, after a slash, the rule that denied or observed the request; `access` for logins and permissions.
+    /// The rule that denied or observed the request, as `policy/rule`. For authentication and
+    /// permission failures, `access`.
     rule: Option<String>,
-    /// The explanation of the rule.
+    /// The rule's explanation.
     why: Option<String>,
-    /// How many changes of the same transaction have no lines of their own, because there are too many.
+    /// The number of further changes in the same transaction that were not logged individually
+    /// because there were too many.
     #[serde(skip_serializing_if = "Option::is_none")]
     more: Option<u64>,
 }
 
-/// Shows the audit that this node has in memory: changes by operators, registrations, changes of what belongs to other clients, and denied
-/// requests.
+/// Returns this node's in-memory audit log.
+///
+/// The log records changes by operators, registrations, changes to what other clients own, and
+/// denied requests.
 #[utoipa::path(get, path = "/v1/audit", tag = "policies", params(AuditParams),
     responses((status = 200, description = "One page of the audit", body = Audit)))]
 pub(crate) async fn get_audit(Asked { server, caller, params }: Asked<AuditParams>) -> HttpResult {
@@ -97,6 +111,7 @@ pub(crate) async fn get_audit(Asked { server, caller, params }: Asked<AuditParam
     if params.before.is_some() && !params.latest {
         return Err(ServiceError::bad_arguments("before needs latest=true"));
     }
+
     let mut found = server.node().access().audit_after(params.after, usize::MAX);
     let mut next = params.after;
     if params.latest {
@@ -104,17 +119,21 @@ pub(crate) async fn get_audit(Asked { server, caller, params }: Asked<AuditParam
         found.reverse();
         next = params.before.unwrap_or(0);
     }
+
+    // Apply the filters before paging, so that only matches count towards the limit.
     let text = params.text.to_lowercase();
     let words: Vec<&str> = text.split_whitespace().collect();
-    // What is filtered out does not count towards the limit of a search. If `next` counted lines that the client may not read, it would say
-    // whether they contain the words.
+    // A filtered query must also drop the entries that the client may not read. Otherwise `next`
+    // would reveal whether those entries contain the search words.
     let is_shown = |line: &AuditLine| may_read(&tree, &caller.authority, &line.path);
     let is_filtered = params.people || params.done || !words.is_empty();
     let is_wanted = |line: &AuditLine| {
         (!params.people || is_by_people(line)) && (!params.done || line.result == "ok")
     };
-    found
-        .retain(|line| !is_filtered || is_wanted(line) && contains(line, &words) && is_shown(line));
+    if is_filtered {
+        found.retain(|line| is_wanted(line) && contains(line, &words) && is_shown(line));
+    }
+
     let (lines, _) = read::page(found.iter(), limit, |line| {
         next = line.seq;
         let body = is_shown(line).then(|| body(line));
@@ -124,45 +143,56 @@ pub(crate) async fn get_audit(Asked { server, caller, params }: Asked<AuditParam
     answer::ok(tree.zxid(), &Audit { lines, next, zxid: tree.zxid().0 })
 }
 
-/// Returns whether a line is about a request of a client, or about its end after the time that the client has chosen.
+/// Returns whether an entry records a person's request, or the expiry of a change after the TTL
+/// that they chose.
 pub(super) fn is_by_people(line: &AuditLine) -> bool {
-    // A drain also writes an effect, on behalf of the client.
+    // A drain also writes an effect record on behalf of the client. Such system znodes do not
+    // count.
     !is_note(&line.path)
         && !line.is_of_program()
         && !is_of_login(line)
         && (line.op == "expire" || line.who.iter().any(|who| who != "super"))
 }
 
-/// Returns whether a line is about the token that a client of etcd or Nacos gets for its password. Only people's tokens have an author.
+/// Returns whether an entry concerns a token that an etcd or Nacos client received in exchange for
+/// its password. Only tokens created by people have an author.
 fn is_of_login(line: &AuditLine) -> bool {
     let is_token = line.path.starts_with(TOKENS) && line.policy.is_some();
     is_token && line.set_by.is_none() && line.op != "delete"
 }
 
+/// Returns whether the entry contains all `words`, which must be lowercase.
 fn contains(line: &AuditLine, words: &[&str]) -> bool {
     let optional = [&line.session, &line.set_by, &line.reason, &line.rule, &line.why];
     let mut text = format!("{} {} {} {}", line.path, line.op, line.result, line.who.join(" "));
-    optional.into_iter().flatten().for_each(|part| text += &format!(" {part}"));
+    for part in optional.into_iter().flatten() {
+        text += &format!(" {part}");
+    }
     for (name, value) in line.policy.iter().flatten() {
         text += &match value {
             Value::String(value) => format!(" {name}={value}"),
             value => format!(" {name}={value}"),
         };
     }
+
     let text = text.to_lowercase();
     words.iter().all(|word| text.contains(word))
 }
 
-/// Returns whether a client may read a znode or, if it does not exist, its nearest ancestor that does.
+/// Returns whether a client may read the znode at `path`. If the znode does not exist, the ACL of
+/// its nearest existing ancestor decides.
 pub(super) fn may_read(tree: &Tree, authority: &[AclId], path: &str) -> bool {
     let Ok(path) = ZnodePath::parse(path) else { return false };
     if !tree.may(authority, path.as_str(), Right::Read) {
         return false;
     }
-    // Clients cannot read these znodes. An operator who may change them may know their names.
+
+    // No client can read the access records, but an operator who may change them may know their
+    // names.
     if is_own(path.as_str()) {
         return true;
     }
+
     let nearest = path.self_and_ancestors().find_map(|path| tree.get(path));
     nearest.is_some_and(|znode| permits(znode.acl(), authority, Perms::READ))
 }
@@ -194,7 +224,7 @@ mod tests {
 
     #[test]
     fn only_tokens_that_people_create_are_changes_by_people() {
-        let by = |set_by: Option<&str>| AuditLine {
+        let token_set_by = |set_by: Option<&str>| AuditLine {
             op: "create",
             path: format!("{TOKENS}/fc13a3bba3932344"),
             who: vec!["sasl:ann".to_owned()],
@@ -202,7 +232,7 @@ mod tests {
             policy: Some(Map::new()),
             ..AuditLine::default()
         };
-        assert!(is_by_people(&by(Some("admin"))));
-        assert!(!is_by_people(&by(None)));
+        assert!(is_by_people(&token_set_by(Some("admin"))));
+        assert!(!is_by_people(&token_set_by(None)));
     }
 }

@@ -13,9 +13,10 @@ use crate::types::{ClusterId, NodeId, Zxid};
 
 fn check(member: &Member) -> Result<(), ServiceError> {
     check_node(member.node)?;
-    let always = [("peer_addr", &member.peer_addr), ("http_addr", &member.http_addr)];
+
+    let required = [("peer_addr", &member.peer_addr), ("http_addr", &member.http_addr)];
     let zk = member.zk_addr.iter().map(|addr| ("zk_addr", addr));
-    for (name, addr) in always.into_iter().chain(zk) {
+    for (name, addr) in required.into_iter().chain(zk) {
         let port = addr.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>()));
         if !matches!(port, Some((host, Ok(1..))) if !host.is_empty()) {
             return Err(ServiceError::bad_arguments(format!(
@@ -33,17 +34,18 @@ fn check_node(node: NodeId) -> Result<NodeId, ServiceError> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ClusterParams {
-    /// Answer at once with what this node knows, and ask no other node.
+    /// Respond immediately with what this node knows, without contacting other nodes.
     #[serde(default)]
     known: bool,
 }
 
-/// Shows the cluster as this node and its leader see it.
+/// Returns the cluster's status, as seen by this node and its leader.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster", params(ClusterParams),
     responses((status = 200, description = "The cluster", body = Cluster)))]
 pub(crate) async fn get_cluster(Asked { server, params, .. }: Asked<ClusterParams>) -> HttpResult {
     let cluster = server.node().cluster();
     let status = if params.known { cluster.known_status() } else { cluster.status().await? };
+
     let members = status.members.into_iter().map(|member| {
         let program = status.programs.get(&member.member.node);
         MemberStatus {
@@ -56,6 +58,7 @@ pub(crate) async fn get_cluster(Asked { server, params, .. }: Asked<ClusterParam
             clock_ahead_ms: program.map(|program| program.clock_ahead_ms),
         }
     });
+
     let body = Cluster {
         cluster_id: status.cluster_id.map(cluster_id),
         node: status.node,
@@ -85,18 +88,19 @@ pub(super) fn cluster_id(id: u128) -> String {
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct InitCluster {
-    /// The voters of the new cluster, including the node that answers.
+    /// The voters of the new cluster, including the node that receives the request.
     members: Vec<Member>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct ClusterInitialized {
-    /// 32 hex digits.
+    /// The ID of the new cluster, as 32 hex digits.
     cluster_id: String,
     zxid: u64,
 }
 
-/// Initialises a new cluster with these voters. The node that answers must be one of them.
+/// Initialises a new cluster with the given voters. The node that receives the request must be one
+/// of them.
 #[utoipa::path(post, path = "/v1/cluster/init", tag = "cluster", request_body = InitCluster,
     responses((status = 200, description = "The cluster is initialised", body = ClusterInitialized)))]
 pub(crate) async fn init_cluster(server: HttpServer, Json(body): Json<InitCluster>) -> HttpResult {
@@ -106,19 +110,23 @@ pub(crate) async fn init_cluster(server: HttpServer, Json(body): Json<InitCluste
     initialized(&server, id)
 }
 
+/// Validates the initial voters of a new cluster and sorts them by node ID. This node must be one
+/// of them.
 pub(super) fn founders(
     server: &HttpServer,
     mut members: Vec<Member>,
 ) -> Result<Vec<Member>, ServiceError> {
     for (index, member) in members.iter().enumerate() {
-        check(member).map_err(|failed| failed.in_item(index))?;
+        check(member).map_err(|err| err.in_item(index))?;
     }
+
     let id = server.node().id();
     if !members.iter().any(|member| member.node == id) {
         return Err(ServiceError::bad_arguments(format!(
             "this is node {id}, which is not in the list of members: send the request to one of them"
         )));
     }
+
     members.sort_by_key(|member| member.node);
     if members.windows(2).any(|pair| pair[0].node == pair[1].node) {
         return Err(ServiceError::bad_arguments("two members have the same id (node)"));
@@ -133,13 +141,13 @@ pub(super) fn initialized(server: &HttpServer, id: ClusterId) -> HttpResult {
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct NodeName {
-    /// The id of the node.
+    /// The node ID.
     node: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct MemberDone {
-    /// The node that was changed.
+    /// The ID of the affected node.
     node: u64,
     zxid: u64,
 }
@@ -163,7 +171,7 @@ pub(crate) async fn add_learner(
     member_done(&server, node)
 }
 
-/// Changes addresses of a member. The member must answer at the new ones.
+/// Changes a member's addresses. The member must be reachable at the new addresses.
 #[utoipa::path(post, path = "/v1/cluster/addresses", tag = "cluster", request_body = NewAddresses,
     responses((status = 200, description = "The addresses are changed", body = MemberDone)))]
 pub(crate) async fn set_addresses(
@@ -177,7 +185,7 @@ pub(crate) async fn set_addresses(
     member_done(&server, node)
 }
 
-/// Makes a learner a voter after it has caught up.
+/// Promotes a learner to voter once it has caught up.
 #[utoipa::path(post, path = "/v1/cluster/promote", tag = "cluster", request_body = NodeName,
     responses((status = 200, description = "The node is a voter", body = MemberDone)))]
 pub(crate) async fn promote_node(server: HttpServer, Json(body): Json<NodeName>) -> HttpResult {
@@ -207,7 +215,7 @@ pub(crate) async fn transfer_leadership(
     member_done(&server, node)
 }
 
-/// Asks all nodes about themselves, and lists the problems of the cluster with their remedies.
+/// Runs diagnostics on all nodes, and lists the cluster's problems and how to fix them.
 #[utoipa::path(get, path = "/v1/cluster/checkup", tag = "cluster",
     responses((status = 200, description = "The problems, the most urgent first", body = Checkup)))]
 pub(crate) async fn get_checkup(server: HttpServer, caller: Caller) -> HttpResult {
@@ -218,69 +226,74 @@ pub(crate) async fn get_checkup(server: HttpServer, caller: Caller) -> HttpResul
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct NodesMetrics {
-    /// The members, sorted by id.
+    /// The members, sorted by node ID.
     nodes: Vec<NodeMetrics>,
     zxid: u64,
 }
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct NodeMetrics {
-    /// The id of the node.
+    /// The node ID.
     node: u64,
-    /// Why the node has not answered; null if it has.
+    /// The reason why the node did not respond, or null if it did.
     problem: Option<String>,
-    /// The version of its program.
+    /// The roost version that the node runs.
     version: Option<String>,
-    /// How far its wall clock is ahead of the clock of the node that answers this request, in ms.
+    /// How far the node's wall clock is ahead of the clock of the node serving this request, in ms.
     clock_ahead_ms: Option<i64>,
-    /// The share of the last minute in which its process stood still.
+    /// The percentage of the last minute during which the node's process was stalled.
     stalled_percent: Option<u64>,
-    /// Its metrics, by the names that `/metrics` has.
+    /// The node's metrics, with the same names as in `/metrics`.
     metrics: BTreeMap<String, f64>,
-    /// Whether it can be restarted now.
+    /// Whether the node can safely be restarted now.
     restart: NodeRestart,
 }
 
-/// What a restart of a node would do now.
+/// The impact of restarting a node now.
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct NodeRestart {
-    /// Whether the cluster continues to accept writes.
+    /// Whether the cluster would keep accepting writes.
     safe: bool,
-    /// How many voters remain, or what is in the way.
+    /// How many voters would remain, or why a restart is unsafe.
     why: String,
-    /// The number of connections of clients, which would continue at other nodes; null if the node does not answer.
+    /// The number of client connections that would move to other nodes, or null if the node does
+    /// not respond.
     clients: Option<u64>,
 }
 
 fn counts_clients(metric: &str) -> bool {
-    // These are the connections of ZooKeeper clients.
+    // `roost_lines` counts the connections of ZooKeeper clients.
     metric == "roost_lines" || metric.starts_with("roost_") && metric.ends_with("_connections")
 }
 
-/// Asks all nodes for their metrics.
+/// Collects the metrics of all nodes.
 #[utoipa::path(get, path = "/v1/cluster/nodes", tag = "cluster",
     responses((status = 200, description = "The metrics of all nodes", body = NodesMetrics)))]
 pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
     let (members, status) =
         futures::join!(server.node().monitoring().members(), server.node().cluster().status());
-    let facts = members.into_iter().map(|one| (one.node, one.answer.into_facts()));
+    let facts = members.into_iter().map(|member| (member.node, member.answer.into_facts()));
     let (facts, status) = (facts.collect::<Vec<_>>(), status?);
-    let answers = |node| facts.iter().any(|(id, answer)| *id == node && answer.is_ok());
+
+    let is_responsive = |node| facts.iter().any(|(id, answer)| *id == node && answer.is_ok());
     let voters = status.members.iter().filter(|member| member.voter);
     let voters: Vec<Voter> = voters
         .map(|member| {
             let node = member.member.node;
-            Voter { node, lag: member.lag, answers: answers(node) }
+            Voter { node, lag: member.lag, answers: is_responsive(node) }
         })
         .collect();
+
     let zxid = server.node().local().zxid();
     let nodes = facts.into_iter().map(|(node, answer)| {
-        let remaining = remaining(node, &voters, status.obstacle.as_deref());
-        let (safe, why) = remaining.map_or_else(|why| (false, why), |left| (true, left));
-        let restart = NodeRestart { safe, why, clients: None };
+        let restart = match remaining(node, &voters, status.obstacle.as_deref()) {
+            Ok(why) => NodeRestart { safe: true, why, clients: None },
+            Err(why) => NodeRestart { safe: false, why, clients: None },
+        };
+
         let mut body = NodeMetrics { node, restart, ..NodeMetrics::default() };
         match answer {
-            Err(why) => body.problem = Some(why),
+            Err(reason) => body.problem = Some(reason),
             Ok((facts, ahead_ms)) => {
                 let counts = facts.gauges.iter().filter(|(name, _)| counts_clients(name));
                 body.restart.clients = Some(counts.map(|(_, count)| count).sum::<f64>() as u64);
@@ -301,11 +314,12 @@ mod tests {
 
     #[test]
     fn a_member_needs_an_id_in_range_and_addresses_with_ports() {
-        let member = |node, peer: &str, http: &str| {
+        let validate = |node, peer: &str, http: &str| {
             check(&Member { node, peer_addr: peer.into(), http_addr: http.into(), zk_addr: None })
         };
-        assert!(member(255, "a:1", "[::1]:65535").is_ok());
-        for (node, peer, http, word) in [
+        assert!(validate(255, "a:1", "[::1]:65535").is_ok());
+
+        for (node, peer, http, expected) in [
             (0, "a:1", "b:1", "node is 0"),
             (256, "a:1", "b:1", "node is 256"),
             (1, "a", "b:1", "peer_addr"),
@@ -313,8 +327,8 @@ mod tests {
             (1, "a:1", "b:0", "http_addr"),
             (1, "a:1", "b:65536", "http_addr"),
         ] {
-            let failed = member(node, peer, http).unwrap_err();
-            assert!(failed.parts().1.message.contains(word), "{}", failed.parts().1.message);
+            let err = validate(node, peer, http).unwrap_err();
+            assert!(err.parts().1.message.contains(expected), "{}", err.parts().1.message);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Translates values of the tree to the JSON types of the HTTP interface and back ([`crate::api`]).
+//! Conversions between the tree's values and the JSON types of the HTTP API ([`crate::api`]).
 
 use std::borrow::Cow;
 
@@ -12,7 +12,8 @@ use crate::identity::check_subject;
 use crate::limits::{ACL_RULES_MAX, DATA_BYTES_MAX, TTL_MS_MAX};
 use crate::types::{Acl, AclId, Code, CreateMode, Data, Error, Op, Perms, ZnodePath, parse_acl};
 
-/// Data as JSON answers have them: as text if they are UTF-8, otherwise as base64. Null data have no encoding.
+/// Znode data as it appears in a JSON response: a plain string if it is valid UTF-8, otherwise
+/// base64. Null data has no encoding.
 #[derive(Debug, Serialize)]
 pub(crate) struct Text<'a> {
     pub(crate) data: Option<Cow<'a, str>>,
@@ -33,21 +34,24 @@ impl<'a> Text<'a> {
     }
 }
 
+/// Decodes the data in a request, and checks its size.
 pub(crate) fn data_in(
     data: Option<String>,
     encoding: Encoding,
 ) -> Result<Option<Data>, ServiceError> {
     let Some(text) = data else { return Ok(None) };
+
     let decoded;
     let bytes = match encoding {
         Encoding::Utf8 => text.as_bytes(),
         Encoding::Base64 => {
-            let refuse =
-                |why| ServiceError::bad_arguments(format!("the data are not base64: {why}"));
-            decoded = BASE64_STANDARD.decode(&text).map_err(refuse)?;
+            let invalid =
+                |err| ServiceError::bad_arguments(format!("the data are not base64: {err}"));
+            decoded = BASE64_STANDARD.decode(&text).map_err(invalid)?;
             &decoded
         }
     };
+
     if bytes.len() > DATA_BYTES_MAX {
         let limit = DATA_BYTES_MAX as u64;
         return Err(Error::TooLarge { what: "the data, in bytes,", limit }.into());
@@ -55,7 +59,7 @@ pub(crate) fn data_in(
     Ok(Some(Data::new(bytes)))
 }
 
-/// The options of a request to create a znode.
+/// The options of a create request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Creation {
     pub(crate) mode: Mode,
@@ -66,17 +70,19 @@ pub(crate) struct Creation {
 }
 
 impl Creation {
+    /// Validates the options and maps them to the tree's create mode.
     fn mode(self) -> Result<CreateMode, ServiceError> {
-        let refuse = |why: String| Err(ServiceError::bad_arguments(why));
+        let reject = |message: String| Err(ServiceError::bad_arguments(message));
         if self.ttl_ms.is_some() != (self.mode == Mode::Ttl) {
-            return refuse("the mode ttl needs ttl_ms, and no other mode takes it".to_owned());
+            return reject("the mode ttl needs ttl_ms, and no other mode takes it".to_owned());
         }
         let ttl_ms = in_range("ttl_ms", self.ttl_ms.unwrap_or(TTL_MS_MAX), 1..=TTL_MS_MAX)?;
         if self.mode == Mode::Ephemeral && !self.session {
-            return refuse(
+            return reject(
                 "an ephemeral znode needs a session: open one with POST /v1/sessions, and send its token as Roost-Session".to_owned(),
             );
         }
+
         Ok(match (self.mode, self.sequential) {
             (Mode::Persistent, false) => CreateMode::Persistent,
             (Mode::Persistent, true) => CreateMode::PersistentSequential,
@@ -84,13 +90,14 @@ impl Creation {
             (Mode::Ephemeral, true) => CreateMode::EphemeralSequential,
             (Mode::Container, false) => CreateMode::Container,
             (Mode::Container, true) => {
-                return refuse("a container cannot be sequential".to_owned());
+                return reject("a container cannot be sequential".to_owned());
             }
             (Mode::Ttl, false) => CreateMode::Ttl(ttl_ms),
             (Mode::Ttl, true) => CreateMode::TtlSequential(ttl_ms),
         })
     }
 
+    /// Builds the op that creates the znode at `path`.
     pub(crate) fn op(
         self,
         path: &str,
@@ -111,7 +118,8 @@ impl Creation {
     }
 }
 
-/// Returns an access control list as JSON answers have it. An empty list allows everything to everyone, and the answer says so.
+/// Converts an ACL to its JSON form. An empty ACL allows everyone everything, so it is returned as
+/// a rule that says so.
 pub fn acl_out(acl: &[Acl]) -> Vec<AclRule> {
     let rule = |Acl { perms, id: AclId { scheme, id } }: &Acl| AclRule {
         perms: perms.letters(),
@@ -124,6 +132,7 @@ pub fn acl_out(acl: &[Acl]) -> Vec<AclRule> {
     }
 }
 
+/// Converts an ACL from its JSON form, and validates it.
 pub(crate) fn acl_in(rules: Vec<AclRule>) -> Result<Vec<Acl>, ServiceError> {
     let rule = |AclRule { perms, scheme, id }| {
         let perms = Perms::parse(&perms).map_err(|letter| {
@@ -134,26 +143,31 @@ pub(crate) fn acl_in(rules: Vec<AclRule>) -> Result<Vec<Acl>, ServiceError> {
     checked_acl(rules.into_iter().map(rule).collect())
 }
 
-/// Returns the access control list of a query parameter, which has the format of zkCli.
+/// Parses and validates an ACL in zkCli's format, as used in query parameters.
 pub(crate) fn acl_from_text(text: &str) -> Result<Vec<Acl>, ServiceError> {
     checked_acl(parse_acl(text))
 }
 
-/// Refuses an empty list: some readers would expect that it allows nothing, but the tree takes it as open to everyone. Refuses rules for
-/// certificates that cannot exist, too, which would permit nobody anything.
+/// Validates a parsed ACL, and maps any error to `InvalidAcl`.
+///
+/// An empty list is rejected: a user might expect it to deny everything, but the tree treats it as
+/// open to everyone. Rules with an impossible certificate subject are rejected too, because they
+/// would never match.
 fn checked_acl(acl: Result<Vec<Acl>, String>) -> Result<Vec<Acl>, ServiceError> {
-    let check = |acl: &Vec<Acl>| {
-        let count = acl.len();
-        if !(1..=ACL_RULES_MAX).contains(&count) {
-            return Err(format!(
-                "the access control list has {count} rules: it must have 1 to {ACL_RULES_MAX}"
-            ));
-        }
-        let mut subjects = acl.iter().map(|rule| &rule.id).filter(|id| id.scheme == "x509");
-        subjects.try_for_each(|subject| check_subject(&subject.id))
-    };
-    let checked = acl.and_then(|acl| check(&acl).map(|()| acl));
-    checked.map_err(|why| ServiceError::because(Code::InvalidAcl, why))
+    let invalid = |reason: String| ServiceError::because(Code::InvalidAcl, reason);
+    let acl = acl.map_err(invalid)?;
+
+    let count = acl.len();
+    if !(1..=ACL_RULES_MAX).contains(&count) {
+        return Err(invalid(format!(
+            "the access control list has {count} rules: it must have 1 to {ACL_RULES_MAX}"
+        )));
+    }
+
+    for rule in acl.iter().filter(|rule| rule.id.scheme == "x509") {
+        check_subject(&rule.id.id).map_err(invalid)?;
+    }
+    Ok(acl)
 }
 
 #[cfg(test)]
@@ -169,30 +183,33 @@ mod tests {
             (None, None, None),
         ] {
             let data_in_tree = bytes.map(Data::new);
-            let Text { data: text, encoding: how } = Text::of(data_in_tree.as_ref());
-            assert_eq!((text.as_deref(), how), (data, encoding));
-            let back = data_in(text.map(Cow::into_owned), how.unwrap_or_default()).unwrap();
-            assert_eq!(back, data_in_tree, "what is read can be written back");
+            let Text { data: text, encoding: text_encoding } = Text::of(data_in_tree.as_ref());
+            assert_eq!((text.as_deref(), text_encoding), (data, encoding));
+
+            let decoded =
+                data_in(text.map(Cow::into_owned), text_encoding.unwrap_or_default()).unwrap();
+            assert_eq!(decoded, data_in_tree, "what is read can be written back");
         }
     }
 
     #[test]
-    fn data_that_is_not_base64_or_too_large_is_refused() {
-        let failed = data_in(Some("a".to_owned()), Encoding::Base64).unwrap_err();
-        assert_eq!(failed.parts().1.code, "bad_arguments");
-        let failed = data_in(Some("x".repeat(DATA_BYTES_MAX + 1)), Encoding::Utf8).unwrap_err();
-        assert_eq!(failed.parts().0, 413);
+    fn data_that_is_not_base64_or_too_large_is_rejected() {
+        let err = data_in(Some("a".to_owned()), Encoding::Base64).unwrap_err();
+        assert_eq!(err.parts().1.code, "bad_arguments");
+        let err = data_in(Some("x".repeat(DATA_BYTES_MAX + 1)), Encoding::Utf8).unwrap_err();
+        assert_eq!(err.parts().0, 413);
         assert!(data_in(Some("x".repeat(DATA_BYTES_MAX)), Encoding::Utf8).is_ok());
     }
 
     #[test]
-    fn an_access_control_list_survives_its_json() {
+    fn acl_round_trips_through_json() {
         let rules = vec![
             AclRule { perms: "cdrwa".into(), scheme: "world".into(), id: "anyone".into() },
             AclRule { perms: "rw".into(), scheme: "ip".into(), id: "10.0.0.0/8".into() },
         ];
         assert_eq!(acl_out(&acl_in(rules.clone()).unwrap()), rules);
         assert_eq!(acl_out(&[]), rules[..1]);
+
         let unknown = AclRule { perms: "rx".into(), scheme: "world".into(), id: "anyone".into() };
         let nobody = AclRule { perms: "r".into(), scheme: "x509".into(), id: "ann".into() };
         assert!(acl_from_text("x509:ann:r").is_err() && acl_from_text("x509:CN=ann:r").is_ok());
@@ -203,21 +220,24 @@ mod tests {
     }
 
     #[test]
-    fn a_creation_becomes_the_op_that_it_asks_for() {
+    fn create_options_map_to_ops() {
         let op = |creation: Creation, path| match creation.op(path, None, Vec::new()) {
             Ok(Op::Create { parent, name, mode, .. }) => Ok((parent.to_string(), name, mode)),
             Ok(_) => unreachable!("a creation makes a create"),
-            Err(failed) => Err(failed.parts().1.code),
+            Err(err) => Err(err.parts().1.code),
         };
         let plain = Creation::default();
         let session = Creation { mode: Mode::Ephemeral, session: true, ..plain };
         let ttl = Creation { mode: Mode::Ttl, ttl_ms: Some(5), ..plain };
-        let made = |parent: &str, name: &str, mode| Ok((parent.to_owned(), name.to_owned(), mode));
-        assert_eq!(op(plain, "/a/b"), made("/a", "b", CreateMode::Persistent));
-        assert_eq!(op(session, "/a"), made("/", "a", CreateMode::Ephemeral));
+        let created =
+            |parent: &str, name: &str, mode| Ok((parent.to_owned(), name.to_owned(), mode));
+
+        assert_eq!(op(plain, "/a/b"), created("/a", "b", CreateMode::Persistent));
+        assert_eq!(op(session, "/a"), created("/", "a", CreateMode::Ephemeral));
         let sequential = Creation { sequential: true, ..ttl };
-        assert_eq!(op(sequential, "/q/"), made("/q", "", CreateMode::TtlSequential(5)));
+        assert_eq!(op(sequential, "/q/"), created("/q", "", CreateMode::TtlSequential(5)));
         assert_eq!(op(plain, "/"), Err("node_exists"));
+
         for bad in [
             Creation { session: false, ..session },
             Creation { ttl_ms: None, ..ttl },

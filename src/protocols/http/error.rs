@@ -14,58 +14,65 @@ use crate::types::{Code, Error, Failure, ZnodePath};
 
 pub(crate) use crate::services::ServiceError;
 
-/// The answer to a request that failed.
+/// The body of an error response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = Error)]
 pub(crate) struct ErrorBody {
-    /// The stable name of the reason. docs/ERRORS.md lists all codes.
+    /// A stable, machine-readable error code. `docs/ERRORS.md` lists all codes.
     #[schema(value_type = String, example = "no_node")]
     pub(crate) code: &'static str,
-    /// The reason in one sentence.
+    /// A one-sentence explanation.
     #[schema(value_type = String)]
     pub(crate) message: Cow<'static, str>,
-    /// ZooKeeper's number for the code, if there is one.
+    /// The equivalent ZooKeeper error code, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) zk_code: Option<i32>,
-    /// When to retry, in ms from now. Left out if a retry cannot help.
+    /// How long to wait before retrying, in ms. Omitted if retrying cannot help.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_after_ms: Option<u64>,
-    /// The policy that forbids the request and, after a slash, its rule.
+    /// The rule that denied the request, as `policy/rule`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rule: Option<String>,
-    /// The index of the op in a multi, or of the item in a batch, from 0.
+    /// The zero-based index of the failed op in a multi, or of the failed item in a batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) multi_index: Option<u32>,
 }
 
-/// How clients can authenticate (RFC 7617).
+/// The `WWW-Authenticate` challenge for Basic authentication (RFC 7617).
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"roost\", charset=\"UTF-8\"");
 
 const TOKEN_CHALLENGE: HeaderValue = HeaderValue::from_static("Bearer realm=\"roost\"");
 const WRONG_TOKEN: HeaderValue =
     HeaderValue::from_static("Bearer realm=\"roost\", error=\"invalid_token\"");
 
-/// Marks the refusal of something that another client may do.
+/// A response extension that marks a denial which other credentials could overcome.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Unpermitted;
 
-/// Returns the only way in which a client can log in, for one that has sent a token, and for a script of a web page that asks for the login
-/// itself: after `Basic`, the browser would open a window of its own.
+/// Returns the Bearer challenge if it should be the only one offered. That applies to a client that
+/// sent a token, and to a script in a web page that prompts for credentials itself: a `Basic`
+/// challenge would make the browser open its own dialog.
 pub(crate) fn only_challenge(headers: &HeaderMap) -> Option<HeaderValue> {
     let scheme = headers.get(header::AUTHORIZATION).and_then(|value| value.as_bytes().get(..7));
     let has_token = scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer "));
     let is_script = headers.contains_key("x-requested-with");
-    is_script.then_some(TOKEN_CHALLENGE).or(has_token.then_some(WRONG_TOKEN))
+
+    if is_script {
+        Some(TOKEN_CHALLENGE)
+    } else if has_token {
+        Some(WRONG_TOKEN)
+    } else {
+        None
+    }
 }
 
-/// When a client should retry if the node cannot say it more precisely, ms.
+/// The default retry delay in ms, used when the node has no better estimate.
 const RETRY_AFTER_MS: u64 = 200;
 
 pub(crate) fn not_found(path: &str) -> Response {
     let path: String = path.chars().take(200).collect();
-    let slash = if path.ends_with('/') { "leave out the / at its end, or see" } else { "see" };
-    let message =
-        format!("there is no route {path}: {slash} /openapi.json, which lists all routes");
+    let hint = if path.ends_with('/') { "leave out the / at its end, or see" } else { "see" };
+    let message = format!("there is no route {path}: {hint} /openapi.json, which lists all routes");
     answer::json(StatusCode::NOT_FOUND, &ErrorBody::new("not_found", message))
 }
 
@@ -77,27 +84,31 @@ pub(crate) fn method_not_allowed() -> Response {
 }
 
 impl ServiceError {
-    /// Returns the answer to a write that may only create this znode (`If-None-Match: *`), if the znode exists.
+    /// Converts `NodeExists` into the failed precondition of a create-only write
+    /// (`If-None-Match: *`). Other errors are returned unchanged.
     pub(crate) fn unless_new(self, path: &ZnodePath) -> ServiceError {
         if !self.is(Code::NodeExists) {
             return self;
         }
-        let why = format!("{path} exists, and If-None-Match: * allows only to create it");
-        let failed = ServiceError::because(Code::BadVersion, why);
+
+        let message = format!("{path} exists, and If-None-Match: * allows only to create it");
+        let err = ServiceError::because(Code::BadVersion, message);
         match self.reason().zxid {
-            Some(zxid) => failed.at(zxid),
-            None => failed,
+            Some(zxid) => err.at(zxid),
+            None => err,
         }
     }
 }
 
-/// Returns a function that settles the refusal of a write. With `is_new`, the write may only create this znode.
+/// Returns the callback that turns a rejected write into its final error, or into `None` if the
+/// write should be planned again. `create_only` means that the write must not replace an existing
+/// znode at `path`.
 pub(crate) fn settle(
-    is_new: bool,
+    create_only: bool,
     path: &ZnodePath,
 ) -> impl Fn(&Failure, &Tree) -> Option<ServiceError> + '_ {
     move |failure, tree| match failure.code {
-        Code::NodeExists if is_new && tree.get(path.as_str()).is_some() => {
+        Code::NodeExists if create_only && tree.get(path.as_str()).is_some() => {
             Some(ServiceError::code(Code::NodeExists).unless_new(path))
         }
         _ => write::settle_put(failure, tree),
@@ -126,7 +137,7 @@ fn status_of(code: Code) -> StatusCode {
         | Code::InvalidAcl
         | Code::NoChildrenForEphemerals => StatusCode::BAD_REQUEST,
         Code::AuthFailed => StatusCode::UNAUTHORIZED,
-        // A quota refuses a retry, too.
+        // Not 429, because a retry would exceed the quota as well.
         Code::NoAuth | Code::QuotaExceeded => StatusCode::FORBIDDEN,
         Code::NoNode => StatusCode::NOT_FOUND,
         Code::NodeExists | Code::NotEmpty | Code::SessionMoved => StatusCode::CONFLICT,
@@ -143,7 +154,7 @@ fn status_of_error(error: &Error) -> StatusCode {
         }
         Error::Refused(_) => StatusCode::CONFLICT,
         Error::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-        // The others are refusals, which have a code.
+        // These are converted to a `Code`, which determines their status.
         Error::Invalid { .. } | Error::Forbidden { .. } | Error::NotPermitted { .. } => {
             StatusCode::BAD_REQUEST
         }
@@ -151,15 +162,16 @@ fn status_of_error(error: &Error) -> StatusCode {
     }
 }
 
-/// Returns all codes of failed requests for the manual.
+/// Returns every error code of the HTTP API, for the manual.
 pub fn codes() -> Vec<ErrorCode> {
-    let of = |status, name, number, meaning| ErrorCode { status, name, number, meaning };
-    let of_the_tree = Code::ALL.map(|code| {
-        of(status_of(code).as_u16(), code.name(), Some(code.number()), code.to_string())
+    let entry = |status, name, number, meaning| ErrorCode { status, name, number, meaning };
+    let tree_codes = Code::ALL.map(|code| {
+        entry(status_of(code).as_u16(), code.name(), Some(code.number()), code.to_string())
     });
-    let limit = "a limit of the node is reached, and nothing was done: the message names it";
-    let of_the_node = [
-        (Error::Busy { what: "", retry_after_ms: 0 }, limit.to_owned()),
+
+    let busy_meaning = "a limit of the node is reached, and nothing was done: the message names it";
+    let node_codes = [
+        (Error::Busy { what: "", retry_after_ms: 0 }, busy_meaning.to_owned()),
         (Error::NoLeader, Error::NoLeader.to_string()),
         (Error::Timeout(""), "a read took too long: retry".to_owned()),
         (Error::NotInitialized, Error::NotInitialized.to_string()),
@@ -169,33 +181,39 @@ pub fn codes() -> Vec<ErrorCode> {
         (Error::OutcomeUnknown, Error::OutcomeUnknown.to_string()),
         (Error::Io(String::new()), "the store of the node failed: see its log".to_owned()),
     ];
-    let of_the_node = of_the_node
-        .map(|(error, meaning)| of(status_of_error(&error).as_u16(), error.name(), None, meaning));
-    let of_http = [
+    let node_codes = node_codes.map(|(error, meaning)| {
+        entry(status_of_error(&error).as_u16(), error.name(), None, meaning)
+    });
+
+    let http_codes = [
         (400, "bad_request", "the request cannot be read: the message says what and where"),
         (404, "not_found", "there is no such route"),
         (405, "method_not_allowed", "the header `Allow` lists the methods of this URL"),
         (503, "not_ready", "only `/readyz`: the message has the reason"),
     ];
-    let of_http = of_http.map(|(status, name, meaning)| of(status, name, None, meaning.to_owned()));
-    of_the_tree.into_iter().chain(of_the_node).chain(of_http).collect()
+    let http_codes =
+        http_codes.map(|(status, name, meaning)| entry(status, name, None, meaning.to_owned()));
+
+    tree_codes.into_iter().chain(node_codes).chain(http_codes).collect()
 }
 
-fn answer_to(failed: ServiceError) -> (StatusCode, ErrorBody) {
+fn answer_to(err: ServiceError) -> (StatusCode, ErrorBody) {
     let ErrorDetails { cause, name: code, message, rule, multi_index, retry_after_ms, .. } =
-        failed.into_reason();
+        err.into_reason();
     let status = match &cause {
-        // A quota refuses a retry, too, but sessions end.
+        // Most quotas also reject a retry, but this one frees up as sessions end.
         Ok(Code::QuotaExceeded) if retry_after_ms.is_some() => StatusCode::TOO_MANY_REQUESTS,
-        Ok(refusal) => status_of(*refusal),
+        Ok(tree_code) => status_of(*tree_code),
         Err(error) => status_of_error(error),
     };
-    // The refusal of a request that cannot be read has a name of its own, and no number.
-    let refusal = cause.ok().filter(|refusal| refusal.name() == code);
-    let zk_code = refusal.map(Code::number);
-    let is_pressed =
+
+    // A malformed request has its own error name, and no ZooKeeper code.
+    let tree_code = cause.ok().filter(|tree_code| tree_code.name() == code);
+    let zk_code = tree_code.map(Code::number);
+
+    let is_transient =
         matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-    let retry_after_ms = retry_after_ms.or(is_pressed.then_some(RETRY_AFTER_MS));
+    let retry_after_ms = retry_after_ms.or(is_transient.then_some(RETRY_AFTER_MS));
     (status, ErrorBody { code, message, zk_code, retry_after_ms, rule, multi_index })
 }
 
@@ -204,8 +222,9 @@ impl IntoResponse for ServiceError {
         let zxid = self.reason().zxid;
         let (status, body) = answer_to(self);
         let mut response = answer::json(status, &body);
+
         if let Some(ms) = body.retry_after_ms {
-            // The header has whole seconds only; rounding down would invite clients too early.
+            // `Retry-After` is in whole seconds. Round up, so that clients do not retry too early.
             response
                 .headers_mut()
                 .insert(header::RETRY_AFTER, HeaderValue::from(ms.div_ceil(1000)));
@@ -220,6 +239,7 @@ impl IntoResponse for ServiceError {
         if let Some(zxid) = zxid {
             response.headers_mut().insert(ZXID, HeaderValue::from(zxid.0));
         }
+
         response
     }
 }
@@ -262,10 +282,10 @@ mod tests {
         ] {
             for code in codes {
                 assert!(super::codes().iter().any(|known| known.name == code.name()), "{code:?}");
-                let failed = ServiceError::code(*code);
-                let (got, body) = failed.parts();
+                let err = ServiceError::code(*code);
+                let (actual_status, body) = err.parts();
                 assert_eq!(
-                    (got, body.code, body.zk_code),
+                    (actual_status, body.code, body.zk_code),
                     (status, code.name(), Some(code.number()))
                 );
             }
@@ -286,25 +306,25 @@ mod tests {
             (413, Error::TooLarge { what: "the data", limit: 1 }),
         ] {
             let name = error.name();
-            let failed = ServiceError::from(error);
-            let (got, body) = failed.parts();
-            assert_eq!((got, body.code, body.zk_code), (status, name, None));
+            let err = ServiceError::from(error);
+            let (actual_status, body) = err.parts();
+            assert_eq!((actual_status, body.code, body.zk_code), (status, name, None));
         }
     }
 
     #[test]
-    fn a_malformed_request_and_a_node_that_is_not_ready_have_names_of_their_own() {
-        for (status, name, failed) in [
+    fn bad_request_and_not_ready_have_their_own_codes() {
+        for (status, name, err) in [
             (400, "bad_request", ServiceError::bad_request("this is no JSON")),
             (503, "not_ready", ServiceError::not_ready("there is no leader".to_owned())),
         ] {
-            let (got, body) = failed.parts();
-            assert_eq!((got, body.code, body.zk_code), (status, name, None));
+            let (actual_status, body) = err.parts();
+            assert_eq!((actual_status, body.code, body.zk_code), (status, name, None));
         }
     }
 
     #[test]
-    fn a_full_node_says_when_to_come_back_rounded_up_to_whole_seconds() {
+    fn retry_after_is_rounded_up_to_whole_seconds() {
         for (error, seconds) in [
             (Error::Busy { what: "x", retry_after_ms: 50 }, Some("1")),
             (Error::Busy { what: "x", retry_after_ms: 1001 }, Some("2")),
@@ -315,6 +335,7 @@ mod tests {
             let header = response.headers().get("retry-after").map(|value| value.to_str().unwrap());
             assert_eq!(header, seconds);
         }
+
         let quota = ServiceError::code(Code::QuotaExceeded);
         assert!(!quota.clone().into_response().headers().contains_key("retry-after"));
         let full = quota.full().into_response();
@@ -322,23 +343,24 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_is_not_authenticated_learns_how_to_be() {
+    fn only_authentication_failures_carry_challenges() {
         let response = ServiceError::code(Code::AuthFailed).into_response();
         let schemes = response.headers().get_all("www-authenticate").into_iter();
-        let schemes = schemes.map(|it| it.to_str().unwrap().split(' ').next().unwrap());
+        let schemes = schemes.map(|value| value.to_str().unwrap().split(' ').next().unwrap());
         assert_eq!(schemes.collect::<Vec<_>>(), ["Basic", "Bearer"]);
+
         let response = ServiceError::code(Code::NoAuth).into_response();
         assert!(!response.headers().contains_key("www-authenticate"));
     }
 
     #[test]
-    fn a_refused_multi_names_the_op_and_the_zxid() {
+    fn a_rejected_multi_reports_the_op_and_the_zxid() {
         let failure = Failure { code: Code::NoNode, multi_index: Some(2) };
-        let failed = ServiceError::refused(&failure, Zxid(9));
+        let err = ServiceError::refused(&failure, Zxid(9));
         assert_eq!(
-            serde_json::to_string(&failed.parts().1).unwrap(),
+            serde_json::to_string(&err.parts().1).unwrap(),
             r#"{"code":"no_node","message":"no such znode","zk_code":-101,"multi_index":2}"#
         );
-        assert_eq!(failed.into_response().headers()["roost-zxid"], "9");
+        assert_eq!(err.into_response().headers()["roost-zxid"], "9");
     }
 }

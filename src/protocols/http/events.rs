@@ -1,4 +1,5 @@
-//! Streams of events: their text, signs of life, and answers that browsers can use.
+//! Server-sent events: encoding, keep-alive comments, and error responses that a browser's
+//! `EventSource` can recover from.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -19,9 +20,9 @@ use crate::node::ResetReason;
 use crate::types::Zxid;
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
-/// Sent while there are no events. Clients skip it.
+/// An empty SSE comment, sent as a keep-alive while there are no events. Clients ignore it.
 const COMMENT: &[u8] = b":\n\n";
-/// How long a client should wait before it reconnects, ms.
+/// How long a client should wait before reconnecting, in ms.
 const RETRY_MS: u64 = 500;
 
 pub(crate) fn put(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
@@ -38,16 +39,18 @@ pub(crate) fn write_event(out: &mut Vec<u8>, name: &str, data: &impl Serialize) 
     out.extend_from_slice(b"\n\n");
 }
 
+/// Returns the `retry` field, which sets the client's reconnection delay.
 pub(crate) fn retry() -> Vec<u8> {
     format!("retry: {RETRY_MS}\n\n").into_bytes()
 }
 
+/// Writes a `progress` event, whose ID lets the client resume after `upto`.
 pub(crate) fn write_progress(out: &mut Vec<u8>, upto: Zxid) {
     put(out, format_args!("id: {upto}\nevent: progress\ndata: {{\"zxid\":{upto}}}\n\n"));
 }
 
-/// Writes that changes were skipped, so a snapshot follows. The event has no id: if the connection breaks before the snapshot, the client
-/// must not resume after it.
+/// Writes a `reset` event: changes were skipped, and a snapshot follows. The event has no ID,
+/// because the client must not resume from it if the connection breaks before the snapshot arrives.
 pub(crate) fn write_reset(out: &mut Vec<u8>, zxid: Zxid, reason: ResetReason) {
     let reason = match reason {
         ResetReason::TooOld => "too_old",
@@ -58,56 +61,64 @@ pub(crate) fn write_reset(out: &mut Vec<u8>, zxid: Zxid, reason: ResetReason) {
 }
 
 pub(crate) trait EventSource: Send + 'static {
-    /// Waits for the next events and appends them. Returns whether more can follow. Cancelling the wait loses nothing.
+    /// Waits for the next events and appends them to `out`. Returns `false` if the stream is
+    /// finished. Must be cancel safe.
     fn write(&mut self, out: &mut Vec<u8>) -> impl Future<Output = bool> + Send;
 }
 
-/// Returns a response with this beginning and the events of a source. It ends behind an event when `stop` is cancelled. The source is
-/// asked for more when the client has read the last piece.
+/// Builds a response that streams `preamble`, then the events of `source`. The source is polled
+/// only after the client has read the previous chunk. When `stop` is cancelled, the stream ends at
+/// the next event boundary.
 pub(crate) fn events_of(
-    begun: Vec<u8>,
+    preamble: Vec<u8>,
     source: impl EventSource,
     stop: CancellationToken,
 ) -> Response {
-    let pieces = stream::unfold(Some(source), async |source| {
+    let chunks = stream::unfold(Some(source), async |source| {
         let (mut source, mut out) = (source?, Vec::new());
         let has_more = source.write(&mut out).await;
         Some((out, has_more.then_some(source)))
     });
-    event_stream(begun, pieces.boxed(), stop)
+    event_stream(preamble, chunks.boxed(), stop)
 }
 
-/// Returns a response whose body is a stream of events. Its pieces end with an event, except within a long one.
+/// Builds an SSE response from `preamble` and `chunks`, and inserts keep-alives while the stream is
+/// idle. Chunks end at an event boundary, unless a large event is split across several of them.
 fn event_stream(
-    begun: Vec<u8>,
-    pieces: BoxStream<'static, Vec<u8>>,
+    preamble: Vec<u8>,
+    chunks: BoxStream<'static, Vec<u8>>,
     stop: CancellationToken,
 ) -> Response {
-    let all = (begun, pieces, stop, true);
-    let pieces = stream::unfold(all, async |(mut out, mut pieces, stop, is_whole)| {
-        let silence = sleep(Duration::from_millis(STREAM_SIGN_MS_MAX));
-        tokio::pin!(silence);
+    let state = (preamble, chunks, stop, true);
+    let chunks = stream::unfold(state, async |(mut out, mut chunks, stop, at_boundary)| {
+        let idle_timer = sleep(Duration::from_millis(STREAM_SIGN_MS_MAX));
+        tokio::pin!(idle_timer);
+
+        // Never stop or send a keep-alive in the middle of an event.
         while out.is_empty() {
             out = tokio::select! {
                 biased;
-                () = stop.cancelled(), if is_whole => return None,
-                piece = pieces.next() => piece?,
-                () = &mut silence, if is_whole => COMMENT.to_vec(),
+                () = stop.cancelled(), if at_boundary => return None,
+                chunk = chunks.next() => chunk?,
+                () = &mut idle_timer, if at_boundary => COMMENT.to_vec(),
             };
         }
-        let is_whole = out.ends_with(b"\n\n");
-        Some((Ok::<_, Infallible>(Bytes::from(out)), (Vec::new(), pieces, stop, is_whole)))
+
+        let at_boundary = out.ends_with(b"\n\n");
+        Some((Ok::<_, Infallible>(Bytes::from(out)), (Vec::new(), chunks, stop, at_boundary)))
     });
-    let mut response = answer::with_type(EVENT_STREAM, Body::from_stream(pieces));
+
+    let mut response = answer::with_type(EVENT_STREAM, Body::from_stream(chunks));
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    // Otherwise proxies such as nginx would buffer the events.
+    // Stop proxies such as nginx from buffering the events.
     headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
-/// Returns whether a request comes from an `EventSource`, the client of browsers. It accepts only events, and forbids caches to answer
-/// (WHATWG HTML, 9.2; Fetch, 4.5). Other clients of event streams do not do both.
+/// Returns whether a request comes from a browser's `EventSource`, which accepts only
+/// `text/event-stream` and also bypasses caches (WHATWG HTML, 9.2; Fetch, 4.5). Other SSE clients
+/// do not do both.
 pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
     let is_no_cache = |value: &HeaderValue| {
         value.to_str().is_ok_and(|text| text.to_ascii_lowercase().contains("no-cache"))
@@ -117,20 +128,24 @@ pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
         && headers.get(header::CACHE_CONTROL).is_some_and(is_no_cache)
 }
 
-/// Turns a temporary refusal into a stream that ends at once. An `EventSource` gives up for good at any status but 200, but it repeats a
-/// request whose answer has ended.
-pub(crate) async fn postponed(refusal: Response) -> Response {
-    let status = refusal.status();
+/// Turns a transient error response into an event stream that ends immediately. An `EventSource`
+/// gives up permanently on any status other than 200, but it reconnects when a stream ends. Other
+/// responses are returned unchanged.
+pub(crate) async fn postponed(response: Response) -> Response {
+    let status = response.status();
     if status != StatusCode::TOO_MANY_REQUESTS && !status.is_server_error() {
-        return refusal;
+        return response;
     }
-    let after_s = refusal.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
-    let after_s: u64 = after_s.and_then(|text| text.parse().ok()).unwrap_or(1);
-    // The answer to a failed request is one line of JSON.
-    let why = to_bytes(refusal.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
+
+    let retry_after_s =
+        response.headers().get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
+    let retry_after_s: u64 = retry_after_s.and_then(|text| text.parse().ok()).unwrap_or(1);
+    // An error body is a single line of JSON, so it fits in one `data` field.
+    let error_json = to_bytes(response.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
+
     let mut text = Vec::new();
-    put(&mut text, format_args!("retry: {}\nevent: problem\ndata: ", after_s * 1_000));
-    text.extend_from_slice(&why);
+    put(&mut text, format_args!("retry: {}\nevent: problem\ndata: ", retry_after_s * 1_000));
+    text.extend_from_slice(&error_json);
     text.extend_from_slice(b"\n\n");
     event_stream(text, stream::empty().boxed(), CancellationToken::new())
 }
@@ -144,49 +159,52 @@ mod tests {
     use crate::types::{Code, Error};
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_stream_gives_signs_of_life_but_none_within_an_event() {
-        let pieces = stream::unfold(0, |at| async move {
-            let (wait_s, piece) = [(25, "data: 1\n\n"), (0, "data: "), (25, "2\n\n")].get(at)?;
+    async fn idle_stream_sends_keep_alives_only_between_events() {
+        let chunks = stream::unfold(0, |index| async move {
+            let (wait_s, chunk) = [(25, "data: 1\n\n"), (0, "data: "), (25, "2\n\n")].get(index)?;
             tokio::time::sleep(Duration::from_secs(*wait_s)).await;
-            Some((piece.as_bytes().to_vec(), at + 1))
+            Some((chunk.as_bytes().to_vec(), index + 1))
         });
-        let response = event_stream(Vec::new(), pieces.boxed(), CancellationToken::new());
-        let whole = to_bytes(response.into_body(), 1_000).await.unwrap();
-        assert_eq!(whole, ":\n\n:\n\ndata: 1\n\ndata: 2\n\n".as_bytes());
+        let response = event_stream(Vec::new(), chunks.boxed(), CancellationToken::new());
+        let body = to_bytes(response.into_body(), 1_000).await.unwrap();
+        assert_eq!(body, ":\n\n:\n\ndata: 1\n\ndata: 2\n\n".as_bytes());
     }
 
     #[tokio::test]
-    async fn a_browser_can_repeat_what_was_refused_for_a_while_only() {
+    async fn browsers_retry_only_transient_errors() {
         let busy = Error::Busy { what: "the node", retry_after_ms: 2_500 };
-        let told = postponed(ServiceError::from(busy).into_response()).await;
+        let response = postponed(ServiceError::from(busy).into_response()).await;
         assert_eq!(
-            (told.status(), &told.headers()["content-type"]),
+            (response.status(), &response.headers()["content-type"]),
             (StatusCode::OK, &EVENT_STREAM)
         );
-        let told = to_bytes(told.into_body(), 1_000).await.unwrap();
-        let told = std::str::from_utf8(&told).unwrap();
+        let body = to_bytes(response.into_body(), 1_000).await.unwrap();
+        let body = std::str::from_utf8(&body).unwrap();
         assert!(
-            told.starts_with("retry: 3000\nevent: problem\ndata: {\"code\":\"busy\""),
-            "{told}"
+            body.starts_with("retry: 3000\nevent: problem\ndata: {\"code\":\"busy\""),
+            "{body}"
         );
-        let refused = postponed(ServiceError::code(Code::NoAuth).into_response()).await;
-        assert_eq!(refused.status(), StatusCode::FORBIDDEN);
+
+        let denied = postponed(ServiceError::code(Code::NoAuth).into_response()).await;
+        assert_eq!(denied.status(), StatusCode::FORBIDDEN);
     }
 
     #[test]
-    fn only_browsers_are_taken_for_browsers() {
-        let headers = |all: &[(&str, &str)]| {
+    fn only_browser_requests_count_as_event_source() {
+        let headers = |pairs: &[(&str, &str)]| {
             let mut map = HeaderMap::new();
-            for (name, value) in all {
+            for (name, value) in pairs {
                 map.insert(header::HeaderName::try_from(*name).unwrap(), value.parse().unwrap());
             }
             map
         };
+
         let accept = ("accept", "text/event-stream");
         let browser = headers(&[accept, ("cache-control", "no-cache"), ("pragma", "no-cache")]);
         assert!(is_event_source(&Method::GET, &browser));
         assert!(!is_event_source(&Method::POST, &browser));
-        // The clients of roost.
+
+        // roost's own clients send only `Accept`.
         assert!(!is_event_source(&Method::GET, &headers(&[accept])));
         assert!(!is_event_source(&Method::GET, &headers(&[("cache-control", "no-cache")])));
     }

@@ -1,4 +1,4 @@
-//! Reads requests: path, query, headers, session and body.
+//! Axum extractors for a request's path, query, headers, session and body.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -32,7 +32,7 @@ pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempote
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
-/// The znode that the rest of the URL names.
+/// Extracts the znode path that follows `/v1/<collection>` in the URL.
 #[derive(Debug)]
 pub(crate) struct At(pub(crate) ZnodePath);
 
@@ -47,11 +47,12 @@ impl<S: Sync> FromRequestParts<S> for At {
 /// Returns the part of a URL after `/v1/<collection>`, percent-decoded and with its leading slash.
 pub(crate) fn rest_of(uri: &Uri) -> Result<Cow<'_, str>, ServiceError> {
     let url = uri.path();
-    let at = url.match_indices('/').nth(2).map_or(url.len(), |(at, _)| at);
-    let decoded = percent_decode_str(&url[at..]).decode_utf8();
+    let start = url.match_indices('/').nth(2).map_or(url.len(), |(index, _)| index);
+    let decoded = percent_decode_str(&url[start..]).decode_utf8();
     decoded.map_err(|_| ServiceError::bad_arguments("the path in the URL is not valid UTF-8"))
 }
 
+/// Extracts a route's path parameters. Like axum's `Path`, but fails with a `ServiceError`.
 #[derive(Debug)]
 pub(crate) struct Url<T>(pub(crate) T);
 
@@ -62,8 +63,10 @@ impl<T: DeserializeOwned + Send> FromRequestParts<HttpServer> for Url<T> {
         parts: &mut Parts,
         server: &HttpServer,
     ) -> Result<Url<T>, ServiceError> {
-        let found = Path::from_request_parts(parts, server).await;
-        found.map(|Path(it)| Url(it)).map_err(|why| ServiceError::bad_arguments(why.body_text()))
+        match Path::from_request_parts(parts, server).await {
+            Ok(Path(value)) => Ok(Url(value)),
+            Err(rejection) => Err(ServiceError::bad_arguments(rejection.body_text())),
+        }
     }
 }
 
@@ -78,15 +81,16 @@ impl FromRequestParts<HttpServer> for HttpServer {
     }
 }
 
-/// Reads the query of a URL; a parameter that the operation does not have is refused.
+/// Parses the query string with `parse`, which rejects parameters that the operation does not have.
 pub(crate) fn query<T>(
     uri: &Uri,
-    read: impl FnOnce(Vec<(String, String)>) -> Result<T, FieldError>,
+    parse: impl FnOnce(Vec<(String, String)>) -> Result<T, FieldError>,
 ) -> Result<T, ServiceError> {
-    read(parameters(uri)).map_err(|why| ServiceError::bad_request(format!("in the query: {why}")))
+    parse(parameters(uri)).map_err(|err| ServiceError::bad_request(format!("in the query: {err}")))
 }
 
-/// A request of a client, with the parameters of the query. The `front` refuses any query if the operation has no parameters.
+/// Extracts the caller and the query parameters. For operations without parameters, `front` rejects
+/// any query string.
 pub(crate) struct Asked<P> {
     pub(crate) server: HttpServer,
     pub(crate) caller: Caller,
@@ -106,6 +110,7 @@ impl<P: DeserializeOwned + Send> FromRequestParts<HttpServer> for Asked<P> {
     }
 }
 
+/// Extracts the caller and the request body.
 pub(crate) struct Sent<B> {
     pub(crate) server: HttpServer,
     pub(crate) caller: Caller,
@@ -121,7 +126,8 @@ impl<B: DeserializeOwned> FromRequest<HttpServer> for Sent<B> {
     }
 }
 
-/// Returns the client and the body of a request. What does not depend on the type of the body is compiled only once.
+/// Extracts the caller and the body as JSON. This part does not depend on the body's type, so it is
+/// kept out of the generic extractor and compiled only once.
 async fn sent(request: Request, server: &HttpServer) -> Result<(Caller, Value), ServiceError> {
     let (mut parts, body) = request.into_parts();
     let caller = Caller::from_request_parts(&mut parts, server).await?;
@@ -131,11 +137,11 @@ async fn sent(request: Request, server: &HttpServer) -> Result<(Caller, Value), 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RemoveParams {
-    /// The reason, for the audit.
+    /// The reason for the change, recorded in the audit log.
     pub(crate) reason: Option<String>,
 }
 
-/// The version that `If-Match` requires; `None` without the header and for `*`.
+/// The version required by `If-Match`, or `None` if the header is absent or `*`.
 #[derive(Debug)]
 pub(crate) struct IfMatch(pub(crate) Option<i32>);
 
@@ -145,39 +151,44 @@ impl<S: Sync> FromRequestParts<S> for IfMatch {
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<IfMatch, ServiceError> {
         let text = header(&parts.headers, &header::IF_MATCH)?.filter(|text| *text != "*");
         let Some(text) = text else { return Ok(IfMatch(None)) };
-        // A proxy that compresses answers makes their tags weak. The version in it is still exact.
-        let bare = text.strip_prefix("W/").unwrap_or(text);
-        let bare = bare.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(bare);
-        // The tag of a conditional read has more behind the version, which may be negative.
-        let end = bare.get(1..).and_then(|rest| rest.find('-')).map_or(bare.len(), |at| at + 1);
-        let bare = &bare[..end];
-        let version = i32::from_str(bare).map_err(|_| {
-            let why = format!("If-Match is {text:?}: expected a version such as \"7\"");
-            ServiceError::bad_arguments(why)
+
+        // A compressing proxy makes ETags weak, but the version inside is still exact.
+        let tag = text.strip_prefix("W/").unwrap_or(text);
+        let tag = tag.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(tag);
+
+        // The ETag of a conditional read has a `-` and a suffix after the version. Skip the first
+        // character, because the version may be negative.
+        let end = tag.get(1..).and_then(|rest| rest.find('-')).map_or(tag.len(), |index| index + 1);
+        let tag = &tag[..end];
+
+        let version = i32::from_str(tag).map_err(|_| {
+            let message = format!("If-Match is {text:?}: expected a version such as \"7\"");
+            ServiceError::bad_arguments(message)
         })?;
         Ok(IfMatch(Some(version)))
     }
 }
 
 impl IfMatch {
-    /// Checks that a write has no `If-Match`, because it cannot honour one and would overwrite what the client wants to keep.
-    /// `instead` says what the client can do.
-    pub(crate) fn refuse(&self, instead: &str) -> Result<(), ServiceError> {
+    /// Fails if the request has an `If-Match` version. Used by writes that cannot honour the
+    /// precondition, and would otherwise overwrite data that the client meant to protect. `hint`
+    /// tells the client what to do instead.
+    pub(crate) fn refuse(&self, hint: &str) -> Result<(), ServiceError> {
         if self.0.is_none() {
             return Ok(());
         }
-        let why = format!("this request does not support If-Match: {instead}");
-        Err(ServiceError::bad_arguments(why))
+        let message = format!("this request does not support If-Match: {hint}");
+        Err(ServiceError::bad_arguments(message))
     }
 }
 
-/// The entity tags of `If-None-Match`, separated by commas; `None` without the header.
+/// The comma-separated ETags in `If-None-Match`, or `None` if the header is absent.
 #[derive(Debug)]
 pub(crate) struct IfNoneMatch(Option<String>);
 
 impl IfNoneMatch {
-    /// Returns whether the client has the answer with this tag. The comparison is weak (RFC 9110, 13.1.2): a proxy that compresses
-    /// answers makes their tags weak.
+    /// Returns whether the client already has the response with `tag`. Uses weak comparison (RFC
+    /// 9110, 13.1.2), because a compressing proxy makes ETags weak.
     pub(crate) fn has(&self, tag: &str) -> bool {
         let tags = self.0.as_deref().unwrap_or_default().split(',').map(str::trim);
         let mut tags = tags.map(|tag| tag.strip_prefix("W/").unwrap_or(tag));
@@ -188,7 +199,8 @@ impl IfNoneMatch {
         self.0.is_some()
     }
 
-    /// Returns whether a write may only create what does not exist. Error: a write cannot depend on certain tags.
+    /// Returns whether the write is create-only (`If-None-Match: *`). Fails if the header lists
+    /// specific tags, which writes do not support.
     pub(crate) fn is_for_new(&self) -> Result<bool, ServiceError> {
         match self.0.as_deref().map(str::trim) {
             None => Ok(false),
@@ -204,15 +216,20 @@ impl<S: Sync> FromRequestParts<S> for IfNoneMatch {
     type Rejection = ServiceError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<IfNoneMatch, ServiceError> {
-        let lines = parts.headers.get_all(header::IF_NONE_MATCH).iter();
-        let lines =
-            lines.map(|value| value.to_str().map_err(|_| not_ascii(&header::IF_NONE_MATCH)));
-        let lines = lines.collect::<Result<Vec<_>, _>>()?;
-        Ok(IfNoneMatch((!lines.is_empty()).then(|| lines.join(","))))
+        let mut lines = Vec::new();
+        for value in parts.headers.get_all(header::IF_NONE_MATCH) {
+            lines.push(value.to_str().map_err(|_| not_ascii(&header::IF_NONE_MATCH))?);
+        }
+
+        if lines.is_empty() {
+            return Ok(IfNoneMatch(None));
+        }
+        Ok(IfNoneMatch(Some(lines.join(","))))
     }
 }
 
-/// The types of answers that the client accepts. To extract all headers would copy them.
+/// The values of the `Accept` header. Extracting the whole `HeaderMap` instead would clone every
+/// header.
 #[derive(Debug)]
 pub(crate) struct Accept(pub(crate) Vec<HeaderValue>);
 
@@ -224,7 +241,8 @@ impl<S: Sync> FromRequestParts<S> for Accept {
     }
 }
 
-/// The zxid of the last event that a client received before it reconnected.
+/// The `Last-Event-ID` header: the zxid of the last event that the client received before
+/// reconnecting.
 #[derive(Debug)]
 pub(crate) struct LastEventId(pub(crate) Option<u64>);
 
@@ -260,26 +278,31 @@ impl FromRequestParts<HttpServer> for Caller {
     ) -> Result<Caller, ServiceError> {
         let identified = parts.extensions.get::<Identified>();
         let authority = identified.map_or(Ok(&[][..]), Identified::authority)?.to_vec();
+
+        // Bind the idempotency key to this particular request.
         let key = header(&parts.headers, &IDEMPOTENCY_KEY)?;
         let key = key.map(|key| checked_key(key, "Idempotency-Key")).transpose()?;
         let idempotency_key = key.map(|key| match parts.extensions.get() {
-            Some(Print(print)) => format!("{key}{PRINT_MARK}{print}"),
+            Some(Print(fingerprint)) => format!("{key}{PRINT_MARK}{fingerprint}"),
             None => key,
         });
+
         let session = match header(&parts.headers, &SESSION)? {
             None => SessionId::NONE,
             Some(text) => prove(server.node(), text, "Roost-Session").await?,
         };
         if !session.is_none() {
             server.node().access().note_client(session, &authority);
+            if let Some(presence) = parts.extensions.get::<Presence>() {
+                presence.speaks_for(session, server.node().now_micros());
+            }
         }
-        if let Some(presence) = parts.extensions.get::<Presence>().filter(|_| !session.is_none()) {
-            presence.speaks_for(session, server.node().now_micros());
-        }
+
         Ok(Caller { session, idempotency_key, ..Caller::of(authority) })
     }
 }
 
+/// Extracts the request body, unparsed, as znode data.
 #[derive(Debug)]
 pub(crate) struct RawData(pub(crate) Data);
 
@@ -293,7 +316,7 @@ impl FromRequest<HttpServer> for RawData {
     }
 }
 
-/// The body as JSON, or as a form if its content type says so.
+/// Extracts the request body as JSON, or as a form if the content type says so.
 #[derive(Debug)]
 pub(crate) struct Json<T>(pub(crate) T);
 
@@ -308,21 +331,28 @@ impl<T: DeserializeOwned> FromRequest<HttpServer> for Json<T> {
 const FORM: &str = "application/x-www-form-urlencoded";
 
 async fn body_of(request: Request, server: &HttpServer) -> Result<Value, ServiceError> {
-    let kind = request.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
-    let is_form = kind.is_some_and(|kind| kind.trim().to_ascii_lowercase().starts_with(FORM));
+    let content_type = request
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|content_type| content_type.to_str().ok());
+    let is_form = content_type
+        .is_some_and(|content_type| content_type.trim().to_ascii_lowercase().starts_with(FORM));
     let bytes = read_body(request, &server.0.bodies, "the body, in bytes,", BODY_BYTES_MAX).await?;
     json_of(&bytes, is_form)
 }
 
 pub(crate) fn read<T: DeserializeOwned>(body: Value) -> Result<T, ServiceError> {
-    fields::read(body).map_err(|wrong| ServiceError::bad_request(wrong.to_string()))
+    fields::read(body).map_err(|err| ServiceError::bad_request(err.to_string()))
 }
 
-/// Returns the JSON of a body. curl sends JSON as a form by default, so a form that looks like JSON is JSON.
+/// Parses a request body into a JSON value. curl labels JSON as a form by default, so a form that
+/// looks like JSON is parsed as JSON.
 pub(crate) fn json_of(bytes: &[u8], is_form: bool) -> Result<Value, ServiceError> {
     let text = text::without_mark(bytes)
         .ok_or_else(|| ServiceError::bad_request("the body is neither UTF-8 nor UTF-16"))?;
     let text = text.trim_ascii();
+
+    // Recognize common mistakes by their first characters, to give a helpful error.
     let value = if text.is_empty() {
         Ok(Value::Object(Map::new()))
     } else if text.starts_with(b"--") {
@@ -339,14 +369,16 @@ pub(crate) fn json_of(bytes: &[u8], is_form: bool) -> Result<Value, ServiceError
     } else {
         syntax::of_json(text)
     };
-    value.map_err(|why| ServiceError::bad_request(format!("in the body: {why}")))
+
+    value.map_err(|reason| ServiceError::bad_request(format!("in the body: {reason}")))
 }
 
-/// What tells a request from others that a client sends with the same idempotency key.
+/// Distinguishes requests that a client sends with the same idempotency key.
 #[derive(Clone, Debug)]
 pub(crate) struct Print(pub(crate) String);
 
-/// Adds its [`Print`] to a request with an idempotency key: a hash of method, path, query and body.
+/// If the request has an idempotency key, attaches its `Fingerprint`: a hash of the method, path,
+/// query and body.
 pub(crate) async fn printed(
     request: Request,
     server: &HttpServer,
@@ -354,19 +386,21 @@ pub(crate) async fn printed(
     if !request.headers().contains_key(IDEMPOTENCY_KEY) {
         return Ok(request);
     }
-    let (mut parts, whole) = request.into_parts();
-    // The handler accounts for the memory when it reads the body again.
-    let mut request = Request::new(whole);
+
+    let (mut parts, body) = request.into_parts();
+    // The handler charges the memory budget when it reads the body again.
+    let mut request = Request::new(body);
     request.extensions_mut().insert(BodyBudget::of(parts.extensions.get()));
-    let read = read_body(request, &server.0.bodies, "the body, in bytes,", BODY_BYTES_MAX);
-    let bytes = read.await?;
+    let bytes = read_body(request, &server.0.bodies, "the body, in bytes,", BODY_BYTES_MAX).await?;
+
     let mut hash = Sha256::new();
-    // Not the host: a client repeats its request at another node.
+    // Leave out the host, because a client may retry its request on another node.
     let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
     hash.update(format!("{} {target}\n", parts.method));
     hash.update(&bytes);
-    let print = hash.finalize().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    parts.extensions.insert(Print(print));
+    let fingerprint = hash.finalize().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+
+    parts.extensions.insert(Print(fingerprint));
     Ok(Request::from_parts(parts, Body::from(bytes)))
 }
 
@@ -399,6 +433,7 @@ mod tests {
         ] {
             assert_eq!(extract::<At>(get(uri)).await.unwrap().0.as_str(), path);
         }
+
         for uri in [
             "/v1/znodes/a/",
             "/v1/znodes/a//b",
@@ -406,14 +441,15 @@ mod tests {
             "/v1/znodes/%FF",
             "/v1/znodes/%00",
         ] {
-            let failed = extract::<At>(get(uri)).await.unwrap_err();
-            assert_eq!((failed.parts().0, failed.parts().1.code), (400, "bad_arguments"), "{uri}");
+            let err = extract::<At>(get(uri)).await.unwrap_err();
+            assert_eq!((err.parts().0, err.parts().1.code), (400, "bad_arguments"), "{uri}");
         }
+
         assert_eq!(rest_of(&Uri::from_static("/v1/znodes/tasks/")).unwrap(), "/tasks/");
     }
 
     #[test]
-    fn an_unknown_query_parameter_is_named_in_the_refusal() {
+    fn an_unknown_query_parameter_is_named_in_the_error() {
         #[derive(Debug, serde::Deserialize)]
         #[serde(deny_unknown_fields)]
         struct Wanted {
@@ -421,6 +457,7 @@ mod tests {
         }
         let read = |uri: &str| query(&uri.parse().unwrap(), fields::of_query::<Wanted>);
         assert_eq!(read("/x?limit=3").unwrap().limit, Some(3));
+
         for (uri, word) in
             [("/x?limt=3", "limt"), ("/x?limit=many", "limit"), ("/x?limit=1&limit=2", "limit")]
         {
@@ -431,7 +468,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn if_match_takes_a_version_and_refuses_the_rest() {
+    async fn if_match_takes_a_version_and_rejects_anything_else() {
         for (value, version) in [
             ("\"7\"", Some(7)),
             ("W/\"7\"", Some(7)),
@@ -441,20 +478,21 @@ mod tests {
             ("\"-3-1a2b\"", Some(-3)),
             ("*", None),
         ] {
-            let got = extract::<IfMatch>(get("/x").header("if-match", value)).await.unwrap();
-            assert_eq!(got.0, version, "{value}");
+            let if_match = extract::<IfMatch>(get("/x").header("if-match", value)).await.unwrap();
+            assert_eq!(if_match.0, version, "{value}");
         }
+
         assert_eq!(extract::<IfMatch>(get("/x")).await.unwrap().0, None);
         for value in ["\"x\"", "W/", "\"7", "", "99999999999"] {
-            let failed = extract::<IfMatch>(get("/x").header("if-match", value)).await.unwrap_err();
-            assert_eq!(failed.parts().1.code, "bad_arguments", "{value}");
+            let err = extract::<IfMatch>(get("/x").header("if-match", value)).await.unwrap_err();
+            assert_eq!(err.parts().1.code, "bad_arguments", "{value}");
         }
     }
 
     #[tokio::test]
-    async fn if_none_match_compares_weakly_and_lets_a_write_only_create() {
+    async fn if_none_match_compares_weakly_and_makes_writes_create_only() {
         let header = |value: &str| get("/x").header("if-none-match", value);
-        for (value, has) in [
+        for (value, expected) in [
             (r#""a""#, true),
             (r#"W/"a""#, true),
             (r#""b", W/"a""#, true),
@@ -463,34 +501,34 @@ mod tests {
             ("a", false),
         ] {
             let tags = extract::<IfNoneMatch>(header(value)).await.unwrap();
-            assert_eq!(tags.has(r#""a""#), has, "{value}");
+            assert_eq!(tags.has(r#""a""#), expected, "{value}");
         }
+
         let two = header(r#""b""#).header("if-none-match", r#""a""#);
         assert!(extract::<IfNoneMatch>(two).await.unwrap().has(r#""a""#));
+
         let none = extract::<IfNoneMatch>(get("/x")).await.unwrap();
         assert!(!none.has(r#""a""#) && !none.is_for_new().unwrap());
+
         assert!(extract::<IfNoneMatch>(header("*")).await.unwrap().is_for_new().unwrap());
         let tag = extract::<IfNoneMatch>(header(r#""7""#)).await.unwrap();
         assert_eq!(tag.is_for_new().unwrap_err().parts().1.code, "bad_arguments");
     }
 
     #[test]
-    fn malformed_json_says_where() {
-        let failed = parse::<Vec<u8>>(b"[1,\n x]", false).unwrap_err();
-        assert_eq!(failed.parts().1.code, "bad_request");
-        assert!(
-            failed.parts().1.message.contains("line 2 column 2"),
-            "{}",
-            failed.parts().1.message
-        );
+    fn malformed_json_error_has_the_position() {
+        let err = parse::<Vec<u8>>(b"[1,\n x]", false).unwrap_err();
+        assert_eq!(err.parts().1.code, "bad_request");
+        assert!(err.parts().1.message.contains("line 2 column 2"), "{}", err.parts().1.message);
     }
 
     #[test]
-    fn a_body_is_read_in_every_encoding_that_programs_send() {
+    fn bodies_are_parsed_in_all_common_encodings() {
         type Fields = std::collections::BTreeMap<String, String>;
         let utf16 = |unit: fn(u16) -> [u8; 2]| {
             "\u{feff}{\"a\":\"é\"}".encode_utf16().flat_map(unit).collect::<Vec<u8>>()
         };
+
         for (body, is_form) in [
             ("{\"a\":\"é\"}".into(), false),
             ("\u{feff}{\"a\":\"é\"}".into(), false),
@@ -502,20 +540,23 @@ mod tests {
             let fields: Fields = parse(&body, is_form).unwrap();
             assert_eq!(fields["a"], "é", "{body:?}");
         }
+
         assert!(parse::<Fields>(b"", true).unwrap().is_empty());
-        for wrong in [&b"a=b"[..], b"\xff\xfe\x00\xd8", b"{\"a\":\"\xe9\"}"] {
-            assert_eq!(parse::<Fields>(wrong, false).unwrap_err().parts().1.code, "bad_request");
+        for invalid in [&b"a=b"[..], b"\xff\xfe\x00\xd8", b"{\"a\":\"\xe9\"}"] {
+            assert_eq!(parse::<Fields>(invalid, false).unwrap_err().parts().1.code, "bad_request");
         }
-        for begin in ["// web", "# web", "/* web */", "```json", "'"] {
+
+        for prefix in ["// web", "# web", "/* web */", "```json", "'"] {
             for is_form in [false, true] {
-                let body = format!("{begin}\r\n{{\"a\":\"b\"}}");
-                let refused = parse::<Fields>(body.as_bytes(), is_form).unwrap_err().into_message();
-                let expected = format!("expected only JSON or a form, got \"{begin}\": leave out");
-                assert!(refused.contains(&expected), "{refused}");
+                let body = format!("{prefix}\r\n{{\"a\":\"b\"}}");
+                let message = parse::<Fields>(body.as_bytes(), is_form).unwrap_err().into_message();
+                let expected = format!("expected only JSON or a form, got \"{prefix}\": leave out");
+                assert!(message.contains(&expected), "{message}");
             }
         }
-        let parts = b"--x\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nb\r\n--x--\r\n";
-        let refused = parse::<Fields>(parts, false).unwrap_err().into_message();
-        assert!(refused.contains("curl -d"), "{refused}");
+
+        let multipart = b"--x\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\nb\r\n--x--\r\n";
+        let message = parse::<Fields>(multipart, false).unwrap_err().into_message();
+        assert!(message.contains("curl -d"), "{message}");
     }
 }

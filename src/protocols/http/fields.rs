@@ -1,10 +1,15 @@
-//! Reads the fields of requests as people and programs write them: in the body as JSON or as a form, or in the query.
+//! Lenient deserialization of request fields, whether they arrive as JSON, as a form or in the
+//! query string.
 //!
-//! The type that is read decides what a value may look like: `"8080"` and `8080.0` are numbers where a number is needed, `"yes"`
-//! is not, and `2` is a text where a text is needed. If a value cannot be read, the error names the field and says what it must
-//! contain. Unknown fields are errors, too, because they are usually typing mistakes; a type with the field `more` takes them there
-//! and decides itself. Null means that the field is left out. An empty text does not: a script with an unset variable must not select
-//! more than its author wanted.
+//! The target type decides how a value is interpreted. Where a number is expected, `"8080"` and
+//! `8080.0` are accepted but `"yes"` is not, and where a string is expected, `2` is accepted. An
+//! error names the field and says what was expected.
+//!
+//! Unknown fields are errors too, because they are usually typos. A type can opt out by having a
+//! field called `more`, which collects them.
+//!
+//! Null is the same as omitting the field, but an empty string is not: a script with an unset
+//! variable must not select more than its author intended.
 
 use std::fmt;
 
@@ -17,23 +22,26 @@ use serde_json::{Map, Value};
 
 use super::syntax::{add, push};
 
-/// The field that takes the unknown ones, if a type has it.
+/// The name of the field that collects unknown fields, in types that have one.
 const MORE: &str = "more";
-/// Characters of a wrong value that an error shows.
+/// The maximum number of characters of an invalid value that an error message quotes.
 const SHOWN_CHARS_MAX: usize = 60;
 
-/// Reads a value from the JSON of a request. Error: a sentence for the person who wrote it.
+/// Deserializes a `T` from the JSON of a request. Errors are worded for the request's author.
 pub(crate) fn read<T: DeserializeOwned>(value: Value) -> Result<T, FieldError> {
     T::deserialize(Field(value))
 }
 
+/// Deserializes a `T` from query parameters.
 pub(crate) fn of_query<T: DeserializeOwned>(query: Vec<(String, String)>) -> Result<T, FieldError> {
     let mut fields = Map::new();
-    query.into_iter().for_each(|(name, value)| push(&mut fields, &name, value));
+    for (name, value) in query {
+        push(&mut fields, &name, value);
+    }
     read(Value::Object(fields))
 }
 
-/// Reads two types from the parameters of one query, which have no parameter in common. Error: see [`read`].
+/// Deserializes two types from a single query string. The types must have no field names in common.
 pub(crate) fn of_shared_query<A, B>(query: Vec<(String, String)>) -> Result<(A, B), FieldError>
 where
     A: DeserializeOwned,
@@ -44,22 +52,24 @@ where
     if let Some((name, _)) = query.iter().find(|(name, _)| !known.contains(&name.as_str())) {
         return Err(FieldError::no_field(name, &known));
     }
+
     let (query, rest) = query.into_iter().partition(|(name, _)| first.contains(&name.as_str()));
     Ok((of_query(query)?, of_query(rest)?))
 }
 
+/// Returns the error for a field that `T` does not have.
 pub(crate) fn unknown<T: DeserializeOwned>(field: &str) -> FieldError {
     FieldError::no_field(field, names::<T>())
 }
 
 fn names<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut names: &'static [&'static str] = &[];
-    // It never makes a value, so it always fails.
+    // This deserializer never produces a value, so the error is expected.
     let _ = T::deserialize(Names(&mut names));
     names
 }
 
-/// Finds out the names of a type's fields.
+/// A deserializer that only captures the field names of a struct.
 struct Names<'a>(&'a mut &'static [&'static str]);
 
 impl<'de> Deserializer<'de> for Names<'_> {
@@ -85,15 +95,16 @@ impl<'de> Deserializer<'de> for Names<'_> {
     }
 }
 
+/// Removes the field `name` from `fields` and deserializes it. A missing field is treated as null.
 pub(crate) fn take<T: DeserializeOwned>(
     fields: &mut Map<String, Value>,
     name: &str,
 ) -> Result<T, FieldError> {
-    read(fields.remove(name).unwrap_or_default()).map_err(|wrong| wrong.within(name))
+    read(fields.remove(name).unwrap_or_default()).map_err(|err| err.within(name))
 }
 
-/// Returns the fields of a request that may be in the query, in the body, or some here and some there. Error: a sentence for the
-/// person who wrote them.
+/// Merges the fields in the query string with those in the body. Fails, with a message for the
+/// request's author, if a field appears in both.
 pub(crate) fn of_request(
     query: Vec<(String, String)>,
     body: Value,
@@ -102,18 +113,20 @@ pub(crate) fn of_request(
         Value::Object(fields) => fields,
         other => return Err(Field(other).wrong("an object").to_string()),
     };
-    let mut asked = Map::new();
+
+    let mut query_fields = Map::new();
     for (name, value) in query {
-        add(&mut asked, &name, value)?;
+        add(&mut query_fields, &name, value)?;
     }
-    for (name, value) in asked {
+
+    for (name, value) in query_fields {
         let value = match (fields.remove(&name), value) {
             (None | Some(Value::Null), value) => value,
-            // Some fields of an object may be in the query, and others in the body.
-            (Some(Value::Object(some)), Value::Object(others))
-                if others.keys().all(|name| !some.contains_key(name)) =>
+            // An object's fields may be split between the query and the body.
+            (Some(Value::Object(in_body)), Value::Object(in_query))
+                if in_query.keys().all(|name| !in_body.contains_key(name)) =>
             {
-                Value::Object(some.into_iter().chain(others).collect())
+                Value::Object(in_body.into_iter().chain(in_query).collect())
             }
             _ => return Err(format!("{name} is both in the query and in the body")),
         };
@@ -122,15 +135,18 @@ pub(crate) fn of_request(
     Ok(fields)
 }
 
+/// Describes why a request's fields could not be deserialized.
 #[derive(Debug)]
 pub(crate) struct FieldError {
-    /// Its place, such as `providers[2].port`; empty for the body as a whole.
+    /// The path of the field, such as `providers[2].port`. Empty if the error concerns the whole
+    /// body.
     at: String,
     why: String,
 }
 
 impl FieldError {
-    /// Returns whether a certain field has a wrong value. If not, a field is missing or unknown, or there are no fields.
+    /// Returns whether the error concerns the value of a specific field. Otherwise, a top-level
+    /// field is missing or unknown, or the body is not an object.
     pub(crate) fn is_of_value(&self) -> bool {
         !self.at.is_empty()
     }
@@ -141,9 +157,10 @@ impl FieldError {
         de::Error::custom(format_args!("there is no field {}: expected {expected}", quoted(field)))
     }
 
+    /// Prefixes the error's path with the enclosing field or index.
     fn within(mut self, outer: &str) -> FieldError {
-        let joint = if self.at.is_empty() || self.at.starts_with('[') { "" } else { "." };
-        self.at = format!("{outer}{joint}{}", self.at);
+        let separator = if self.at.is_empty() || self.at.starts_with('[') { "" } else { "." };
+        self.at = format!("{outer}{separator}{}", self.at);
         self
     }
 }
@@ -152,7 +169,7 @@ impl fmt::Display for FieldError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.at.as_str() {
             "" => f.write_str(&self.why),
-            at => write!(f, "{at}: {}", self.why),
+            path => write!(f, "{path}: {}", self.why),
         }
     }
 }
@@ -160,8 +177,8 @@ impl fmt::Display for FieldError {
 impl std::error::Error for FieldError {}
 
 impl de::Error for FieldError {
-    fn custom<T: fmt::Display>(why: T) -> FieldError {
-        FieldError { at: String::new(), why: why.to_string() }
+    fn custom<T: fmt::Display>(message: T) -> FieldError {
+        FieldError { at: String::new(), why: message.to_string() }
     }
 
     fn missing_field(field: &'static str) -> FieldError {
@@ -181,6 +198,7 @@ impl de::Error for FieldError {
     }
 }
 
+/// Quotes `text` for an error message, truncating it if it is long.
 pub(super) fn quoted(text: &str) -> String {
     match text.char_indices().nth(SHOWN_CHARS_MAX) {
         Some((end, _)) => format!("{:?}…", &text[..end]),
@@ -188,12 +206,12 @@ pub(super) fn quoted(text: &str) -> String {
     }
 }
 
-/// A value of a request, which the type to be read interprets.
+/// A request value, deserialized leniently according to the target type.
 struct Field(Value);
 
 impl Field {
     fn wrong(&self, expected: impl fmt::Display) -> FieldError {
-        let got = match &self.0 {
+        let actual = match &self.0 {
             Value::Null => "null".to_owned(),
             Value::Bool(value) => value.to_string(),
             Value::Number(value) => value.to_string(),
@@ -201,44 +219,51 @@ impl Field {
             Value::Array(_) => "a list".to_owned(),
             Value::Object(_) => "an object".to_owned(),
         };
-        de::Error::custom(format_args!("expected {expected}, got {got}"))
+        de::Error::custom(format_args!("expected {expected}, got {actual}"))
     }
 
-    /// Returns the whole number that the value is, however it is written.
+    /// Returns the value as an integer, whether it is written as an integer, a float or a string.
     fn integer(&self) -> Option<i128> {
-        let whole = |number: f64| {
-            // Above this, several whole numbers look the same.
+        let from_float = |number: f64| {
+            // Above 2^53, an `f64` cannot represent every integer.
             let is_exact = number.fract() == 0.0 && number.abs() <= 9_007_199_254_740_992.0;
             is_exact.then_some(number as i128)
         };
+
         match &self.0 {
             Value::Number(number) => {
                 let integer = number.as_i64().map(i128::from).or(number.as_u64().map(i128::from));
-                integer.or_else(|| whole(number.as_f64()?))
+                integer.or_else(|| from_float(number.as_f64()?))
             }
             Value::String(text) => {
                 let text = text.trim();
-                text.parse().ok().or_else(|| whole(text.parse().ok()?))
+                text.parse().ok().or_else(|| from_float(text.parse().ok()?))
             }
             _ => None,
         }
     }
 
-    /// Returns the fields that a type with these names reads. This is not in `deserialize_struct`, which is compiled for each type.
+    /// Returns the fields to pass to a struct whose field names are `known`. Kept out of
+    /// `deserialize_struct`, which is monomorphized for every type.
     fn fields(self, known: &'static [&'static str]) -> Result<RemainingFields, FieldError> {
         let Value::Object(fields) = self.0 else { return Err(self.wrong("an object")) };
+
         let is_known = |name: &str| name != MORE && known.contains(&name);
         let (mut own, mut more): (Map<_, _>, Map<_, _>) =
             fields.into_iter().partition(|(name, _)| is_known(name));
-        if let Some(name) = more.keys().next().filter(|_| !known.contains(&MORE)) {
+        if !known.contains(&MORE)
+            && let Some(name) = more.keys().next()
+        {
             return Err(de::Error::unknown_field(name, known));
         }
+
+        // Null is the same as omitting the field.
         own.retain(|_, value| !value.is_null());
         more.retain(|_, value| !value.is_null());
         if !more.is_empty() {
             own.insert(MORE.to_owned(), Value::Object(more));
         }
-        Ok(RemainingFields(own.into_iter(), None))
+        Ok(RemainingFields::new(own))
     }
 }
 
@@ -276,7 +301,7 @@ impl<'de> Deserializer<'de> for Field {
         deserialize_i64 visit_i64 i64,
     }
 
-    /// For values that are kept as they are.
+    /// Passes the value through without coercion.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldError> {
         self.0.deserialize_any(visitor).map_err(de::Error::custom)
     }
@@ -295,7 +320,7 @@ impl<'de> Deserializer<'de> for Field {
         match self.0 {
             Value::String(text) => visitor.visit_string(text),
             Value::Bool(value) => visitor.visit_string(value.to_string()),
-            // A fraction may have lost digits: 1.10 is the number 1.1, but not the same text.
+            // A float may have lost digits: 1.10 parses as 1.1, which is a different string.
             Value::Number(value) if !value.is_f64() => visitor.visit_string(value.to_string()),
             Value::Number(_) => Err(self.wrong("a text in quotes")),
             _ => Err(self.wrong("a text")),
@@ -324,7 +349,7 @@ impl<'de> Deserializer<'de> for Field {
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldError> {
         let items = match self.0 {
             Value::Array(items) => items,
-            // A form cannot write a list of one.
+            // A form cannot distinguish a one-element list from a single value.
             Value::String(_) => vec![self.0],
             _ => return Err(self.wrong("a list")),
         };
@@ -333,7 +358,7 @@ impl<'de> Deserializer<'de> for Field {
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldError> {
         match self.0 {
-            Value::Object(fields) => visitor.visit_map(RemainingFields(fields.into_iter(), None)),
+            Value::Object(fields) => visitor.visit_map(RemainingFields::new(fields)),
             _ => Err(self.wrong("an object")),
         }
     }
@@ -347,7 +372,7 @@ impl<'de> Deserializer<'de> for Field {
         visitor.visit_map(self.fields(known)?)
     }
 
-    /// Names in any case are accepted.
+    /// Matches variant names case-insensitively.
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
@@ -376,7 +401,7 @@ impl<'de> SeqAccess<'de> for Items {
         seed: T,
     ) -> Result<Option<T::Value>, FieldError> {
         let Some((index, item)) = self.0.next() else { return Ok(None) };
-        seed.deserialize(Field(item)).map(Some).map_err(|wrong| wrong.within(&format!("[{index}]")))
+        seed.deserialize(Field(item)).map(Some).map_err(|err| err.within(&format!("[{index}]")))
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -384,8 +409,18 @@ impl<'de> SeqAccess<'de> for Items {
     }
 }
 
-/// The fields that have not been read, and the one whose name was read last.
-struct RemainingFields(serde_json::map::IntoIter, Option<(String, Value)>);
+/// The fields that have not been visited yet.
+struct RemainingFields {
+    fields: serde_json::map::IntoIter,
+    /// The field whose name was visited last, and whose value comes next.
+    current: Option<(String, Value)>,
+}
+
+impl RemainingFields {
+    fn new(fields: Map<String, Value>) -> RemainingFields {
+        RemainingFields { fields: fields.into_iter(), current: None }
+    }
+}
 
 impl<'de> MapAccess<'de> for RemainingFields {
     type Error = FieldError;
@@ -394,8 +429,8 @@ impl<'de> MapAccess<'de> for RemainingFields {
         &mut self,
         seed: K,
     ) -> Result<Option<K::Value>, FieldError> {
-        self.1 = self.0.next();
-        let Some((name, _)) = &self.1 else { return Ok(None) };
+        self.current = self.fields.next();
+        let Some((name, _)) = &self.current else { return Ok(None) };
         seed.deserialize(name.as_str().into_deserializer()).map(Some)
     }
 
@@ -403,8 +438,8 @@ impl<'de> MapAccess<'de> for RemainingFields {
         &mut self,
         seed: T,
     ) -> Result<T::Value, FieldError> {
-        let (name, value) = self.1.take().expect("serde reads the name first");
-        seed.deserialize(Field(value)).map_err(|wrong| wrong.within(&name))
+        let (name, value) = self.current.take().expect("serde reads the name first");
+        seed.deserialize(Field(value)).map_err(|err| err.within(&name))
     }
 }
 
@@ -442,15 +477,16 @@ mod tests {
     }
 
     fn sample(value: Value) -> Result<Sample, String> {
-        read(value).map_err(|wrong| wrong.to_string())
+        read(value).map_err(|err| err.to_string())
     }
 
     #[test]
-    fn numbers_texts_and_names_are_read_however_they_are_written() {
+    fn numbers_strings_and_enums_are_parsed_leniently() {
         for port in [json!(8080), json!("8080"), json!(8080.0), json!(" 8080 "), json!("8080.0")] {
             assert_eq!(sample(json!({ "port": port })).unwrap().port, 8080);
         }
-        let read = sample(json!({
+
+        let parsed = sample(json!({
             "host": 7, "version": "-3", "force": "TRUE", "kind": "All_Of_It", "metadata": {"a": 2, "b": true},
             "services": "web", "any": {"port": "1"}
         }));
@@ -464,9 +500,10 @@ mod tests {
             any: json!({"port": "1"}),
             ..Sample::default()
         };
-        assert_eq!(read.unwrap(), expected);
-        let nothing = json!({"host": null, "port": null, "version": null, "metadata": null});
-        assert_eq!(sample(nothing).unwrap(), Sample::default());
+        assert_eq!(parsed.unwrap(), expected);
+
+        let nulls = json!({"host": null, "port": null, "version": null, "metadata": null});
+        assert_eq!(sample(nulls).unwrap(), Sample::default());
     }
 
     #[test]
@@ -493,11 +530,13 @@ mod tests {
         ] {
             assert_eq!(sample(value).unwrap_err(), message);
         }
+
         let unknown = sample(json!({"inner": [{"prot": 80}]})).unwrap_err();
         assert!(
             unknown.starts_with(r#"inner[0]: there is no field "prot": expected host, port"#),
             "{unknown}"
         );
+
         let long = sample(json!({"port": "x".repeat(10_000)})).unwrap_err();
         assert!(long.len() < 200, "{long}");
     }
@@ -514,10 +553,10 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_text_is_no_number_and_no_flag() {
+    fn an_empty_string_is_not_a_number_or_a_boolean() {
         for name in ["port", "force"] {
-            let why = sample(json!({ name: "" })).unwrap_err();
-            assert!(why.starts_with(name), "{why}");
+            let err = sample(json!({ name: "" })).unwrap_err();
+            assert!(err.starts_with(name), "{err}");
         }
     }
 
@@ -526,27 +565,31 @@ mod tests {
         let query = |pairs: &[(&str, &str)]| {
             pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
         };
-        let read = |pairs| of_query::<Sample>(query(pairs)).map_err(|why| why.to_string());
+        let read = |pairs| of_query::<Sample>(query(pairs)).map_err(|err| err.to_string());
+
         let expected =
             Sample { port: 80, force: true, kind: Some(Kind::AllOfIt), ..Sample::default() };
         assert_eq!(read(&[("port", "80.0"), ("force", "1"), ("kind", "ALL_OF_IT")]), Ok(expected));
+
         for (pairs, word) in [
             (&[("port", "x")][..], "port"),
             (&[("port", "1"), ("port", "2")], "a list"),
             (&[("prot", "1")], "\"prot\""),
         ] {
-            let why = read(pairs).unwrap_err();
-            assert!(why.contains(word), "{why}");
+            let err = read(pairs).unwrap_err();
+            assert!(err.contains(word), "{err}");
         }
     }
 
     #[test]
-    fn json_loses_no_field_and_has_a_limited_number_of_objects() {
+    fn json_rejects_duplicate_fields_and_too_many_objects() {
         let text = r#"{"a":[1,-2,0.5,"x",null,true,{"b":{}}],"c":{"b":18446744073709551615}}"#;
         assert_eq!(of_json(text.as_bytes()), Ok(serde_json::from_str(text).unwrap()));
+
         let twice = of_json(br#"{"a":{"zone":"x","zone":"y"}}"#).unwrap_err();
         assert!(twice.contains("two fields \"zone\" at line 1"), "{twice}");
         assert!(of_json(b"{} {}").is_err());
+
         let objects = |count| format!("[{}]", vec!["{}"; count].join(","));
         assert!(of_json(objects(JSON_OBJECTS_MAX).as_bytes()).is_ok());
         let many = of_json(objects(JSON_OBJECTS_MAX + 1).as_bytes()).unwrap_err();
@@ -570,26 +613,27 @@ mod tests {
         ] {
             assert_eq!(asked(query, of_form(body).unwrap()), Ok(expected.clone()), "{body}");
         }
+
         let null = json!({"port": null, "metadata": {}});
         assert_eq!(asked(&query, null), Ok(expected));
     }
 
     #[test]
-    fn a_field_that_is_in_the_query_and_in_the_body_is_refused() {
+    fn a_field_that_is_in_the_query_and_in_the_body_is_rejected() {
         for (name, body) in [
             ("port", json!({"port": 2})),
             ("metadata.zone", json!({"metadata": {"zone": "a"}})),
             ("metadata.zone", json!({"metadata": "a"})),
             ("metadata", json!({"metadata": {"zone": "a"}})),
         ] {
-            let why = asked(&[(name, "1")], body).unwrap_err();
-            assert!(why.contains("both in the query and in the body"), "{why}");
+            let err = asked(&[(name, "1")], body).unwrap_err();
+            assert!(err.contains("both in the query and in the body"), "{err}");
         }
         assert_eq!(asked(&[], json!([1])).unwrap_err(), "expected an object, got a list");
     }
 
     #[test]
-    fn a_type_can_take_unknown_fields() {
+    fn a_type_can_collect_unknown_fields() {
         #[derive(Debug, Deserialize)]
         struct Open {
             port: u16,
@@ -610,8 +654,8 @@ mod tests {
         let mut fields = Map::new();
         assert_eq!(take::<Option<u32>>(&mut fields, "timeout_ms").unwrap(), None);
         fields.insert("timeout_ms".to_owned(), json!("soon"));
-        let why = take::<Option<u32>>(&mut fields, "timeout_ms").unwrap_err().to_string();
-        assert!(why.starts_with("timeout_ms: expected a whole number"), "{why}");
+        let err = take::<Option<u32>>(&mut fields, "timeout_ms").unwrap_err().to_string();
+        assert!(err.starts_with("timeout_ms: expected a whole number"), "{err}");
         assert!(fields.is_empty());
     }
 }

@@ -16,170 +16,196 @@ use crate::services::operate::fleet::{self, Fleet, Incident, Outages, ServiceCon
 use crate::traffic::{Drain, Remark};
 use crate::types::{NodeId, ZnodePath, parse_address};
 
+/// The maximum number of services, hosts or networks listed in an incident.
 const NAMED_MAX: usize = 500;
+
+/// The maximum number of services named in a checkup finding.
 const SERVICES_MAX: usize = 100;
+
+/// The codes of the checkup findings that an incident can replace.
 const OF_SERVICES: [&str; 4] = ["no_providers", "lost_providers", "suspects", "unhealthy"];
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Incidents<'a> {
-    /// The incidents that are not over, the worst first.
+    /// The ongoing incidents, most severe first.
     incidents: Vec<IncidentBody<'a>>,
-    /// The sums over all services that the caller may see.
+    /// Totals across all services that the caller may see.
     totals: ServiceTotals,
     zxid: u64,
 }
 
-/// Problems of instances that probably have the same cause, because they began together.
+/// A group of instance problems that started together, and therefore probably share a cause.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Incident)]
 pub(crate) struct IncidentBody<'a> {
-    /// The id. The console shows the incident at `/ui/overview?incident=ID`.
+    /// The incident ID. The console shows the incident at `/ui/overview?incident=ID`.
     id: &'a str,
-    /// What has happened, in one sentence.
+    /// A one-sentence summary.
     message: String,
-    /// What to look at first.
+    /// What to investigate first.
     advice: String,
-    /// What people can do, the best first.
+    /// Suggested actions, best first.
     actions: Vec<IncidentAction>,
-    /// The last change of a person within half an hour before that concerns at least half of these instances.
+    /// The last change that a person made in the 30 minutes before the incident, if it affects at
+    /// least half of the instances.
     change: Option<PriorChange>,
-    /// Who takes care of it; null if nobody has said so.
+    /// Who has acknowledged the incident, or null if nobody has.
     acknowledged: Option<Carer>,
-    /// The labels that all instances have in common, and few others of the same services: `zone`, `region`, `rack`, `team`, `version`.
+    /// The labels that all affected instances share, and that few other instances of the same
+    /// services have: `zone`, `region`, `rack`, `team`, `version`.
     shared: &'a BTreeMap<&'static str, String>,
-    /// What has happened to the instances.
+    /// What happened to the instances.
     cause: Cause,
-    /// Who has caused it; null if nobody is known.
+    /// Who caused the incident, or null if unknown.
     set_by: Option<&'a str>,
-    /// Why.
+    /// The reason that they gave.
     reason: Option<&'a str>,
-    /// When it ends by itself, in ms since 1970.
+    /// When the incident will end by itself, in ms since the Unix epoch.
     ends_at_ms: Option<u64>,
-    /// When it began, in ms since 1970.
+    /// When the incident started, in ms since the Unix epoch.
     from_ms: u64,
-    /// When the last instance was concerned, in ms since 1970.
+    /// When the most recent instance was affected, in ms since the Unix epoch.
     to_ms: u64,
-    /// The number of instances.
+    /// The number of affected instances.
     instances: usize,
-    /// How many of them are still registered.
+    /// The number of affected instances that are still registered.
     registered: u64,
-    /// The number of their sessions.
+    /// The number of sessions that the affected instances belong to.
     sessions: usize,
-    /// The number of services.
+    /// The number of affected services.
     service_count: usize,
-    /// How many of these services are down since then. Others that are down had instances left.
+    /// The number of services that this incident took down. A service that is down, but still had
+    /// instances after this incident, is not counted.
     down: usize,
-    /// The first 500 services, the worst first.
+    /// Up to 500 affected services, worst first.
     services: Vec<ConcernedService<'a>>,
-    /// The number of hosts.
+    /// The number of affected hosts.
     host_count: usize,
-    /// The first 500 hosts, the ones with most instances first.
+    /// Up to 500 affected hosts, those with the most instances first.
     hosts: Vec<CountedPlace<'a>>,
-    /// The networks of the hosts that have an IP address, likewise: /24, or /64 for IPv6.
+    /// Up to 500 networks (/24 for IPv4, /64 for IPv6) of the hosts that have an IP address, in the
+    /// same order as `hosts`.
     networks: Vec<CountedPlace<'a>>,
 }
 
-/// A person who takes care of an incident.
+/// The acknowledgement of an incident by the person who is handling it.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub(crate) struct Carer {
-    /// Since when, in ms since 1970.
+    /// When the incident was acknowledged, in ms since the Unix epoch.
     at_ms: u64,
-    /// Who.
+    /// Who acknowledged it.
     by: String,
-    /// What others have to know.
+    /// Their note for other operators.
     note: String,
 }
 
-/// A service in an incident.
+/// A service affected by an incident.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ConcernedService<'a> {
-    /// The namespace; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     namespace: &'a str,
-    /// The name.
+    /// The service name.
     name: &'a str,
-    /// How it is.
+    /// The service's current condition.
     condition: Condition,
-    /// The number of its instances in this incident.
+    /// The number of the service's instances that are part of this incident.
     instances: u64,
-    /// The number of all its registered instances.
+    /// The total number of the service's registered instances.
     providers: u64,
 }
 
-/// A host or network with its instances.
+/// A host or network affected by an incident.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct CountedPlace<'a> {
-    /// The address.
+    /// The address of the host or network.
     address: &'a str,
-    /// The number of instances.
+    /// The number of affected instances there.
     instances: u64,
 }
 
 impl<'a> IncidentBody<'a> {
-    /// `silent` are the members that do not answer.
+    /// Converts `incidents` to their JSON form. `unresponsive` lists the cluster members that do
+    /// not respond.
     pub(super) fn all(
         node: &Node,
         fleet: &'a Fleet<'_>,
         incidents: &'a [Incident],
-        silent: &[NodeId],
+        unresponsive: &[NodeId],
     ) -> Vec<IncidentBody<'a>> {
         let changes = changes_before(node, fleet, incidents);
-        let service = |(at, instances): &(usize, u64)| {
-            let ServiceCondition { namespace, name, condition, providers, .. } =
-                &fleet.services[*at];
-            let (condition, instances, providers) = (*condition, *instances, *providers);
-            ConcernedService { namespace, name, condition, instances, providers }
-        };
-        let counted = |all: &'a [(String, u64)]| {
-            let named = all.iter().take(NAMED_MAX);
-            named.map(|(address, count)| CountedPlace { address, instances: *count }).collect()
-        };
-        let carer = |(Remark { set_by, reason, .. }, at_ms): &(Remark, u64)| Carer {
-            at_ms: *at_ms,
-            by: set_by.clone(),
-            note: reason.clone(),
-        };
-        let body = |incident: &'a Incident| {
-            let (change, revert) = prior_change(&changes, fleet, incident).unzip();
-            let lost = fleet.lost_node(incident, silent);
-            let mut actions = fleet.actions(node, incident, lost);
-            actions.extend(revert.flatten());
-            IncidentBody {
-                id: &incident.id,
-                message: fleet.sentence(incident),
-                advice: fleet.advice(node, incident, lost),
-                actions,
-                change,
-                acknowledged: incident.acknowledged.as_ref().map(carer),
-                shared: &incident.shared,
-                cause: incident.cause,
-                set_by: incident.because.set_by.as_deref(),
-                reason: incident.because.reason.as_deref(),
-                ends_at_ms: incident.because.ends_at_ms,
-                from_ms: incident.from_ms,
-                to_ms: incident.to_ms,
-                instances: incident.instances.len(),
-                registered: incident.registered,
-                sessions: incident.sessions.len(),
-                service_count: incident.services.len(),
-                down: incident.down,
-                services: incident.services.iter().take(NAMED_MAX).map(service).collect(),
-                host_count: incident.hosts.len(),
-                hosts: counted(&incident.hosts),
-                networks: counted(&incident.networks),
-            }
-        };
-        incidents.iter().map(body).collect()
+        incidents
+            .iter()
+            .map(|incident| IncidentBody::new(node, fleet, incident, &changes, unresponsive))
+            .collect()
     }
 
+    fn new(
+        node: &Node,
+        fleet: &'a Fleet<'_>,
+        incident: &'a Incident,
+        changes: &[Arc<AuditLine>],
+        unresponsive: &[NodeId],
+    ) -> IncidentBody<'a> {
+        let (change, revert) = prior_change(changes, fleet, incident).unzip();
+        let lost = fleet.lost_node(incident, unresponsive);
+        let mut actions = fleet.actions(node, incident, lost);
+        actions.extend(revert.flatten());
+
+        let acknowledged =
+            incident.acknowledged.as_ref().map(|(Remark { set_by, reason, .. }, at_ms)| Carer {
+                at_ms: *at_ms,
+                by: set_by.clone(),
+                note: reason.clone(),
+            });
+        let services = incident.services.iter().take(NAMED_MAX).map(|&(index, instances)| {
+            let ServiceCondition { namespace, name, condition, providers, .. } =
+                &fleet.services[index];
+            ConcernedService {
+                namespace,
+                name,
+                condition: *condition,
+                instances,
+                providers: *providers,
+            }
+        });
+
+        IncidentBody {
+            id: &incident.id,
+            message: fleet.sentence(incident),
+            advice: fleet.advice(node, incident, lost),
+            actions,
+            change,
+            acknowledged,
+            shared: &incident.shared,
+            cause: incident.cause,
+            set_by: incident.because.set_by.as_deref(),
+            reason: incident.because.reason.as_deref(),
+            ends_at_ms: incident.because.ends_at_ms,
+            from_ms: incident.from_ms,
+            to_ms: incident.to_ms,
+            instances: incident.instances.len(),
+            registered: incident.registered,
+            sessions: incident.sessions.len(),
+            service_count: incident.services.len(),
+            down: incident.down,
+            services: services.collect(),
+            host_count: incident.hosts.len(),
+            hosts: counted_places(&incident.hosts),
+            networks: counted_places(&incident.networks),
+        }
+    }
+
+    /// Returns the summary, followed by the change that preceded the incident, if any.
     pub(super) fn text(&self) -> String {
         let Some(PriorChange { by, what, reason, .. }) = &self.change else {
             return self.message.clone();
         };
-        let why = reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
-        format!("{}. Before, {by} {what}{why}", self.message)
+        let reason_suffix = reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
+        format!("{}. Before, {by} {what}{reason_suffix}", self.message)
     }
 
-    /// Returns the same for `roost doctor`. `services` are the names of the services.
+    /// Converts the incident into a finding for `roost doctor`. `services` are the names of the
+    /// affected services.
     fn finding(&self, now_ms: u64, services: Vec<String>) -> Finding {
         let urgency = match self.down {
             _ if self.acknowledged.is_some() => Urgency::Notice,
@@ -193,90 +219,115 @@ impl<'a> IncidentBody<'a> {
             (Cause::Unhealthy, ..) => "unhealthy",
             _ => "no_traffic",
         };
+
         let minutes = now_ms.saturating_sub(self.from_ms) / 60_000;
         let message = format!("{}. It began {minutes} min ago", self.text());
-        let actions = self.actions.iter().map(|it| format!(". {}: `{}`", it.about, it.command));
-        let remedy = actions.fold(self.advice.clone(), |all, action| all + &action);
+        let mut remedy = self.advice.clone();
+        for action in &self.actions {
+            remedy += &format!(". {}: `{}`", action.about, action.command);
+        }
         Finding::new(urgency, code, message, &remedy).of_services(services)
     }
 }
 
-/// Replaces what a checkup and the outages say of the services by their incidents, which also have the causes and what people can do.
-/// Problems that only other nodes know stay, and so do those of services that the caller may not see. While clients are refused, nobody may
-/// end their sessions, so silent programs get no other advice.
+fn counted_places(places: &[(String, u64)]) -> Vec<CountedPlace<'_>> {
+    let listed = places.iter().take(NAMED_MAX);
+    listed.map(|(address, count)| CountedPlace { address, instances: *count }).collect()
+}
+
+/// Replaces the per-service findings in `checkup`, and the matching `outages`, with incidents,
+/// which add causes and suggested actions.
+///
+/// Findings that only other nodes know about are kept, as are those for services that the caller
+/// may not see. While clients are being rejected, incidents about dead or unresponsive providers
+/// are left out, so that nobody is advised to close their sessions.
 fn explain(
     checkup: &mut Checkup,
     outages: &mut Outages,
     node: &Node,
     fleet: &Fleet<'_>,
-    silent: &[NodeId],
+    unresponsive: &[NodeId],
 ) {
-    let is_refusing = checkup.findings.iter().any(|finding| finding.code == "refused_clients");
+    let is_rejecting_clients =
+        checkup.findings.iter().any(|finding| finding.code == "refused_clients");
     let mut incidents = fleet.incidents();
     incidents.retain(|incident| match incident.cause {
         Cause::Left => false,
-        Cause::Died | Cause::Silent => !is_refusing,
+        Cause::Died | Cause::Silent => !is_rejecting_clients,
         _ => true,
     });
-    let names = |incident: &Incident| -> Vec<String> {
-        incident.services.iter().map(|(at, _)| fleet.services[*at].full_name()).collect()
+
+    let service_names = |incident: &Incident| -> Vec<String> {
+        incident.services.iter().map(|(index, _)| fleet.services[*index].full_name()).collect()
     };
-    let known: BTreeSet<String> = incidents.iter().flat_map(names).collect();
+    let covered: BTreeSet<String> = incidents.iter().flat_map(service_names).collect();
     checkup.findings.retain(|finding| {
         !OF_SERVICES.contains(&&*finding.code)
-            || !finding.services.iter().all(|it| known.contains(it))
+            || !finding.services.iter().all(|name| covered.contains(name))
     });
-    outages.retain(|(service, _), _| !known.contains(service));
-    let bodies = IncidentBody::all(node, fleet, &incidents, silent);
+    outages.retain(|(service, _), _| !covered.contains(service));
+
+    let bodies = IncidentBody::all(node, fleet, &incidents, unresponsive);
     let explained = bodies.iter().zip(&incidents).map(|(body, incident)| {
-        body.finding(node.wall_ms(), names(incident).into_iter().take(SERVICES_MAX).collect())
+        body.finding(
+            node.wall_ms(),
+            service_names(incident).into_iter().take(SERVICES_MAX).collect(),
+        )
     });
     checkup.findings.extend(explained);
 }
 
 impl HttpServer {
-    /// Returns the services without an instance that gets traffic, as far as a client may know them.
+    /// Returns the services that have no instance receiving traffic, among those that `caller` may
+    /// see.
     pub(super) async fn outages(&self, caller: &Caller) -> Outages {
         let (server, authority) = (self.clone(), caller.authority.clone());
-        let look = move || {
+        let find_outages = move || {
             fleet::outages(server.node(), &server.node().local(), &authority, &server.0.glances)
         };
-        compute(self.node(), caller.site(), 0, look).await.unwrap_or_default()
+        compute(self.node(), caller.site(), 0, find_outages).await.unwrap_or_default()
     }
 
+    /// Adds the incidents and outages that `caller` may see to `checkup`, and sorts the findings by
+    /// urgency.
     pub(super) async fn explained(
         &self,
         caller: Caller,
         mut checkup: Checkup,
     ) -> Result<Checkup, ServiceError> {
         let (server, site) = (self.clone(), caller.site());
-        let silent = self.node().cluster().silent_members().await;
-        let make = move || {
-            let (node, glances, authority) = (server.node(), &server.0.glances, &caller.authority);
+        let unresponsive = self.node().cluster().silent_members().await;
+
+        let merge = move || {
+            let (node, overviews, authority) =
+                (server.node(), &server.0.glances, &caller.authority);
             let tree = node.local();
-            let mut outages = fleet::outages(node, &tree, authority, glances);
-            let fleet = Fleet::of(node, &tree, authority, glances);
-            explain(&mut checkup, &mut outages, node, &fleet, &silent);
+            let mut outages = fleet::outages(node, &tree, authority, overviews);
+            let fleet = Fleet::of(node, &tree, authority, overviews);
+
+            explain(&mut checkup, &mut outages, node, &fleet, &unresponsive);
             checkup.findings.extend(fleet::finding(outages));
             checkup.findings.sort_by_key(|finding| finding.urgency);
             checkup
         };
-        compute(self.node(), site, 0, make).await
+
+        compute(self.node(), site, 0, merge).await
     }
 }
 
-/// Groups the present problems of all services by their probable cause.
+/// Lists ongoing incidents: the current problems of all services, grouped by probable cause.
 #[utoipa::path(get, path = "/v1/incidents", tag = "services", params(ReadParams),
     responses((status = 200, description = "The incidents", body = Incidents)))]
 pub(crate) async fn get_incidents(Read { server, caller, fresh, .. }: Read) -> HttpResult {
     let view = fresh.view(&server).await?;
-    let silent = server.node().cluster().silent_members().await;
+    let unresponsive = server.node().cluster().silent_members().await;
+
     long_read(server.node().clone(), caller.site(), view, None, move |tree| {
         let fleet = Fleet::of(server.node(), tree, &caller.authority, &server.0.glances);
         let incidents = fleet.incidents();
         let body = Incidents {
-            incidents: IncidentBody::all(server.node(), &fleet, &incidents, &silent),
-            totals: ServiceTotals::of(fleet.services.iter().filter(|one| one.is_used())),
+            incidents: IncidentBody::all(server.node(), &fleet, &incidents, &unresponsive),
+            totals: ServiceTotals::of(fleet.services.iter().filter(|service| service.is_used())),
             zxid: tree.zxid().0,
         };
         answer::ok(tree.zxid(), &body)
@@ -284,28 +335,33 @@ pub(crate) async fn get_incidents(Read { server, caller, fresh, .. }: Read) -> H
     .await
 }
 
-/// How long before an incident a change may have caused it, ms.
+/// How far before an incident to look for a change that may have caused it, in ms.
 const BEFORE_MS: u64 = 1_800_000;
+
+/// The maximum number of an incident's instances that are compared with a change.
 const COMPARED_MAX: usize = 100;
 
-/// What a person did.
+/// A change that a person made shortly before an incident.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PriorChange {
-    /// When, in ms since 1970.
+    /// When the change was made, in ms since the Unix epoch.
     at_ms: u64,
-    /// Who.
+    /// Who made the change.
     by: String,
-    /// What, as the end of a sentence: `set the override slow-5`.
+    /// The change as a verb phrase, such as `set the override slow-5`.
     what: String,
-    /// Why.
+    /// The reason given for the change.
     reason: Option<String>,
 }
 
-/// Returns what people have changed that can have caused these incidents, the latest first, as far as a client may know it. Cost: O(lines of
-/// the audit).
+/// Returns the changes by people that may have caused `incidents`, newest first, limited to those
+/// that the client may read. Takes time linear in the size of the audit log.
 fn changes_before(node: &Node, fleet: &Fleet<'_>, incidents: &[Incident]) -> Vec<Arc<AuditLine>> {
-    let causes = incidents.iter().filter(|incident| is_unexplained(incident));
-    let Some(first_ms) = causes.map(|incident| incident.from_ms).min() else { return Vec::new() };
+    let unexplained = incidents.iter().filter(|incident| is_unexplained(incident));
+    let Some(first_ms) = unexplained.map(|incident| incident.from_ms).min() else {
+        return Vec::new();
+    };
+
     let mut lines = node.access().audit_after(0, usize::MAX);
     lines.retain(|line| {
         line.at_ms.saturating_add(BEFORE_MS) >= first_ms
@@ -313,19 +369,27 @@ fn changes_before(node: &Node, fleet: &Fleet<'_>, incidents: &[Incident]) -> Vec
             && is_by_people(line)
             && may_read(fleet.tree, fleet.authority, &line.path)
     });
+
     lines.reverse();
     lines
 }
 
-/// Returns the last change before an incident that concerns its instances, and how to take it back if it is a policy.
+/// Returns the last change before `incident` that affects its instances. If the change is to a
+/// policy, also returns the action that reverts it.
 fn prior_change(
     changes: &[Arc<AuditLine>],
     fleet: &Fleet<'_>,
     incident: &Incident,
 ) -> Option<(PriorChange, Option<IncidentAction>)> {
+    if !is_unexplained(incident) {
+        return None;
+    }
+
     let times_ms = incident.from_ms.saturating_sub(BEFORE_MS)..=incident.from_ms;
-    let mut lines = changes.iter().filter(|_| is_unexplained(incident));
-    let line = lines.find(|line| times_ms.contains(&line.at_ms) && concerns(line, incident))?;
+    let line =
+        changes.iter().find(|line| times_ms.contains(&line.at_ms) && concerns(line, incident))?;
+
+    // Prefer the author's name to an IP address.
     let is_name = |who: &&String| !who.starts_with("ip:");
     let by = line.set_by.as_ref().or_else(|| line.who.iter().find(is_name));
     let change = PriorChange {
@@ -334,30 +398,34 @@ fn prior_change(
         what: deed(line),
         reason: line.reason.clone(),
     };
+
     let action = policy::at(&line.path).and_then(|(kind, name)| fleet.end_policy(kind, name));
     Some((change, action))
 }
 
-/// Returns whether nobody is known to have caused an incident on purpose.
+/// Returns whether an incident has no known deliberate cause.
 fn is_unexplained(incident: &Incident) -> bool {
     matches!(incident.cause, Cause::Died | Cause::Silent | Cause::Unhealthy)
 }
 
-/// Returns whether a change concerns at least half of the instances of an incident.
+/// Returns whether a change affects at least half of an incident's instances.
 fn concerns(line: &AuditLine, incident: &Incident) -> bool {
-    let all = &incident.instances;
-    // Of thousands, some stand for all.
-    let some = all.iter().step_by(all.len().div_ceil(COMPARED_MAX).max(1));
-    let are_most = |is_concerned: &dyn Fn(&str) -> bool| {
-        2 * some.clone().filter(|path| is_concerned(path.as_str())).count() >= some.len()
+    let instances = &incident.instances;
+    // There may be thousands of instances, so check an evenly spaced sample.
+    let sample = instances.iter().step_by(instances.len().div_ceil(COMPARED_MAX).max(1));
+    let holds_for_most = |is_affected: &dyn Fn(&str) -> bool| {
+        2 * sample.clone().filter(|path| is_affected(path.as_str())).count() >= sample.len()
     };
+
     let field = |name: &str| line.policy.as_ref()?.get(name);
     let text = |name: &str| field(name)?.as_str();
     if let Some(pattern) = text("pattern").and_then(|text| Pattern::parse(text).ok()) {
-        // An override can be about one host or zone wherever it is.
+        // An override can target a single host or zone across all services.
         let address = text("ip").and_then(parse_address);
         let is_host = |host: &str| {
-            incident.hosts.iter().any(|(one, count)| one == host && 2 * count >= all.len() as u64)
+            incident.hosts.iter().any(|(affected_host, count)| {
+                affected_host == host && 2 * count >= instances.len() as u64
+            })
         };
         let is_label = |(label, value): (&String, &Value)| {
             incident.shared.get(label.as_str()).is_some_and(|shared| value == shared)
@@ -365,13 +433,15 @@ fn concerns(line: &AuditLine, incident: &Incident) -> bool {
         let selector = field("selector").and_then(Value::as_object);
         return address.is_none_or(|(host, _)| is_host(&host))
             && selector.is_none_or(|labels| labels.iter().all(is_label))
-            && are_most(&|path| pattern.matches(path));
+            && holds_for_most(&|path| pattern.matches(path));
     }
+
     let Ok(path) = ZnodePath::parse(&line.path) else { return false };
     let target = Drain::target_of(&path).unwrap_or(path);
-    are_most(&|path| target.contains(path))
+    holds_for_most(&|path| target.contains(path))
 }
 
+/// Describes a change as a verb phrase, to follow its author's name.
 fn deed(line: &AuditLine) -> String {
     let verb = match line.op {
         "create" => "set",
@@ -379,6 +449,7 @@ fn deed(line: &AuditLine) -> String {
         "expire" => "had limited the time of",
         _ => "removed",
     };
+
     let drained = ZnodePath::parse(&line.path).ok().and_then(|path| Drain::target_of(&path));
     match (policy::at(&line.path), drained) {
         (Some((Kind::Overrides, name)), _) => format!("{verb} the override {name}"),

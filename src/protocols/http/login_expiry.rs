@@ -1,9 +1,12 @@
-//! Ends answers that a client should no longer get from this node, whatever the handler does. So no route can forget it.
+//! Terminates responses that a client should no longer receive from this node. This wraps every
+//! handler, so that no route can forget it.
 //!
-//! - An isolated node sends its clients elsewhere: it ends the requests that wait, and all event streams. Requests of operators go on,
-//!   because they may be about this very node.
-//! - A login ends when its user is removed, or its token is revoked or has expired. A client that only reads must also still be
-//!   admitted: logins may be required now, or its grants revoked. Permissions for single paths are checked by the streams themselves.
+//! - An isolated node sends its clients elsewhere, by aborting pending requests and all event
+//!   streams. Operators' requests continue, because they may be about this very node.
+//! - Credentials become invalid when their user is removed, or their token is revoked or expires. A
+//!   client that only reads must also remain admitted: authentication may have become mandatory, or
+//!   its grants may have been revoked. The streams themselves check the permissions on individual
+//!   paths.
 
 use std::future::ready;
 
@@ -21,36 +24,43 @@ use crate::node::{ClientStream, Node};
 use crate::services::who::{Identified, Login};
 use crate::types::{AclId, Code, Error};
 
+/// Runs the handler, and cuts its response short if the node becomes isolated or the client's
+/// credentials become invalid.
 pub(crate) async fn run(front: &Front, request: Request, next: Next) -> Response {
     if front.operates {
         return while_logged_in(front, request, next).await;
     }
+
     let node = front.server.node().clone();
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     let response = tokio::select! {
         biased;
         response = while_logged_in(front, request, next) => response,
+
+        // A write that is aborted may still be applied.
         () = node.cluster().better_elsewhere() => {
             let error = if is_read { Error::NoLeader } else { Error::OutcomeUnknown };
             return ServiceError::from(error).into_response();
         }
     };
-    let kind = response.headers().get(header::CONTENT_TYPE);
-    if kind.is_none_or(|kind| kind != "text/event-stream") {
+
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    if content_type.is_none_or(|content_type| content_type != "text/event-stream") {
         return response;
     }
-    let end = Box::pin(async move { node.cluster().better_elsewhere().await });
-    response.map(|body| Body::from_stream(body.into_data_stream().take_until(end)))
+    let isolated = Box::pin(async move { node.cluster().better_elsewhere().await });
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(isolated)))
 }
 
-/// What a client was when it sent its request.
+/// The client's identity at the time of its request, kept to detect when it becomes invalid.
 struct LoginExpiry {
     node: Node,
     authority: Vec<AclId>,
     login: Login,
-    /// What the client needs if the request only reads. A client that keeps a registration alive may go on, as with ZooKeeper's protocol.
+    /// The gate that the client must keep passing, for reads only. As in ZooKeeper, a client that
+    /// keeps a registration alive may continue regardless.
     gate: Option<Gate>,
-    /// If the answer is a stream.
+    /// Counts the client as an open stream, if the response is one.
     _reading: Option<ClientStream>,
 }
 
@@ -71,26 +81,31 @@ impl LoginExpiry {
     }
 }
 
-/// Handles a request. If the answer is a stream, it ends before the first piece that comes after the end of the login. The client
-/// reconnects and gets the reason. A poll that has waited gets it at once.
+/// Runs the handler, and checks that the client's credentials stay valid. A stream ends before the
+/// first chunk after they expire, and the client learns the reason when it reconnects. A long poll
+/// returns the error directly.
 async fn while_logged_in(front: &Front, request: Request, next: Next) -> Response {
     let expiry = LoginExpiry::of(front, &request);
     let response = next.run(request).await;
     let Some(mut expiry) = expiry else { return response };
+
     if expiry.gate.is_some() && expiry.has_ended() {
-        let why = "the login has ended while the request was waiting";
-        return ServiceError::because(Code::AuthFailed, why).into_response();
+        let message = "the login has ended while the request was waiting";
+        return ServiceError::because(Code::AuthFailed, message).into_response();
     }
+
+    // A body of known size is not a stream.
     if response.body().size_hint().exact().is_some() {
-        // Who has waited for a change will ask for the next one.
+        // A client that has finished a long poll will send another one.
         if !front.bounded && !front.operates {
             expiry.node.access().note_poll(&expiry.authority);
         }
         return response;
     }
+
     response.map(|body| {
         expiry._reading = Some(expiry.node.access().note_stream(&expiry.authority));
-        let pieces = body.into_data_stream();
-        Body::from_stream(pieces.take_while(move |_| ready(!expiry.has_ended())))
+        let chunks = body.into_data_stream();
+        Body::from_stream(chunks.take_while(move |_| ready(!expiry.has_ended())))
     })
 }

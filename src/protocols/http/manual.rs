@@ -1,4 +1,5 @@
-//! The manual at `/docs/`. It has no secrets, so everybody may read it, and it needs no network besides this node.
+//! Serves the manual at `/docs/`. It contains no secrets, so it needs no credentials, and it loads
+//! nothing from outside this node.
 
 use std::sync::Arc;
 
@@ -11,22 +12,23 @@ use axum::routing::get;
 use super::{HttpExtras, answer, error};
 use crate::manual::Manual;
 
-/// What the pages may load: only files of this node.
+/// The Content-Security-Policy of the manual: pages may load only files from this node.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'",
 );
 
 pub(super) fn routes(extras: Arc<HttpExtras>) -> Router {
-    let first =
+    let index =
         |extras: State<Arc<HttpExtras>>, uri: Uri| file(extras, Path("index".to_owned()), uri);
     Router::new()
         .route("/docs", get(async || answer::moved("docs/")))
-        .route("/docs/", get(first))
+        .route("/docs/", get(index))
         .route("/docs/{name}", get(file))
         .with_state(extras)
 }
 
-/// Returns a file of the site. Messages name a page as `docs/NAME.md`, which leads to it, too.
+/// Serves a file of the manual. Error messages refer to pages as `docs/NAME.md`, so that name works
+/// too.
 async fn file(
     State(extras): State<Arc<HttpExtras>>,
     Path(name): Path<String>,
@@ -37,9 +39,11 @@ async fn file(
     let found =
         site.and_then(|site| site.get_key_value(&name).or_else(|| site.get_key_value(&page)));
     let Some((name, content)) = found else { return error::not_found(uri.path()) };
-    // Pages name the version of the other files.
-    let kept = if uri.query().is_some() { "max-age=31536000, immutable" } else { "no-cache" };
-    answer::file(name, content.clone(), kept, POLICY)
+
+    // Pages link to assets with a version in the query string, so those URLs can be cached forever.
+    let cache_control =
+        if uri.query().is_some() { "max-age=31536000, immutable" } else { "no-cache" };
+    answer::file(name, content.clone(), cache_control, POLICY)
 }
 
 #[cfg(test)]
@@ -52,15 +56,16 @@ mod tests {
     use crate::manual::Sources;
 
     #[tokio::test]
-    async fn everybody_can_read_the_pages_under_each_of_their_names() {
+    async fn pages_are_served_under_each_of_their_names() {
         let sources = Sources { commands: String::new, requests: document, errors: error_codes };
         let manual = Some(Manual::new(sources));
         let router = routes(Arc::new(HttpExtras { manual, ..HttpExtras::default() }));
         let get = async |uri: &str| {
             let response = send(&router, "127.0.0.1", &format!("GET {uri}"), &[], "").await;
-            let got = Got::whole(response).await;
-            (got.status, got.headers.clone(), got.text().to_owned())
+            let received = Got::whole(response).await;
+            (received.status, received.headers.clone(), received.text().to_owned())
         };
+
         for (uri, text) in [
             ("/docs/", "<h1 id=\"roost\">roost</h1>"),
             ("/docs/SECURITY.md", "<h1 id=\"security\">Security</h1>"),
@@ -76,12 +81,14 @@ mod tests {
             assert_eq!(headers[header::CONTENT_SECURITY_POLICY], POLICY);
             assert_eq!(headers[header::CACHE_CONTROL], "no-cache");
         }
+
         let (_, headers, _) = get("/docs/search.js?1a2b").await;
         assert_eq!(headers[header::CONTENT_TYPE], "text/javascript; charset=utf-8");
         assert!(headers[header::CACHE_CONTROL].to_str().unwrap().contains("immutable"));
+
         assert_eq!(get("/docs").await.1[header::LOCATION], "docs/");
-        for none in ["/docs/NOTHING.md", "/docs/..%2FCargo.toml"] {
-            assert_eq!(get(none).await.0, 404, "{none}");
+        for missing in ["/docs/NOTHING.md", "/docs/..%2FCargo.toml"] {
+            assert_eq!(get(missing).await.0, 404, "{missing}");
         }
     }
 }

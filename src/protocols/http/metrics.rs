@@ -1,5 +1,5 @@
-//! Metrics of the HTTP interface. Each route has fixed arrays of atomic counters, so that counting a request costs little. They
-//! become text only when Prometheus scrapes them.
+//! Metrics of the HTTP API. Each route has fixed arrays of atomic counters, so recording a request
+//! is cheap. The counters are formatted only when Prometheus scrapes them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,17 +16,18 @@ use crate::metrics::meaning;
 use crate::node::{Gauge, Losing};
 use crate::services::operate::fleet::Outages;
 
-/// The upper bound of the first bucket, µs. Each further bound is twice as high.
+/// The upper bound of the first latency bucket, in µs. Each following bound is twice the previous
+/// one.
 const FIRST_BUCKET_US: u64 = 128;
-/// The number of buckets with an upper bound, up to about 4 s. One more follows without a bound.
+/// The number of finite latency buckets, which reach about 4 s. The `+Inf` bucket follows them.
 const BUCKETS: usize = 16;
 const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "DELETE", "other"];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 pub(crate) struct Meters {
-    /// Places for the requests that are being processed.
+    /// One permit per in-flight request.
     requests: FairLimit,
-    /// Filled when the routes are declared.
+    /// Populated when the router is built.
     routes: Mutex<Vec<Arc<RouteMeter>>>,
 }
 
@@ -53,8 +54,11 @@ impl Meters {
         &self.requests
     }
 
-    /// Returns the text for Prometheus: these counters, the given gauges, the services that lost providers or get no traffic, the
-    /// problems that have no metric of their own, and the id of the node's cluster, and whether the node has a vote there.
+    /// Renders the metrics page for Prometheus.
+    ///
+    /// Besides the request counters, the page has `gauges`, the services that have lost providers
+    /// (`losing`) or receive no traffic (`outages`), and the `problems` that have no metric of
+    /// their own. `cluster` is the cluster ID and whether this node is a voter.
     pub(crate) fn page(
         &self,
         gauges: Vec<Gauge>,
@@ -69,6 +73,7 @@ impl Meters {
             page.begin(name, "gauge");
             page.write(name, &[], value);
         }
+
         for (name, is_lost) in
             [("roost_service_providers_lost", true), ("roost_service_providers_left", false)]
         {
@@ -78,20 +83,24 @@ impl Meters {
                 page.write(name, &[("service", service)], *count as f64);
             }
         }
+
         page.begin("roost_service_unserved", "gauge");
         for ((service, set_by), instances) in outages {
             let labels = [("service", service.as_str()), ("set_by", set_by.as_str())];
             page.write("roost_service_unserved", &labels, *instances as f64);
         }
+
         page.begin("roost_problems", "gauge");
         for (problem, count) in problems {
             page.write("roost_problems", &[("problem", problem)], *count as f64);
         }
+
         if let Some((cluster_id, is_voter)) = cluster {
             let role = if is_voter { "voter" } else { "learner" };
             page.begin("roost_cluster_info", "gauge");
             page.write("roost_cluster_info", &[("cluster_id", cluster_id), ("role", role)], 1.0);
         }
+
         self.write_requests(&mut page);
         page.0 + "# EOF\n"
     }
@@ -104,6 +113,7 @@ impl Meters {
         });
         let is_used = |meter: &MethodMeter| meter.classes.iter().any(|count| count_of(count) > 0);
         let used: Vec<_> = methods.filter(|(_, meter)| is_used(meter)).collect();
+
         page.begin("roost_http_requests", "counter");
         for ([route, method], meter) in &used {
             for (class, count) in CLASSES.iter().zip(&meter.classes) {
@@ -113,17 +123,19 @@ impl Meters {
                 }
             }
         }
+
         page.begin("roost_http_request_duration_seconds", "histogram");
         for (labels, meter) in &used {
-            // Computed from the buckets, so that both always agree.
+            // Derive the count from the buckets, so that the two always agree.
             let mut total = 0;
-            for (at, count) in meter.buckets.iter().enumerate() {
-                let bound_s = (FIRST_BUCKET_US << at) as f64 / 1e6;
-                let bound = if at < BUCKETS { bound_s.to_string() } else { "+Inf".to_owned() };
+            for (index, count) in meter.buckets.iter().enumerate() {
+                let bound_s = (FIRST_BUCKET_US << index) as f64 / 1e6;
+                let bound = if index < BUCKETS { bound_s.to_string() } else { "+Inf".to_owned() };
                 total += count_of(count);
                 let labels = [("le", bound.as_str()), labels[0], labels[1]];
                 page.write("roost_http_request_duration_seconds_bucket", &labels, total);
             }
+
             let sum_s = count_of(&meter.sum_us) as f64 / 1e6;
             page.write("roost_http_request_duration_seconds_sum", labels, sum_s);
             page.write("roost_http_request_duration_seconds_count", labels, total);
@@ -135,6 +147,7 @@ fn count_of(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
+/// A metrics page in the OpenMetrics text format.
 #[derive(Default)]
 struct Page(String);
 
@@ -145,9 +158,9 @@ impl Page {
 
     fn write(&mut self, name: &str, labels: &[(&str, &str)], value: impl fmt::Debug) {
         self.0 += name;
-        for (at, (label, text)) in labels.iter().enumerate() {
+        for (index, (label, text)) in labels.iter().enumerate() {
             let text = text.replace('\\', r"\\").replace('"', r#"\""#).replace('\n', r"\n");
-            self.0 += &format!("{}{label}=\"{text}\"", if at == 0 { '{' } else { ',' });
+            self.0 += &format!("{}{label}=\"{text}\"", if index == 0 { '{' } else { ',' });
         }
         self.0 += &format!("{} {value:?}\n", if labels.is_empty() { "" } else { "}" });
     }
@@ -174,17 +187,17 @@ pub(crate) struct MethodMeter {
 }
 
 impl MethodMeter {
-    pub(crate) fn note(&self, status: StatusCode, took: Duration) {
+    pub(crate) fn note(&self, status: StatusCode, duration: Duration) {
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        let duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.classes[class].fetch_add(1, Ordering::Relaxed);
-        self.buckets[bucket_of(took_us)].fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(took_us, Ordering::Relaxed);
+        self.buckets[bucket_of(duration_us)].fetch_add(1, Ordering::Relaxed);
+        self.sum_us.fetch_add(duration_us, Ordering::Relaxed);
     }
 }
 
-fn bucket_of(took_us: u64) -> usize {
-    let doublings = u64::BITS - (took_us.saturating_sub(1) / FIRST_BUCKET_US).leading_zeros();
+fn bucket_of(duration_us: u64) -> usize {
+    let doublings = u64::BITS - (duration_us.saturating_sub(1) / FIRST_BUCKET_US).leading_zeros();
     (doublings as usize).min(BUCKETS)
 }
 
@@ -194,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_duration_falls_into_the_first_bucket_that_holds_it() {
-        for (took_us, bucket) in [
+        for (duration_us, bucket) in [
             (0, 0),
             (1, 0),
             (128, 0),
@@ -205,7 +218,7 @@ mod tests {
             ((128 << 15) + 1, 16),
             (u64::MAX, 16),
         ] {
-            assert_eq!(bucket_of(took_us), bucket, "{took_us}");
+            assert_eq!(bucket_of(duration_us), bucket, "{duration_us}");
         }
     }
 
@@ -216,12 +229,14 @@ mod tests {
         meters.route("/healthz");
         route.method(&Method::PUT).note(StatusCode::OK, Duration::from_micros(200));
         route.method(&Method::PUT).note(StatusCode::CONFLICT, Duration::from_secs(100));
+
         let page = {
             let losing = [Losing { service: "a\"b\\\n".to_owned(), lost: 3, left: 1 }];
             let gauges = vec![("roost_zxid", 7.0)];
             let problems = [("clocks", 1)].into();
             meters.page(gauges, (&losing, &Outages::new()), &problems, Some(("c0ffee", true)))
         };
+
         let labels = r#"route="/v1/znodes/{path}",method="PUT""#;
         for line in [
             format!(r#"roost_http_requests_total{{{labels},status="2xx"}} 1"#),

@@ -1,22 +1,28 @@
-//! The HTTP interface: JSON. docs/HTTP.md is its contract.
+//! roost's native JSON API over HTTP. `docs/HTTP.md` is its contract.
 //!
-//! A request becomes a checked [`Op`](crate::types::Op) or a read of an immutable tree, and the result becomes JSON. The
-//! tree has all rules of the registry, and the [`Node`] does all waiting. This module only translates.
+//! Each request becomes either a validated [`Op`](crate::types::Op) or a read of an immutable tree,
+//! and the result is encoded as JSON. This module only translates: the registry's rules live in the
+//! tree, and the [`Node`] does all the waiting.
 //!
-//! `http_server` accepts the connection. `front` counts and limits the requests of a route, and finds out who sends them. `extract` reads
-//! path, query, headers, session and body for the handlers, which are in the file for their topic. If anything fails, the answer is an
-//! `error::ServiceError`. Clients therefore always get the documented JSON.
+//! `http_server` accepts connections. `front` counts and limits the requests on each route, and
+//! authenticates the caller. `extract` parses the path, query, headers, session and body for the
+//! handlers, which are grouped into one file per topic. Every failure becomes an
+//! `error::ServiceError`, so clients always receive the documented JSON error body.
 //!
 //! **Rules:**
 //!
-//! - A route cannot exist without its entry in the OpenAPI document, nor the reverse: both come from one declaration.
-//! - Invalid input is refused with a reason and never causes a panic. Every size has a limit in `limits`.
-//! - If a client may not read a znode, it learns only the name from the parent's list. Reads, snapshots and changes all
-//!   check the access control list.
-//! - One idempotency key gives one answer, even if a request needs several transactions.
-//! - Large answers are written piece by piece while the client reads them.
+//! - Every route has an entry in the OpenAPI document and vice versa, because both are generated
+//!   from the same declaration.
+//! - Invalid input is rejected with a reason and never causes a panic. Every size is bounded by a
+//!   constant in `limits`.
+//! - A client that may not read a znode learns only its name, from the parent's list of children.
+//!   Reads, snapshots and change events all check the ACL.
+//! - An idempotency key always yields the same response, even if the request takes several
+//!   transactions.
+//! - Large responses are encoded in chunks, as the client reads them.
 //!
-//! This module has no state except counters, and knows nothing about consensus, storage or peers.
+//! This module keeps no state other than counters and caches, and knows nothing about consensus,
+//! storage or peers.
 
 mod access;
 mod answer;
@@ -102,23 +108,27 @@ pub use origin::WebOrigin;
 pub use report::Messenger;
 pub use routes::{document, router};
 
-/// What the rest of the program contributes to this interface, which does not know the others.
+/// Settings and data that the rest of the server supplies to the HTTP API, which does not depend on
+/// the other protocols.
 #[derive(Default)]
 pub struct HttpExtras {
-    /// The metrics of the other interfaces.
+    /// Collectors for the metrics of the other protocols.
     pub gauges: Vec<Gauges>,
-    /// The commands of ZooKeeper's AdminServer, if the node serves ZooKeeper clients.
+    /// The ZooKeeper AdminServer commands, if the node serves ZooKeeper clients.
     pub commands: Option<Box<dyn Commands>>,
-    /// The origins of web pages that may change the cluster, besides those of this machine and of the members.
+    /// Web origins that may modify the cluster, in addition to the local machine and the cluster's
+    /// members.
     pub origins: Vec<WebOrigin>,
-    /// The names of the other registries whose clients this node serves, each with the address on which it listens.
+    /// The name and listen address of each other registry protocol that this node serves.
     pub addresses: Vec<(&'static str, SocketAddr)>,
-    /// The manual that this interface serves.
+    /// The built-in manual, if it should be served.
     pub manual: Option<Manual>,
 }
 
-/// Serves the HTTP interface on this socket until `shutdown`, which also ends its streams and polls. Returns when all connections are
-/// closed. Error: the address of the socket cannot be read.
+/// Serves the HTTP API on `listener` until `shutdown` is cancelled, which also terminates open
+/// streams and long polls. Returns once all connections are closed.
+///
+/// Fails if the listener's local address cannot be read.
 pub async fn serve(
     listener: impl Into<Listener>,
     node: Node,
@@ -130,7 +140,7 @@ pub async fn serve(
 
 type HttpResult = Result<Response, ServiceError>;
 
-/// The HTTP interface of a node, which all handlers share. Cloning it is cheap.
+/// The state of a node's HTTP API, shared by all handlers. Cheap to clone.
 #[derive(Clone)]
 pub struct HttpServer(Arc<Inner>);
 
@@ -139,20 +149,21 @@ struct Inner {
     meters: Meters,
     stop: CancellationToken,
     extras: Arc<HttpExtras>,
-    /// The text of the OpenAPI document. It is set when the routes are declared.
+    /// The serialized OpenAPI document. Set when the router is built.
     document: OnceLock<Bytes>,
-    /// The rest of [`HTTP_BODIES_BYTES_MAX`].
+    /// The memory budget for request bodies, derived from [`HTTP_BODIES_BYTES_MAX`].
     bodies: FairLimit,
     connections: FairLimit,
-    /// The rest of [`BACKUPS_AT_ONCE_MAX`].
+    /// One permit per concurrent backup, up to [`BACKUPS_AT_ONCE_MAX`].
     backups: Arc<Semaphore>,
     glances: OverviewCache,
-    /// The lists that streams send.
+    /// Encoded instance lists, shared by the streams that send them.
     lists: ResponseCache<Bytes>,
 }
 
 impl HttpServer {
-    /// Returns the interface of this node. `stop` ends it, with its streams and polls.
+    /// Creates the HTTP API for `node`. Cancelling `stop` shuts it down, including open streams and
+    /// long polls.
     pub fn new(node: Node, extras: Arc<HttpExtras>, stop: CancellationToken) -> HttpServer {
         HttpServer(Arc::new(Inner {
             node,
@@ -168,20 +179,26 @@ impl HttpServer {
         }))
     }
 
-    /// Does what the function [`serve`] does.
+    /// Serves the API on `listener`. See the free function [`serve`].
     pub async fn serve(self, listener: impl Into<Listener>) -> io::Result<()> {
-        let (node, shutdown) = (self.node().clone(), self.stop().clone());
-        let (pages, connections) =
-            (manual::routes(self.0.extras.clone()), self.0.connections.clone());
-        let router = router(self).merge(pages);
-        let http2 = Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, is_in_handshake: false });
-        let refuse = IntoResponse::into_response;
-        let (name, without_tls) = ("HTTP", None);
-        let served = Served { name, router, without_tls, connections, http2, refuse };
+        let node = self.node().clone();
+        let shutdown = self.stop().clone();
+        let manual_routes = manual::routes(self.0.extras.clone());
+        let connections = self.0.connections.clone();
+
+        let served = Served {
+            name: "HTTP",
+            router: router(self).merge(manual_routes),
+            without_tls: None,
+            connections,
+            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, is_in_handshake: false }),
+            refuse: IntoResponse::into_response,
+        };
         http_server::serve(listener.into(), node, served, shutdown).await
     }
 
-    /// Returns the metrics of this interface and of what the rest of the program contributes, without those of the node.
+    /// Returns the gauges of the HTTP API and of the other protocols. The node's own metrics are
+    /// not included.
     pub fn gauges(&self) -> Vec<Gauge> {
         let mut gauges = vec![
             ("roost_http_connections", self.0.connections.taken() as f64),
@@ -196,7 +213,7 @@ impl HttpServer {
         &self.0.node
     }
 
-    /// Returns the load of the node, in thousandths of its capacity.
+    /// Returns the node's load in thousandths of its capacity.
     fn pressure(&self) -> u32 {
         let requests = self.0.meters.requests().taken().saturating_mul(1_000) / HTTP_REQUESTS_MAX;
         self.node().monitoring().pressure().max(u32::try_from(requests).unwrap_or(u32::MAX))

@@ -11,59 +11,60 @@ use crate::types::{Op, Reply, ZnodePath};
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Multi)]
 pub(crate) struct MultiBody {
-    /// The ops, in order.
+    /// The ops to apply, in order.
     ops: Vec<OpBody>,
 }
 
-/// One op of a multi.
+/// One operation in a multi transaction.
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Op)]
 #[serde(tag = "op", rename_all = "snake_case", try_from = "AnyOp")]
 pub(crate) enum OpBody {
     /// Creates a znode.
     Create {
-        /// The path; for a sequential znode its prefix.
+        /// The path of the znode. For a sequential znode, the prefix of its path.
         path: String,
-        /// The data. Without them, the znode has null data.
+        /// The data. If omitted, the znode has null data.
         data: Option<String>,
-        /// How `data` is written. Default: `utf8`.
+        /// The encoding of `data`. Default: `utf8`.
         #[serde(default)]
         encoding: Encoding,
-        /// How long the znode exists. Default: `persistent`.
+        /// The znode's lifetime. Default: `persistent`.
         #[serde(default)]
         mode: Mode,
-        /// Append a number of ten digits to the name, higher than that of any earlier child.
+        /// Append a ten-digit sequence number to the name, higher than that of any earlier child.
         #[serde(default)]
         sequential: bool,
-        /// With the mode `ttl`: delete the znode if it has no children and no changes for so long, in ms.
+        /// For mode `ttl`: delete the znode if it has no children and has not been modified for
+        /// this many ms.
         ttl_ms: Option<u64>,
-        /// The access control list. Default: everything is allowed to everyone.
+        /// The ACL. Default: everyone has all permissions.
         acl: Option<Vec<AclRule>>,
     },
-    /// Replaces the data.
+    /// Replaces the data of a znode.
     Set {
-        /// The path.
+        /// The path of the znode.
         path: String,
-        /// The new data. Without them, the znode gets null data.
+        /// The new data. If omitted, the data is set to null.
         data: Option<String>,
-        /// How `data` is written. Default: `utf8`.
+        /// The encoding of `data`. Default: `utf8`.
         #[serde(default)]
         encoding: Encoding,
-        /// Only if the znode has this version.
+        /// Fail unless the znode has this version.
         version: Option<i32>,
     },
     /// Deletes a znode.
     Delete {
-        /// The path.
+        /// The path of the znode.
         path: String,
-        /// Only if the znode has this version.
+        /// Fail unless the znode has this version.
         version: Option<i32>,
     },
-    /// Checks that a znode exists, and its version.
+    /// Checks that a znode exists, and optionally checks its version.
     Check {
-        /// The path.
+        /// The path of the znode.
         path: String,
-        /// The version. Without it, any version is right.
+        /// The expected version. If omitted, any version matches.
         version: Option<i32>,
     },
 }
@@ -77,7 +78,8 @@ enum OpKind {
     Check,
 }
 
-/// The fields of all ops. Serde would read a tagged enum strictly, without numbers that are written as text.
+/// The union of the fields of all ops. Serde would parse an internally tagged enum strictly, and
+/// reject numbers written as strings.
 #[derive(Deserialize)]
 struct AnyOp {
     op: OpKind,
@@ -96,9 +98,11 @@ impl TryFrom<AnyOp> for OpBody {
 
     fn try_from(any: AnyOp) -> Result<OpBody, String> {
         let AnyOp { op, path, data, encoding, mode, sequential, ttl_ms, acl, version } = any;
+
+        // Reject fields that belong to a different kind of op.
         let is_create = matches!(op, OpKind::Create);
         let has_data = is_create || matches!(op, OpKind::Set);
-        let foreign = [
+        let misplaced = [
             ("version", is_create && version.is_some()),
             ("data", !has_data && data.is_some()),
             ("encoding", !has_data && encoding.is_some()),
@@ -107,10 +111,11 @@ impl TryFrom<AnyOp> for OpBody {
             ("ttl_ms", !is_create && ttl_ms.is_some()),
             ("acl", !is_create && acl.is_some()),
         ];
-        if let Some((field, _)) = foreign.iter().find(|(_, is_there)| *is_there) {
+        if let Some((field, _)) = misplaced.iter().find(|(_, is_misplaced)| *is_misplaced) {
             let op = format!("{op:?}").to_lowercase();
             return Err(format!("the op {op} has no field {field}"));
         }
+
         let encoding = encoding.unwrap_or_default();
         Ok(match op {
             OpKind::Create => {
@@ -125,12 +130,12 @@ impl TryFrom<AnyOp> for OpBody {
 }
 
 impl OpBody {
-    fn op(self, session: bool) -> Result<Op, ServiceError> {
+    fn op(self, has_session: bool) -> Result<Op, ServiceError> {
         Ok(match self {
             OpBody::Create { path, data, encoding, mode, sequential, ttl_ms, acl } => {
                 let acl = acl.map(acl_in).transpose()?.unwrap_or_default();
-                let creation = Creation { mode, sequential, ttl_ms, session };
-                creation.op(&path, data_in(data, encoding)?, acl)?
+                let options = Creation { mode, sequential, ttl_ms, session: has_session };
+                options.op(&path, data_in(data, encoding)?, acl)?
             }
             OpBody::Set { path, data, encoding, version } => Op::SetData {
                 path: ZnodePath::parse(&path)?,
@@ -159,15 +164,17 @@ fn result_of(reply: &Reply) -> MultiResult {
     }
 }
 
-/// Performs several ops in one transaction: all succeed, or none.
+/// Applies several ops atomically: either all succeed, or none does.
 #[utoipa::path(post, path = "/v1/multi", tag = "znodes", request_body = MultiBody,
     responses((status = 200, description = "All ops succeeded", body = MultiDone)))]
 pub(crate) async fn multi(Sent { server, caller, body }: Sent<MultiBody>) -> HttpResult {
     in_range("the number of ops", body.ops.len(), 0..=MULTI_OPS_MAX)?;
-    let session = !caller.session.is_none();
+
+    let has_session = !caller.session.is_none();
     let ops = body.ops.into_iter().enumerate();
-    let ops = ops.map(|(index, op)| op.op(session).map_err(|failed| failed.in_item(index)));
+    let ops = ops.map(|(index, op)| op.op(has_session).map_err(|err| err.in_item(index)));
     let op = Op::Multi(ops.collect::<Result<_, _>>()?);
+
     match write::submit(server.node(), caller, op).await? {
         (Reply::Multi(replies), zxid) => {
             let results = replies.iter().map(result_of).collect();
@@ -196,6 +203,7 @@ mod tests {
             {"op":"delete","path":"/c","version":-1},
             {"op":"check","path":"/d"}]}"#;
         let path = |text| ZnodePath::parse(text).unwrap();
+
         assert_eq!(
             ops(json).unwrap(),
             [
@@ -214,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_and_ops_are_refused_by_name() {
+    fn unknown_fields_and_ops_are_rejected_by_name() {
         for (json, code, word) in [
             (r#"{"ops":[],"atomic":true}"#, "bad_request", "atomic"),
             (r#"{"ops":[{"op":"set","path":"/a","dat":"x"}]}"#, "bad_request", "dat"),
@@ -227,9 +235,9 @@ mod tests {
             ),
             (r#"{"ops":[{"op":"delete","path":"a"}]}"#, "bad_arguments", "slash"),
         ] {
-            let failed = ops(json).unwrap_err();
-            assert_eq!(failed.parts().1.code, code, "{json}");
-            assert!(failed.parts().1.message.contains(word), "{}", failed.parts().1.message);
+            let err = ops(json).unwrap_err();
+            assert_eq!(err.parts().1.code, code, "{json}");
+            assert!(err.parts().1.message.contains(word), "{}", err.parts().1.message);
         }
     }
 }
