@@ -1,4 +1,4 @@
-//! The command line.
+//! The `roost-jepsen` command line interface.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,24 +21,25 @@ use crate::schedule::{Family, Schedule, parse_ms};
 use crate::target::{ApRegistry, Etcd, Rnacos, Roost, System, Use, ZooKeeper};
 use crate::workload::Workload;
 
-/// What every comparison is made of unless other targets are named.
+/// The targets that run when `--target` is not given.
 const TARGETS: [&str; 6] = ["roost", "ap-described", "ap-careful", "rnacos", "zookeeper", "etcd"];
-/// All that there are.
+/// Every valid target name, for error messages.
 const ALL_TARGETS: &str =
     "roost, roost-zk, roost-tuned, roost-etcd, ap-described, ap-careful, rnacos, zookeeper, etcd";
 
-/// What schedules are drawn from unless other families are named.
+/// The fault families that a schedule is generated from when `--faults` is not given.
 const FAMILIES: &str = "network,process";
-/// The same for a published comparison.
+/// The default fault families of `compare --publish`.
 const FAMILIES_PUBLISHED: &str = "network,process,clock";
 
-/// How often a published comparison tries a run that fails.
+/// How many times `compare --publish` attempts a run before it gives up.
 const ATTEMPTS: usize = 3;
 
-/// The file that describes a published comparison, in its directory.
+/// The metadata file in the directory of a published comparison.
 const COMPARISON: &str = "comparison.json";
 
-/// Chaos for service registries: the same faults against CP and AP, checked histories, one report.
+/// Chaos tests for service registries: runs CP and AP systems under the same faults, checks their
+/// histories and writes a report.
 #[derive(Parser)]
 #[command(name = "roost-jepsen", version)]
 struct Command {
@@ -48,21 +49,23 @@ struct Command {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Run workloads on targets while faults happen, and report.
+    /// Run workloads against targets while injecting faults, and write a report.
     Run(RunArgs),
-    /// Run the registry workload on all targets under one schedule, and linearizable registers on what promises them.
+    /// Run the registry workload against all targets under the same schedule, and the register
+    /// workload against those that guarantee linearizability.
     Compare {
         #[command(flatten)]
         run: RunArgs,
-        /// Run only the registry workload, with several seeds, and write `comparison.html`: a page with all that others need to check and
-        /// repeat the comparison. It takes about the number of targets times seeds times the duration.
+        /// Run only the registry workload, with several seeds, and write `comparison.html`, a page
+        /// with everything that others need to verify and reproduce the comparison. Takes about
+        /// targets x seeds x duration.
         #[arg(long, conflicts_with_all = ["schedule", "workload"])]
         publish: bool,
-        /// How many seeds a published comparison has, from `--seed` on.
+        /// Number of consecutive seeds in a published comparison, starting at `--seed`.
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
         seeds: u64,
     },
-    /// Print the schedule of a seed.
+    /// Print the fault schedule that a seed generates.
     Schedule {
         #[arg(long, default_value_t = 1)]
         seed: u64,
@@ -75,23 +78,23 @@ enum Verb {
         #[arg(long, value_enum, default_value = "proxies")]
         net: Net,
     },
-    /// Draw the report of earlier runs again.
+    /// Regenerate the report of earlier runs.
     Report {
-        /// The directory of the runs.
+        /// The output directory of the earlier runs.
         dir: PathBuf,
     },
     /// Run one node of the AP registry.
     ApServe {
-        /// Who it is, unique among the nodes.
+        /// The id of this node. Must be unique in the cluster.
         #[arg(long)]
         node: u8,
-        /// Which replication; the same on all nodes.
+        /// The replication scheme. Must be the same on all nodes.
         #[arg(long, value_enum)]
         form: Form,
-        /// Where clients and other nodes reach it.
+        /// The address to listen on, for both clients and peers.
         #[arg(long)]
         listen: SocketAddr,
-        /// Where another node is reached; once for each.
+        /// The address of a peer. Repeat the option for each peer.
         #[arg(long)]
         peer: Vec<String>,
     },
@@ -99,51 +102,54 @@ enum Verb {
 
 #[derive(Args)]
 struct RunArgs {
-    /// Names, separated by commas: roost, roost-zk, roost-tuned, roost-etcd, ap-described, ap-careful, rnacos, zookeeper, etcd. By default
-    /// all that are installed and have what the workload needs, except those whose names begin with `roost-`.
+    /// Comma-separated targets: roost, roost-zk, roost-tuned, roost-etcd, ap-described, ap-careful,
+    /// rnacos, zookeeper, etcd. Defaults to every installed target that supports the workload,
+    /// except the `roost-` variants.
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
-    /// What the clients do; several, separated by commas, one after another.
+    /// Comma-separated workloads, which run in sequence.
     #[arg(long, value_enum, default_value = "registry", value_delimiter = ',')]
     workload: Vec<Workload>,
-    /// What schedule and workload are made from.
+    /// The random seed for the fault schedule and the workload.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Length of each run.
+    /// Duration of each run.
     #[arg(long, default_value = "60s", value_parser = parse_ms)]
     duration: u64,
-    /// Nodes of each cluster.
+    /// Number of nodes in each cluster.
     #[arg(long, default_value_t = 3)]
     nodes: u8,
-    /// Timeout of sessions.
+    /// Session timeout.
     #[arg(long, default_value = "3s", value_parser = parse_ms)]
     timeout: u64,
-    /// ZooKeeper's tickTime; its servers give each other up after four ticks.
+    /// ZooKeeper's tickTime. Its servers consider a peer dead after four ticks.
     #[arg(long, default_value = "500ms", value_parser = parse_ms)]
     zk_tick: u64,
-    /// Families of faults that the schedule is drawn from, separated by commas: network, slow, packet, process, clock,
-    /// rate, fsync, full, power, damage, member; or all. The suite leaves out faults that this machine cannot make, and says so. Default:
-    /// network,process; a published comparison has clock, too.
+    /// Comma-separated fault families to generate the schedule from: network, slow, packet,
+    /// process, clock, rate, fsync, full, power, damage, member; or all. Families that this machine
+    /// does not support are skipped with a warning. Default: network,process, plus clock for a
+    /// published comparison.
     #[arg(long)]
     faults: Option<String>,
-    /// What is between the nodes.
+    /// How the nodes are connected, which determines how network faults are injected.
     #[arg(long, value_enum, default_value = "proxies")]
     net: Net,
-    /// A file with a schedule, instead of the one of the seed.
+    /// Read the schedule from this file instead of generating it from the seed.
     #[arg(long)]
     schedule: Option<PathBuf>,
-    /// Where histories, summary and report go; created when missing.
+    /// Output directory for the histories, the summary and the report. Created if missing.
     #[arg(long, default_value = "target/jepsen")]
     out: PathBuf,
-    /// The roost program; by default the one beside this program.
+    /// Path to the roost binary. Defaults to the one next to this binary.
     #[arg(long)]
     roost: Option<PathBuf>,
-    /// The program of r-nacos; by default `rnacos` on the PATH.
+    /// Path to the r-nacos binary. Defaults to `rnacos` on the PATH.
     #[arg(long)]
     rnacos: Option<PathBuf>,
 }
 
-/// Runs the command. Exit codes: 0 all promises were kept, 1 one was broken or could not be judged, 2 it did not run.
+/// Runs the command line. Exits with status 0 if all guarantees held, 1 if one was violated or
+/// could not be checked, and 2 if the suite could not run.
 pub fn main() -> ExitCode {
     let command = Command::parse();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
@@ -151,26 +157,29 @@ pub fn main() -> ExitCode {
         Ok(runtime) => runtime.block_on(obey_until_told(command)),
         Err(err) => Err(format!("cannot start: {err}")),
     };
+
     match outcome {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
-        Err(why) => {
-            eprintln!("roost-jepsen: {why}");
+        Err(reason) => {
+            eprintln!("roost-jepsen: {reason}");
             ExitCode::from(2)
         }
     }
 }
 
-/// Carries out a command until SIGTERM. Then it kills its nodes, as at the end of a run.
+/// Executes `command`, aborting on SIGTERM or Ctrl-C. Aborting drops the cluster, which kills its
+/// nodes just like the end of a run.
 async fn obey_until_told(command: Command) -> Result<bool, String> {
-    let mut told = signal(SignalKind::terminate()).map_err(|err| err.to_string())?;
+    let mut sigterm = signal(SignalKind::terminate()).map_err(|err| err.to_string())?;
     tokio::select! {
         outcome = obey(command) => outcome,
-        _ = told.recv() => Err("told to stop".into()),
+        _ = sigterm.recv() => Err("told to stop".into()),
         _ = ctrl_c() => Err("interrupted".into()),
     }
 }
 
+/// Executes `command` and returns whether all guarantees held.
 async fn obey(command: Command) -> Result<bool, String> {
     match command.verb {
         Verb::Run(args) => run_all(&args, &args.workload).await,
@@ -185,6 +194,7 @@ async fn obey(command: Command) -> Result<bool, String> {
             if dir.join(COMPARISON).is_file() {
                 return publish_again(&dir);
             }
+
             let results = load_results(&dir)?;
             draw(&dir, &results)?;
             Ok(results.iter().all(RunResult::is_good))
@@ -195,101 +205,122 @@ async fn obey(command: Command) -> Result<bool, String> {
     }
 }
 
-/// Returns the families that were named and can be made here, and says which cannot.
-fn families(named: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>, String> {
-    let mut families: BTreeSet<Family> = match named {
+/// Parses the comma-separated fault families in `names`. Families that this machine does not
+/// support are dropped with a warning.
+fn families(names: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>, String> {
+    let mut families: BTreeSet<Family> = match names {
         "all" => Family::ALL.into(),
-        named => named.split(',').map(str::parse).collect::<Result<_, _>>()?,
+        names => names.split(',').map(str::parse).collect::<Result<_, _>>()?,
     };
-    // A run has one or the other: the seed decides.
+
+    // Clock jumps and clock rates cannot be combined in one run, so the seed picks one.
     if families.contains(&Family::Clock) && families.contains(&Family::Rate) {
         families.remove(if seed.is_multiple_of(2) { &Family::Rate } else { &Family::Clock });
     }
-    for (family, why) in Kit::find(&families, net).lacking() {
-        eprintln!("SKIPPED: no faults of the family {family}: {why}");
+
+    for (family, reason) in Kit::find(&families, net).lacking() {
+        eprintln!("SKIPPED: no faults of the family {family}: {reason}");
         families.remove(family);
     }
+
     Ok(families)
 }
 
+/// Reads the schedule from the `--schedule` file, or generates one from the seed.
 fn schedule(args: &RunArgs) -> Result<Schedule, String> {
     let Some(path) = &args.schedule else {
         if !(1..=9).contains(&args.nodes) {
             return Err("--nodes: expected 1 to 9".into());
         }
+
         let faults = args.faults.as_deref().unwrap_or(FAMILIES);
         let families = families(faults, args.seed, args.net)?;
         return Ok(Schedule::generate(args.seed, args.nodes, args.duration, &families));
     };
+
     let text = std::fs::read_to_string(path).map_err(|err| format!("{}: {err}", path.display()))?;
-    text.parse().map_err(|why| format!("{}: {why}", path.display()))
+    text.parse().map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
+/// Returns the target called `name`. Fails if it is unknown or not installed.
 fn system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
-    let own = std::env::current_exe().map_err(|err| format!("where is this program? {err}"))?;
-    let ap = |form| Ok(Arc::new(ApRegistry { program: own.clone(), form }) as Arc<dyn System>);
+    let current_exe =
+        std::env::current_exe().map_err(|err| format!("where is this program? {err}"))?;
+    let ap =
+        |form| Ok(Arc::new(ApRegistry { program: current_exe.clone(), form }) as Arc<dyn System>);
+
     match name {
         "ap-described" => ap(Form::Described),
         "ap-careful" => ap(Form::Careful),
         "roost" | "roost-zk" | "roost-tuned" | "roost-etcd" => {
-            let program = args.roost.clone().unwrap_or_else(|| own.with_file_name("roost"));
+            let program = args.roost.clone().unwrap_or_else(|| current_exe.with_file_name("roost"));
             if !program.is_file() {
                 let path = program.display();
                 return Err(format!(
                     "{path} is not there: build it with `cargo build`, or say --roost"
                 ));
             }
-            let used = match name {
+
+            let variant = match name {
                 "roost" => Use::Http,
                 "roost-zk" => Use::Zk,
                 "roost-tuned" => Use::Tuned,
                 _ => Use::Etcd,
             };
-            Ok(Arc::new(Roost { program, used, workload: Workload::Registry }))
+            Ok(Arc::new(Roost { program, used: variant, workload: Workload::Registry }))
         }
         "rnacos" => Ok(Arc::new(Rnacos::find(args.rnacos.as_deref())?)),
         "zookeeper" => match ZooKeeper::missing() {
-            Some(why) => Err(why),
+            Some(reason) => Err(reason),
             None => Ok(Arc::new(ZooKeeper { tick_ms: args.zk_tick })),
         },
         "etcd" => match Etcd::missing() {
-            Some(why) => Err(why),
+            Some(reason) => Err(reason),
             None => Ok(Arc::new(Etcd)),
         },
         _ => Err(format!("{name:?} is no target: expected some of {ALL_TARGETS}")),
     }
 }
 
-/// Returns the named targets. If there are none, returns all installed ones.
+/// Returns the targets given by `--target`, or by default all installed ones.
 fn systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
     if !args.target.is_empty() {
         return args.target.iter().map(|name| system(name, args)).collect();
     }
-    let is_rival = |name: &str| matches!(name, "rnacos" | "zookeeper" | "etcd");
+
+    let is_optional = |name: &str| matches!(name, "rnacos" | "zookeeper" | "etcd");
     let mut systems = Vec::new();
     for name in TARGETS {
         match system(name, args) {
             Ok(system) => systems.push(system),
-            Err(why) if is_rival(name) => println!("{name} is left out: {why}"),
-            Err(why) => return Err(why),
+            Err(reason) if is_optional(name) => println!("{name} is left out: {reason}"),
+            Err(reason) => return Err(reason),
         }
     }
+
     Ok(systems)
 }
 
+/// Runs each of `workloads` against the selected targets and writes the report. Returns whether all
+/// guarantees held.
 async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String> {
     let schedule = schedule(args)?;
     let systems = systems(args)?;
-    let failed = |err: std::io::Error| format!("{}: {err}", args.out.display());
-    std::fs::create_dir_all(&args.out).map_err(failed)?;
-    std::fs::write(args.out.join("schedule.txt"), schedule.to_string()).map_err(failed)?;
+
+    let with_path = |err: std::io::Error| format!("{}: {err}", args.out.display());
+    std::fs::create_dir_all(&args.out).map_err(with_path)?;
+    std::fs::write(args.out.join("schedule.txt"), schedule.to_string()).map_err(with_path)?;
     println!("{schedule}");
+
     let mut results = Vec::new();
     for workload in workloads {
         for system in &systems {
+            // Skip unsupported combinations, unless the user asked for exactly this workload on
+            // these targets. In that case `run` reports the error.
             if (workloads.len() > 1 || args.target.is_empty()) && !system.runs(*workload) {
                 continue;
             }
+
             println!("{} with the workload {} …", system.name(), workload.name());
             let result =
                 run(Arc::clone(system), &schedule, *workload, args.timeout, args.net, &args.out)
@@ -298,16 +329,18 @@ async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String>
             results.push(result);
         }
     }
+
     write(&args.out.join("summary.json"), &json(&results)?)?;
     draw(&args.out, &results)?;
     Ok(results.iter().all(RunResult::is_good))
 }
 
-/// Runs the registry workload with several seeds, and writes the page about it.
+/// Runs the registry workload with `seeds` consecutive seeds and writes the comparison page.
 async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
     if !(1..=9).contains(&args.nodes) {
         return Err("--nodes: expected 1 to 9".into());
     }
+
     let systems = systems(args)?;
     let faults = args.faults.as_deref().unwrap_or(FAMILIES_PUBLISHED);
     let families = families(faults, args.seed, args.net)?;
@@ -317,13 +350,16 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
         systems: systems.iter().map(|system| about(system.as_ref())).collect(),
         ..Comparison::default()
     };
+
     let mut is_good = true;
     for seed in args.seed..args.seed + seeds {
         let schedule = Schedule::generate(seed, args.nodes, args.duration, &families);
         println!("{schedule}");
+
         let dir = args.out.join(format!("seed-{seed}"));
         std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
         write(&dir.join("schedule.txt"), &schedule.to_string())?;
+
         let mut results = Vec::new();
         for system in &systems {
             println!("{} with seed {seed} …", system.name());
@@ -331,8 +367,10 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
                 true => schedule.clone(),
                 false => schedule.without(&[Family::Clock, Family::Rate]),
             };
+
             let name = system.name();
-            // Some systems do not always start. If one never does, the other runs are still valid.
+            // Some systems occasionally fail to start, so retry. If every attempt fails, the runs
+            // of the other systems are still valid.
             for _ in 0..ATTEMPTS {
                 let (system, workload) = (Arc::clone(system), Workload::Registry);
                 match run(system, &schedule, workload, args.timeout, args.net, &dir).await {
@@ -341,37 +379,44 @@ async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
                         results.push(result);
                         break;
                     }
-                    Err(why) => {
-                        println!("  the run failed: {why}");
-                        about.failed.push(format!("{name} with seed {seed}: {why}"));
+                    Err(reason) => {
+                        println!("  the run failed: {reason}");
+                        about.failed.push(format!("{name} with seed {seed}: {reason}"));
                     }
                 }
             }
         }
+
         is_good &= results.len() == systems.len() && results.iter().all(RunResult::is_good);
         write(&dir.join("summary.json"), &json(&results)?)?;
         about.schedules.push(schedule.to_string());
-        // If the suite is stopped, there is a page about the seeds so far.
+
+        // Update the page after every seed, so that an interrupted comparison still has one.
         write(&args.out.join(COMPARISON), &json(&about)?)?;
         publish_again(&args.out)?;
     }
     Ok(is_good)
 }
 
-/// Writes the page about a comparison from its files. Returns whether all promises were kept.
+/// Writes the comparison page from the files in `dir`. Returns whether every run completed and all
+/// guarantees held.
 fn publish_again(dir: &Path) -> Result<bool, String> {
     let path = dir.join(COMPARISON);
-    let failed = |why: String| format!("{}: {why}", path.display());
-    let text = std::fs::read_to_string(&path).map_err(|err| failed(err.to_string()))?;
-    let about: Comparison = serde_json::from_str(&text).map_err(|err| failed(err.to_string()))?;
+    let with_path = |reason: String| format!("{}: {reason}", path.display());
+    let text = std::fs::read_to_string(&path).map_err(|err| with_path(err.to_string()))?;
+    let about: Comparison =
+        serde_json::from_str(&text).map_err(|err| with_path(err.to_string()))?;
+
     let mut results = Vec::new();
     for schedule in &about.schedules {
-        let schedule: Schedule = schedule.parse().map_err(failed)?;
+        let schedule: Schedule = schedule.parse().map_err(with_path)?;
         results.extend(load_results(&dir.join(format!("seed-{}", schedule.seed)))?);
     }
+
     let page = dir.join("comparison.html");
     write(&page, &report::comparison(&about, &results))?;
     println!("comparison: {}", page.display());
+
     let runs = about.systems.len() * about.schedules.len();
     Ok(results.len() == runs && results.iter().all(RunResult::is_good))
 }
@@ -385,7 +430,7 @@ fn about(system: &dyn System) -> About {
     }
 }
 
-/// Returns the command that runs the same again in a clone of the repository.
+/// Returns the command that reproduces this invocation in a clone of the repository.
 fn command_line() -> String {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     format!(
@@ -416,6 +461,7 @@ fn say(result: &RunResult) {
             measures.calls, measures.failed_first, measures.failed_all, measures.lost
         );
     }
+
     for (name, figure) in &result.figures {
         println!("  {name}: {figure}");
     }
@@ -431,7 +477,8 @@ fn load_results(dir: &Path) -> Result<Vec<RunResult>, String> {
         std::fs::read_to_string(&path).map_err(|err| format!("{}: {err}", path.display()))?;
     let mut results: Vec<RunResult> =
         serde_json::from_str(&text).map_err(|err| format!("{}: {err}", path.display()))?;
-    // Measures are made again from what happened, so that a better measure serves old runs too.
+
+    // Recompute the measures from the history, so that old runs benefit from improved analysis.
     for result in results.iter_mut().filter(|result| result.workload == Workload::Registry) {
         let history = dir.join(format!("{}-registry.jsonl", result.target));
         let events: Vec<Noted> = load(&history).map_err(|err| err.to_string())?;

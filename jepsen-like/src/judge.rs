@@ -1,7 +1,8 @@
-//! Judges a run: gives the history of each workload to its checkers.
+//! Evaluates a run by passing each workload's history to its checkers.
 //!
-//! A verdict has a name, which the report shows and [`System::unpromised`](crate::target::System::unpromised) refers to:
-//! the suite also checks and shows what a target does not promise, but that does not make the run a failure.
+//! Every verdict has a name, which appears in the report and in
+//! [`System::unpromised`](crate::target::System::unpromised). The suite also checks and reports
+//! properties that a target does not guarantee, but violating those does not fail the run.
 
 use std::collections::BTreeMap;
 
@@ -21,51 +22,51 @@ use crate::workload::{
     lock as locks, mixed, register, session as sessions, set as sets, watch as watches,
 };
 
-/// Fewer answered requests than this per second of a run say nothing.
+/// A run with fewer responses per second than this is inconclusive.
 const ANSWERED_PER_SECOND_MIN: usize = 3;
-/// How much later than its timeout a silent session's znode may be found after the last fault: an election by a busy
-/// machine, and the interval at which the leader looks for silent sessions.
+/// How long a silent session's znode may outlive its timeout after the last fault. This allows for
+/// an election on a busy machine, plus the interval at which the leader scans for expired sessions.
 pub(crate) const GRACE_US: u64 = 5_000_000;
 
-/// The guard against an empty success.
+/// Guards against a run that passes only because too little happened.
 pub const ENOUGH: &str = "enough happened";
-/// The guard against faults that are none.
+/// Guards against faults that had no effect.
 pub const ACTED: &str = "faults acted";
-/// See `check::registry`.
+/// Verdict name for `check::registry`.
 pub const LOST: &str = "no acknowledged registration is lost";
-/// See `check::witness`.
+/// Verdict name for `check::witness`.
 pub const WITNESS: &str = "one history in zxid order (witness)";
-/// See `check::wgl`.
+/// Verdict name for `check::wgl`.
 pub const LINEARIZABLE: &str = "each key is linearizable (search)";
-/// See `check::multi`.
+/// Verdict name for `check::multi`.
 pub const WHOLE: &str = "transactions are whole";
-/// See `check::monotonic`.
+/// Verdict name for `check::monotonic`.
 pub const MONOTONIC: &str = "no client's view goes back";
-/// See `check::set`.
+/// Verdict name for `check::set`.
 pub const SET: &str = "sequential names are unique and none is lost";
-/// See `check::lock`.
+/// Verdict name for `check::lock`.
 pub const LOCK: &str = "never two holders that may believe it";
-/// See `check::session`.
+/// Verdict name for the safety check in `check::session`.
 pub const NEVER_EARLY: &str = "no session ends early, or after its end was said";
-/// See `check::session`.
+/// Verdict name for the liveness check in `check::session`.
 pub const IN_TIME: &str = "silent sessions are gone in time";
-/// See `check::watch`.
+/// Verdict name for the stream check in `check::watch`.
 pub const STREAM: &str = "subscribers are told all, once, in order";
-/// See `check::watch`.
+/// Verdict name for the convergence check in `check::watch`.
 pub const ARRIVED: &str = "each replay is the tree in the end";
-/// See [`lock_state::check_intact`].
+/// Verdict name for [`lock_state::check_intact`].
 pub const LOCK_INTACT: &str = "a lock exists while its holder may rely on it";
-/// See [`lock_state::check_released`].
+/// Verdict name for [`lock_state::check_released`].
 pub const LOCK_RELEASED: &str = "a released lock never comes back";
-/// See [`lock_state::check_liveness`].
+/// Verdict name for [`lock_state::check_liveness`].
 pub const LOCK_LIVENESS: &str = "a silent client's lock is free on time";
-/// See `check::steering`.
+/// Verdict name for `check::steering`.
 pub const STEERING: &str = "drains, overrides and deregistrations hold";
-/// See `check::recovery`.
+/// Verdict name for `check::recovery`.
 pub const RECOVERY: &str = "undo and restore bring back data, and only data";
-/// See [`watch::check_resumable`].
+/// Verdict name for [`watch::check_resumable`].
 pub const SERVICE_WATCH: &str = "etcd watches of a service resume and catch up";
-/// The guard against a run of the mixed workload that left out one of its cases.
+/// Guards against a run of the mixed workload that skipped one of its cases.
 pub const COVERED: &str = "every lock, command and round was covered";
 
 impl RunResult {
@@ -77,18 +78,20 @@ impl RunResult {
         (self.frame.end_us / 1_000_000) as usize
     }
 
-    /// Counts the requests of a run, and says whether enough of them, and of what else the workload needs, happened.
-    fn say_enough(&mut self, requests: &[Request], is_rest_enough: bool) {
+    /// Counts `requests` by outcome and records whether there was enough activity for a conclusive
+    /// run. `has_other_activity` is the workload's own additional condition.
+    fn say_enough(&mut self, requests: &[Request], has_other_activity: bool) {
         let bands = self.bands.iter().map(|band| (band.from_ms * 1_000, band.until_ms * 1_000));
         let answered_min = self.seconds() * ANSWERED_PER_SECOND_MIN;
-        let rest = match is_rest_enough {
+        let other_activity = match has_other_activity {
             true => Verdict::Ok,
             false => Verdict::Unknown("too little happened to say anything".into()),
         };
         self.say(
             ENOUGH,
-            enough(requests, &Demand { answered_min, bands: bands.collect() }).and(rest),
+            enough(requests, &Demand { answered_min, bands: bands.collect() }).and(other_activity),
         );
+
         for request in requests {
             match request.result {
                 Answered::Ok | Answered::Refused => self.requests.0 += 1,
@@ -103,40 +106,46 @@ fn requests<C, R>(history: &[Op<C, R>]) -> Vec<Request> {
     history.iter().map(Op::request).collect()
 }
 
-/// Says what happened, and whether the faults were seen to act and were come through.
-pub fn faults(tormented: Tormented, result: &mut RunResult) {
-    let Tormented { bands, breaches, unseen, seen } = tormented;
-    let acted = match (unseen.is_empty(), bands.len()) {
+/// Records the injected faults, whether they had an observable effect, and whether the nodes
+/// recovered from them.
+pub fn faults(nemesis: Tormented, result: &mut RunResult) {
+    let Tormented { bands, breaches, unseen, seen } = nemesis;
+    let effective = match (unseen.is_empty(), bands.len()) {
         (false, _) => Verdict::Unknown(format!("not seen to act: {}", unseen.join(", "))),
         (true, 1..) if seen == 0 => {
             Verdict::Unknown(format!("none of {} was seen to act", bands.len()))
         }
         _ => Verdict::Ok,
     };
-    // When things could begin to become right: faults may have ended later than they should.
+
+    // Recovery starts when the last fault actually ended, which may be later than scheduled.
     let healed_ms = bands.iter().map(|band| band.until_ms).max().unwrap_or(0);
     result.frame.healed_us = healed_ms * 1_000;
     result.bands = bands;
+
     result.say("nodes come through their faults", Verdict::of(breaches));
-    result.say(ACTED, acted);
+    result.say(ACTED, effective);
 }
 
-/// Measures a run of the registry workload.
+/// Evaluates a run of the registry workload.
 pub fn registry(events: &[Noted], result: &mut RunResult) {
-    let asked = events.iter().filter_map(|noted| match noted.what {
-        Event::Asked { start_us, result, .. } => Some(Request { start_us, result }),
-        _ => None,
-    });
-    let requests: Vec<Request> = asked.collect();
+    let requests: Vec<Request> = events
+        .iter()
+        .filter_map(|event| match event.what {
+            Event::Asked { start_us, result, .. } => Some(Request { start_us, result }),
+            _ => None,
+        })
+        .collect();
     let measures = measure(events, &result.frame);
     result.say_enough(&requests, measures.calls > 0);
+
     let lost = measures.lost.iter();
     let lost = lost.map(|id| format!("{id} renewed and is missing from a list at the end"));
     result.say(LOST, Verdict::of(lost.collect()));
     result.measures = Some(measures);
 }
 
-/// Judges a run of the register workload or of one of its relatives.
+/// Evaluates a run of the register, multi or monotonic workload.
 pub fn register(recorded: &register::Recorded, result: &mut RunResult) {
     let register::Recorded { history, monotonic: processes } = recorded;
     result.say_enough(&requests(history), true);
@@ -146,50 +155,55 @@ pub fn register(recorded: &register::Recorded, result: &mut RunResult) {
     result.say(MONOTONIC, monotonic::check(history, processes));
 }
 
-/// Judges a run of the set workload.
+/// Evaluates a run of the set workload.
 pub fn set(recorded: &sets::Recorded, result: &mut RunResult) {
     let sets::Recorded { adds, removes, found } = recorded;
     result.say_enough(&[requests(adds), requests(removes)].concat(), true);
+
     let verdict = match found {
         Some(found) => set::check(adds, removes, found),
         None => Verdict::Unknown("nobody could say what was there in the end".into()),
     };
     result.say(SET, verdict);
+
     let count = found.as_ref().map_or(0, BTreeMap::len);
     result.figures.insert("elements at the end".into(), count as f64);
 }
 
-/// Judges a run of the lock workload.
+/// Evaluates a run of the lock workload.
 pub fn lock(recorded: &locks::Recorded, result: &mut RunResult) {
-    // Half a holding per second: less is no contention.
+    // Fewer than one acquisition every two seconds is too little contention to prove anything.
     result.say_enough(&recorded.requests, recorded.held.len() * 2 >= result.seconds());
+
     let mut by_lock: BTreeMap<&str, Vec<lock::Holding>> = BTreeMap::new();
     for held in &recorded.held {
         by_lock.entry(&held.lock).or_default().push(held.holding.clone());
     }
     let verdicts = by_lock.values().map(|holdings| lock::check(holdings));
     result.say(LOCK, verdicts.fold(Verdict::Ok, Verdict::and));
+
     result.figures.insert("times that a lock was held".into(), recorded.held.len() as f64);
 }
 
-/// Judges a run of the session workload.
+/// Evaluates a run of the session workload.
 pub fn session(recorded: &sessions::Recorded, result: &mut RunResult) {
     let lives: &[SessionLife] = &recorded.lives;
     result.say_enough(&recorded.requests, lives.len() * 4 >= result.seconds());
     result.say(NEVER_EARLY, session::check(lives));
     result.say(IN_TIME, gone_in_time(lives, result.frame.healed_us, GRACE_US));
+
     result.figures.insert("sessions".into(), lives.len() as f64);
     let ghosts_s = ghost_us(lives, GRACE_US) as f64 / 1e6;
     result.figures.insert("seconds of ghosts, outages included".into(), ghosts_s);
 }
 
-/// Judges a run of the watch workload.
+/// Evaluates a run of the watch workload.
 pub fn watch(recorded: &watches::Recorded, result: &mut RunResult) {
     result.say_enough(&requests(&recorded.writes), true);
     judge_streams(recorded, result);
 }
 
-/// Judges a run of the mixed workload.
+/// Evaluates a run of the mixed workload.
 pub fn mixed(recorded: &mixed::Recorded, result: &mut RunResult) {
     let mut all_requests = recorded.requests.clone();
     if let Some(watched) = &recorded.watched {
@@ -245,6 +259,7 @@ fn judge_service_watch(replay: &watches::Replay) -> Verdict {
     resumable.fold(judge_arrival(&replay.streams, replay.tree.as_ref()), Verdict::and)
 }
 
+/// Checks that replaying each stream yields the final `tree`, if it could be read.
 fn judge_arrival(streams: &[Vec<Told>], tree: Option<&BTreeMap<String, u64>>) -> Verdict {
     match tree {
         Some(tree) => watch::arrived(streams, tree),
@@ -257,10 +272,10 @@ fn judge_streams(recorded: &watches::Recorded, result: &mut RunResult) {
     let written: Vec<Written> = writes.iter().filter_map(written).collect();
     result.say(STREAM, watch::check(&written, streams));
     result.say(ARRIVED, judge_arrival(streams, tree.as_ref()));
-    let told = streams.iter().flatten();
+
     let (mut changes, mut snapshots) = (0.0, 0.0);
-    for told in told {
-        match told {
+    for notification in streams.iter().flatten() {
+        match notification {
             Told::Change { .. } => changes += 1.0,
             Told::Snapshot { .. } => snapshots += 1.0,
             Told::Reset | Told::Progress { .. } | Told::CatchUp { .. } => {}
@@ -270,7 +285,8 @@ fn judge_streams(recorded: &watches::Recorded, result: &mut RunResult) {
     result.figures.insert("snapshots told".into(), snapshots);
 }
 
-/// Returns what a request wrote, if it may have written anything.
+/// Returns the write that `op` performed or may have performed, or `None` if it certainly wrote
+/// nothing.
 fn written(op: &KvOp) -> Option<Written> {
     let (key, value) = match &op.call {
         KvCall::Create { key, value } | KvCall::Set { key, value } => (key, Some(*value)),
@@ -282,6 +298,7 @@ fn written(op: &KvOp) -> Option<Written> {
         Outcome::Unknown(_) => None,
         _ => return None,
     };
+
     let path = watches::common_name(key.rsplit('/').next().unwrap_or_default());
     Some(Written { path, value, zxid })
 }
@@ -321,27 +338,30 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_of_which_nothing_was_seen_proves_nothing_and_healing_is_when_faults_really_ended()
-    {
+    fn ineffective_faults_are_inconclusive_and_healing_starts_when_the_last_fault_ends() {
         let mut run = result("roost", 0, &[]);
         faults(tormented(&[(3_000, 4_200), (1_000, 6_300)], 1), &mut run);
         assert!(run.verdicts["faults acted"].is_ok());
         assert_eq!(run.frame.healed_us, 6_300_000);
+
         faults(tormented(&[(3_000, 4_200)], 0), &mut run);
         assert!(matches!(run.verdicts["faults acted"], Verdict::Unknown(_)));
+
         faults(tormented(&[], 0), &mut run);
         assert!(run.verdicts["faults acted"].is_ok(), "none was wanted");
     }
 
     #[test]
-    fn each_lock_is_judged_by_itself_and_few_holdings_prove_nothing() {
+    fn locks_are_checked_separately_and_few_acquisitions_are_inconclusive() {
         let mut run = result("roost", 0, &[]);
-        let request = |at: u64| Request { start_us: at * 100_000, result: Answered::Ok };
+        let request = |index: u64| Request { start_us: index * 100_000, result: Answered::Ok };
         let requests = (0..100).map(request).collect();
         let mut recorded = Recorded { held: vec![held("a", 1, 0), held("b", 2, 0)], requests };
+
         lock(&recorded, &mut run);
         assert!(run.verdicts[LOCK].is_ok(), "two locks may have two holders");
         assert!(matches!(run.verdicts[ENOUGH], Verdict::Unknown(_)) && !run.is_good());
+
         recorded.held.push(held("a", 3, 500));
         lock(&recorded, &mut run);
         assert!(run.verdicts[LOCK].is_violated(), "the first may still believe in it");

@@ -1,10 +1,19 @@
-//! Chaos for service registries: the same faults against CP and AP, checked histories, one honest report.
+//! Chaos tests for service registries: runs CP and AP systems under the same faults, checks their
+//! histories and writes a report.
 //!
-//! It reaches what it tests only as a user can: HTTP, sockets, processes. `history` records what clients did and saw,
-//! `check` judges that and nothing else, `schedule` says what goes wrong and when, `target` is what it happens to, `net`
-//! and `fault` make it happen, `workload` is the clients, `client` what they speak, `run` puts these together, `judge` says
-//! which checker is for what, `report` draws what came out. `ap` is the AP registry that roost is compared with. See the
-//! README of this directory.
+//! The suite is a black-box test. It reaches a system only as a user can, through HTTP, sockets and
+//! processes.
+//!
+//! - `target` starts the systems under test.
+//! - `workload` runs the clients, and `client` implements their protocols.
+//! - `schedule` decides which faults happen and when. `fault` (the nemesis) and `net` inject them.
+//! - `history` records what the clients did and observed.
+//! - `check` contains the checkers, which see nothing but the history. `judge` selects the checkers
+//!   for each workload.
+//! - `run` ties these together, and `report` renders the results.
+//! - `ap` is an AP registry to compare roost with.
+//!
+//! See also this crate's README.
 
 pub mod ap;
 pub mod check;

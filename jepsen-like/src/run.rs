@@ -1,4 +1,4 @@
-//! One run: a new cluster, a workload, and the faults of a schedule meanwhile.
+//! A single run: starts a fresh cluster and runs a workload while the nemesis executes a schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,53 +22,57 @@ use crate::workload::{Workload, World, lock, mixed, register, registry, session,
 
 pub use crate::fault::Band;
 
-/// How long nodes may take to agree after a run.
+/// How many times to poll the nodes after a run, waiting for them to converge.
 const AGREE_ATTEMPTS: u32 = 200;
-/// How often timers are checked, ms.
+/// The interval at which timer lag is sampled.
 const LAG_INTERVAL_MS: u64 = 50;
 const AGREE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RunResult {
-    /// Name of the system.
+    /// The name of the system under test.
     pub target: String,
-    /// What the clients did.
+    /// The workload that the clients ran.
     pub workload: Workload,
-    /// The seed of schedule and workload.
+    /// The seed of the schedule and the workload.
     pub seed: u64,
-    /// Times of the run; those of `measures` are on the same clock.
+    /// The timing and size of the run. The times in `measures` use the same clock.
     pub frame: Frame,
-    /// What went wrong, and when.
+    /// The injected faults and their time spans.
     pub bands: Vec<Band>,
-    /// Of the registry workload.
+    /// The measurements of the registry workload, or `None` for other workloads.
     pub measures: Option<Measures>,
-    /// Requests of the clients: answered, certainly failed, unknown.
+    /// The number of client requests that got a response, definitely failed, and had an unknown
+    /// outcome.
     pub requests: (usize, usize, usize),
-    /// What the checkers say, by their names.
+    /// The checkers' verdicts, by name.
     pub verdicts: BTreeMap<String, Verdict>,
-    /// The verdicts that the system does not promise. They are shown, but are no failures.
+    /// The names of verdicts that the system does not guarantee. They are reported, but never fail
+    /// the run.
     #[serde(default)]
     pub unpromised: BTreeSet<String>,
-    /// Other figures of the run, by their names.
+    /// Additional statistics, by name.
     #[serde(default)]
     pub figures: BTreeMap<String, f64>,
-    /// How late timers of this program were, ms: on a machine that is too busy, times measure the machine.
+    /// How late the suite's own timers fired. A high lag means that the machine was overloaded, so
+    /// the timings say little about the target.
     pub timer_lag_ms: Distribution,
 }
 
 impl RunResult {
-    /// Returns whether too little happened to say anything.
+    /// Returns whether there was too little activity to draw conclusions.
     pub fn is_empty(&self) -> bool {
         matches!(self.verdicts.get(judge::ENOUGH), Some(Verdict::Unknown(_)))
     }
 
-    /// Returns whether it proves nothing: too little happened, or a fault was not seen to act.
+    /// Returns whether the run proves nothing, because there was too little activity or a fault had
+    /// no observable effect.
     pub fn is_void(&self) -> bool {
         self.is_empty() || matches!(self.verdicts.get(judge::ACTED), Some(Verdict::Unknown(_)))
     }
 
-    /// Returns whether every promise of the system was kept, for certain.
+    /// Returns whether every guarantee of the system definitely held.
     pub fn is_good(&self) -> bool {
         let mut promised =
             self.verdicts.iter().filter(|(name, _)| !self.unpromised.contains(*name));
@@ -76,8 +80,11 @@ impl RunResult {
     }
 }
 
-/// Runs a workload on a new cluster of a system, with the faults of a schedule; files go to `dir`.
-/// Errors: the cluster does not start, or a fault cannot be made.
+/// Runs `workload` against a fresh cluster of `system` while injecting the faults in `schedule`,
+/// and saves the history in `dir`.
+///
+/// Fails if the system does not support the workload, the cluster does not start, or a fault cannot
+/// be injected.
 pub async fn run(
     system: Arc<dyn System>,
     schedule: &Schedule,
@@ -89,6 +96,7 @@ pub async fn run(
     if !system.runs(workload) {
         return Err(format!("{} has not what {} needs", system.name(), workload.name()));
     }
+
     let system = system.configure_for(workload).unwrap_or(system);
     let nodes_dir = tempfile::tempdir().map_err(|err| format!("no directory for nodes: {err}"))?;
     let links = Links::seeded(schedule.seed);
@@ -101,6 +109,7 @@ pub async fn run(
         links,
     )
     .await?;
+
     let clock = Clock::start();
     let world = World::new(&cluster, clock, schedule.seed, schedule.duration_ms, timeout_ms);
     let history = dir.join(format!("{}-{}.jsonl", system.name(), workload.name()));
@@ -110,7 +119,7 @@ pub async fn run(
         seed: schedule.seed,
         frame: Frame {
             start_us: 0,
-            // Known when the faults have happened.
+            // Filled in once the nemesis has finished.
             healed_us: 0,
             end_us: schedule.duration_ms * 1_000,
             timeout_us: timeout_ms * 1_000,
@@ -125,22 +134,26 @@ pub async fn run(
         figures: BTreeMap::new(),
         timer_lag_ms: Distribution::default(),
     };
+
     let lag = tokio::spawn(timer_lag(clock, schedule.duration_ms));
     let observers = cluster.observers()?;
     let endpoints = mixed::Endpoints::new(&cluster);
-    let faults = torment(&mut cluster, &mut rig, schedule, clock);
-    work(&world, observers, endpoints, faults, &history, &mut result).await?;
+    let nemesis = torment(&mut cluster, &mut rig, schedule, clock);
+    work(&world, observers, endpoints, nemesis, &history, &mut result).await?;
     result.timer_lag_ms = lag.await.map_err(|err| format!("a task failed: {err}"))?;
-    let ended = cluster.ended();
-    let ended = ended.iter().map(|(node, why)| format!("node {node} ended by itself: {why}"));
-    result.verdicts.insert("nodes keep running".into(), Verdict::of(ended.collect()));
+
+    let exited = cluster.ended();
+    let exited =
+        exited.iter().map(|(node, reason)| format!("node {node} ended by itself: {reason}"));
+    result.verdicts.insert("nodes keep running".into(), Verdict::of(exited.collect()));
+
     if let Some(verdict) = agree(&cluster).await {
         result.verdicts.insert("nodes agree".into(), verdict);
     }
     Ok(result)
 }
 
-/// Measures until the end of a run how much later than asked a timer of this program fires.
+/// Measures how late this process's timers fire, until `end_ms`.
 async fn timer_lag(clock: Clock, end_ms: u64) -> Distribution {
     let mut lags = Vec::new();
     let mut due_ms = clock.now_ms();
@@ -152,22 +165,24 @@ async fn timer_lag(clock: Clock, end_ms: u64) -> Distribution {
     Distribution::of(lags)
 }
 
-/// Runs the clients of a workload while the faults happen, keeps what they saw in a file, and judges it.
+/// Runs the workload's clients concurrently with `nemesis`, saves the history to the file
+/// `history`, and checks it.
 async fn work(
     world: &World,
     observers: Vec<Arc<dyn TargetClient>>,
     endpoints: Result<mixed::Endpoints, String>,
-    faults: impl Future<Output = Result<Tormented, String>>,
+    nemesis: impl Future<Output = Result<Tormented, String>>,
     history: &Path,
     result: &mut RunResult,
 ) -> Result<(), String> {
-    let failed = |err: std::io::Error| format!("{}: {err}", history.display());
+    let with_path = |err: std::io::Error| format!("{}: {err}", history.display());
+
     match result.workload {
         Workload::Registry => {
-            let (events, tormented) = tokio::join!(registry::run(world, observers), faults);
+            let (events, faults) = tokio::join!(registry::run(world, observers), nemesis);
             let events = events?;
-            judge::faults(tormented?, result);
-            save(history, &events).map_err(failed)?;
+            judge::faults(faults?, result);
+            save(history, &events).map_err(with_path)?;
             judge::registry(&events, result);
         }
         Workload::Register | Workload::Multi | Workload::Monotonic => {
@@ -176,64 +191,66 @@ async fn work(
                 Workload::Monotonic => register::Mix::Monotonic,
                 _ => register::Mix::All,
             };
-            let (recorded, tormented) = tokio::join!(register::run(world, mix), faults);
+            let (recorded, faults) = tokio::join!(register::run(world, mix), nemesis);
             let recorded = recorded?;
-            judge::faults(tormented?, result);
-            save(history, &recorded.history).map_err(failed)?;
+            judge::faults(faults?, result);
+            save(history, &recorded.history).map_err(with_path)?;
             judge::register(&recorded, result);
         }
         Workload::Set => {
-            let (recorded, tormented) = tokio::join!(set::run(world), faults);
+            let (recorded, faults) = tokio::join!(set::run(world), nemesis);
             let recorded = recorded?;
-            judge::faults(tormented?, result);
-            save(history, std::slice::from_ref(&recorded)).map_err(failed)?;
+            judge::faults(faults?, result);
+            save(history, std::slice::from_ref(&recorded)).map_err(with_path)?;
             judge::set(&recorded, result);
         }
         Workload::Lock => {
-            let (recorded, tormented) = tokio::join!(lock::run(world), faults);
+            let (recorded, faults) = tokio::join!(lock::run(world), nemesis);
             let recorded = recorded?;
-            judge::faults(tormented?, result);
-            save(history, &recorded.held).map_err(failed)?;
+            judge::faults(faults?, result);
+            save(history, &recorded.held).map_err(with_path)?;
             judge::lock(&recorded, result);
         }
         Workload::Session => {
-            let (recorded, tormented) = tokio::join!(session::run(world), faults);
+            let (recorded, faults) = tokio::join!(session::run(world), nemesis);
             let recorded = recorded?;
-            judge::faults(tormented?, result);
-            save(history, &recorded.lives).map_err(failed)?;
+            judge::faults(faults?, result);
+            save(history, &recorded.lives).map_err(with_path)?;
             judge::session(&recorded, result);
         }
         Workload::Watch => {
-            let (recorded, tormented) = tokio::join!(watch::run(world), faults);
+            let (recorded, faults) = tokio::join!(watch::run(world), nemesis);
             let recorded = recorded?;
-            judge::faults(tormented?, result);
-            save(history, std::slice::from_ref(&recorded)).map_err(failed)?;
+            judge::faults(faults?, result);
+            save(history, std::slice::from_ref(&recorded)).map_err(with_path)?;
             judge::watch(&recorded, result);
         }
         Workload::Mixed => {
-            let (recorded, tormented) = tokio::join!(mixed::run(world, endpoints?), faults);
+            let (recorded, faults) = tokio::join!(mixed::run(world, endpoints?), nemesis);
             let recorded = recorded?;
-            judge::faults(tormented?, result);
-            save(history, std::slice::from_ref(&recorded)).map_err(failed)?;
+            judge::faults(faults?, result);
+            save(history, std::slice::from_ref(&recorded)).map_err(with_path)?;
             judge::mixed(&recorded, result);
         }
     }
     Ok(())
 }
 
-/// Compares the nodes' states, as soon as all stand at one zxid; `None` when the system does not show them.
+/// Waits until all nodes report the same zxid, then compares their state digests. Returns `None` if
+/// the system does not expose digests.
 async fn agree(cluster: &Cluster) -> Option<Verdict> {
     for _ in 0..AGREE_ATTEMPTS {
         let digests = cluster.system().digests(cluster.places()).await?;
         let zxids: BTreeSet<u64> = digests.iter().map(|(zxid, _)| *zxid).collect();
         if digests.len() == cluster.places().len() && zxids.len() == 1 {
-            let different: BTreeSet<&String> = digests.iter().map(|(_, digest)| digest).collect();
-            return Some(match different.len() {
+            let distinct: BTreeSet<&String> = digests.iter().map(|(_, digest)| digest).collect();
+            return Some(match distinct.len() {
                 1 => Verdict::Ok,
                 _ => Verdict::of(vec![format!("the nodes' states differ: {digests:?}")]),
             });
         }
         sleep(AGREE_INTERVAL).await;
     }
+
     Some(Verdict::Unknown("the nodes did not come to one zxid in time".into()))
 }

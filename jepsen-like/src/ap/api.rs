@@ -1,7 +1,8 @@
-//! The HTTP API: the part of roost's API that registries share, and the two requests of nodes among themselves.
+//! The HTTP API: the subset of roost's API that all registries have in common, plus the two
+//! replication endpoints.
 //!
-//! Versions stand where roost has zxids. Each node has its own versions, so a subscription that moves to another node
-//! always begins with a snapshot. The API accepts any token of the right form.
+//! Versions take the place of roost's zxids. They are local to each node, so a subscription that
+//! moves to another node always starts with a snapshot. Any well-formed token is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -28,12 +29,12 @@ use super::record::{Change, Instance, Key};
 use super::replica::{Pull, Push};
 use super::serve::{Node, Shown};
 
-/// The range of timeouts, ms, as roost has it.
+/// The allowed range of session timeouts, which matches roost's.
 const TIMEOUT_MS: std::ops::RangeInclusive<u64> = 1_000..=600_000;
 
 type Answer<T> = Result<T, Refused>;
 
-/// A refusal as the API has it.
+/// An error response in the format of roost's API: the status, the error code and the message.
 struct Refused(StatusCode, &'static str, String);
 
 impl IntoResponse for Refused {
@@ -44,7 +45,7 @@ impl IntoResponse for Refused {
     }
 }
 
-/// Returns all routes of a node.
+/// Builds the router of a node.
 pub(super) fn router(node: Arc<Node>) -> Router {
     Router::new()
         .route("/v1/sessions", post(open_session))
@@ -67,15 +68,19 @@ async fn healthy(State(node): State<Arc<Node>>) -> Response {
 }
 
 async fn push(State(node): State<Arc<Node>>, Json(pushes): Json<Vec<Push>>) -> StatusCode {
-    node.with(|replica, now| pushes.into_iter().for_each(|push| replica.receive(push, now)));
+    node.with(|replica, now| {
+        for push in pushes {
+            replica.receive(push, now);
+        }
+    });
     StatusCode::NO_CONTENT
 }
 
 async fn pull(State(node): State<Arc<Node>>, Json(pull): Json<Pull>) -> Answer<Response> {
     let pulled = node.with(|replica, now| replica.answer(&pull, now));
-    let other =
+    let wrong_form =
         || Refused(StatusCode::CONFLICT, "refused", "this node is of the other form".into());
-    Ok(Json(pulled.ok_or_else(other)?).into_response())
+    Ok(Json(pulled.ok_or_else(wrong_form)?).into_response())
 }
 
 #[derive(Deserialize)]
@@ -83,11 +88,13 @@ struct Opening {
     timeout_ms: u64,
 }
 
-async fn open_session(State(node): State<Arc<Node>>, Json(opening): Json<Opening>) -> Response {
-    let timeout_ms = opening.timeout_ms.clamp(*TIMEOUT_MS.start(), *TIMEOUT_MS.end());
-    // Unique without agreement: who gave it, and 56 random bits.
+async fn open_session(State(node): State<Arc<Node>>, Json(request): Json<Opening>) -> Response {
+    let timeout_ms = request.timeout_ms.clamp(*TIMEOUT_MS.start(), *TIMEOUT_MS.end());
+
+    // The node id and 56 random bits make the session id unique without coordination.
     let session = format!("{:#018x}", u64::from(node.id) << 56 | rand::random::<u64>() >> 8);
     node.with(|replica, now| replica.leases.hear(&session, timeout_ms, now.ms));
+
     let token = format!("{session}.ap");
     let opened = OpenedSession { session, token, timeout_ms, zxid: version(&node) };
     (StatusCode::CREATED, Json(opened)).into_response()
@@ -97,21 +104,25 @@ fn version(node: &Node) -> u64 {
     node.shown().borrow().version
 }
 
-/// Returns the session of a request and its timeout, and notes that it was heard.
+/// Records a heartbeat for the request's session and returns its id and timeout. Fails if the token
+/// is missing or malformed, or if the session is unknown or has expired.
 fn heard(node: &Node, headers: &HeaderMap) -> Answer<(String, u64)> {
     let token = headers.get("Roost-Session").and_then(|token| token.to_str().ok());
-    let bad = |why: &str| Refused(StatusCode::BAD_REQUEST, "bad_arguments", why.into());
-    let token = token.ok_or_else(|| bad("the header Roost-Session is missing"))?;
-    let (session, _) = token.split_once('.').ok_or_else(|| bad("the token is malformed"))?;
+    let bad_request =
+        |reason: &str| Refused(StatusCode::BAD_REQUEST, "bad_arguments", reason.into());
+    let token = token.ok_or_else(|| bad_request("the header Roost-Session is missing"))?;
+    let (session, _) =
+        token.split_once('.').ok_or_else(|| bad_request("the token is malformed"))?;
+
     let timeout_ms = node.with(|replica, now| {
         let timeout_ms = replica.leases.timeout_ms(session, now.ms);
         timeout_ms.inspect(|timeout_ms| replica.leases.hear(session, *timeout_ms, now.ms))
     });
-    let gone = || {
-        let why = format!("this node has not heard of session {session} in time");
-        Refused(StatusCode::GONE, "session_expired", why)
+    let expired = || {
+        let reason = format!("this node has not heard of session {session} in time");
+        Refused(StatusCode::GONE, "session_expired", reason)
     };
-    Ok((session.to_owned(), timeout_ms.ok_or_else(gone)?))
+    Ok((session.to_owned(), timeout_ms.ok_or_else(expired)?))
 }
 
 async fn renew_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> Answer<Response> {
@@ -121,13 +132,17 @@ async fn renew_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> Ans
 
 async fn close_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> Answer<Response> {
     let (session, _) = heard(&node, &headers)?;
+
     let pushes = node.with(|replica, now| {
         let keys = replica.of_session(&session);
         replica.leases.end(&session);
-        let gone = keys.into_iter().map(|key| Change { key, instance: None });
-        gone.map(|change| replica.publish(change, now)).collect::<Vec<_>>()
+        let removals = keys.into_iter().map(|key| Change { key, instance: None });
+        removals.map(|change| replica.publish(change, now)).collect::<Vec<_>>()
     });
-    pushes.iter().for_each(|push| node.bus.push(push));
+    for push in &pushes {
+        node.bus.push(push);
+    }
+
     let removed = pushes.len() as u64;
     Ok(Json(ClosedSession { removed, zxid: version(&node) }).into_response())
 }
@@ -139,6 +154,7 @@ async fn register(
     Json(registration): Json<Registration>,
 ) -> Answer<Response> {
     let (session, timeout_ms) = heard(&node, &headers)?;
+
     let Registration { id, host, port, weight, metadata, status, .. } = registration;
     let id = id.unwrap_or_else(|| format!("{host}:{port}"));
     let instance = Instance {
@@ -150,10 +166,12 @@ async fn register(
         session,
         timeout_ms,
     };
+
     let key: Key = (name.clone(), id.clone());
     let change = Change { key, instance: Some(instance) };
     let push = node.with(|replica, now| replica.publish(change, now));
     node.bus.push(&push);
+
     let path = format!("/services/{name}/providers/{id}");
     let registered = Registered { name, id, path, incarnation: 0, zxid: version(&node) };
     Ok((StatusCode::CREATED, Json(registered)).into_response())
@@ -175,17 +193,19 @@ async fn deregister(
         true => None,
         false => Some(heard(&node, &headers)?.0),
     };
+
     let push = node.with(|replica, now| {
         let Some(instance) = replica.get(&key) else {
-            let why = format!("{} has no provider {}", key.0, key.1);
-            return Err(Refused(StatusCode::NOT_FOUND, "no_node", why));
+            let reason = format!("{} has no provider {}", key.0, key.1);
+            return Err(Refused(StatusCode::NOT_FOUND, "no_node", reason));
         };
         if session.is_some_and(|session| session != instance.session) {
-            let why = format!("it belongs to session {}", instance.session);
-            return Err(Refused(StatusCode::FORBIDDEN, "no_auth", why));
+            let reason = format!("it belongs to session {}", instance.session);
+            return Err(Refused(StatusCode::FORBIDDEN, "no_auth", reason));
         }
         Ok(replica.publish(Change { key, instance: None }, now))
     })?;
+
     node.bus.push(&push);
     Ok(Json(Done { zxid: version(&node) }).into_response())
 }
@@ -193,7 +213,10 @@ async fn deregister(
 async fn services(State(node): State<Arc<Node>>) -> Response {
     let shown = node.shown().borrow().clone();
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    shown.list.keys().for_each(|(name, _)| *counts.entry(name).or_default() += 1);
+    for (name, _) in shown.list.keys() {
+        *counts.entry(name).or_default() += 1;
+    }
+
     let summary = |(name, providers): (&str, u64)| ServiceSummary {
         name: name.to_owned(),
         providers,
@@ -216,18 +239,22 @@ async fn service(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Res
         ..Provider::default()
     });
     let providers = providers.collect();
+
     let (consumers, unparsable) = (Vec::new(), Vec::new());
     Json(Service { name, providers, gone: Vec::new(), consumers, unparsable, zxid: shown.version })
         .into_response()
 }
 
+/// Iterates over the ids and instances of the service `name`.
 fn of_service<'a>(
     shown: &'a Shown,
     name: &'a str,
 ) -> impl Iterator<Item = (&'a String, &'a Instance)> {
-    let is_its = move |key: &&Key| key.0 == name;
-    let list = shown.list.iter().filter(move |(key, _)| is_its(key));
-    list.map(|((_, id), instance)| (id, instance))
+    shown
+        .list
+        .iter()
+        .filter(move |(key, _)| key.0 == name)
+        .map(|((_, id), instance)| (id, instance))
 }
 
 async fn subscribe(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Response {
@@ -239,23 +266,23 @@ struct Watched {
     watch: String,
 }
 
-/// The path of a subscription as roost's general watch has it.
+/// Serves a service subscription that is requested through roost's generic watch endpoint.
 async fn watch_path(
     State(node): State<Arc<Node>>,
     Query(Watched { watch }): Query<Watched>,
 ) -> Answer<Response> {
     let name = watch.strip_prefix("children_data:/services/");
     let name = name.and_then(|rest| rest.strip_suffix("/providers"));
-    let only = "only children_data:/services/<name>/providers can be watched here";
-    let bad = || Refused(StatusCode::BAD_REQUEST, "unimplemented", only.into());
-    Ok(stream_of(&node, name.ok_or_else(bad)?.to_owned()))
+    let message = "only children_data:/services/<name>/providers can be watched here";
+    let unsupported = || Refused(StatusCode::BAD_REQUEST, "unimplemented", message.into());
+    Ok(stream_of(&node, name.ok_or_else(unsupported)?.to_owned()))
 }
 
-/// A subscription under way.
+/// The state of one subscriber's event stream.
 struct Subscription {
     name: String,
     shown: watch::Receiver<Arc<Shown>>,
-    /// What the subscriber has; `None` before the snapshot.
+    /// The instances that the subscriber was last sent, or `None` before the initial snapshot.
     told: Option<BTreeMap<String, Instance>>,
 }
 
@@ -269,9 +296,11 @@ type SseEvent = axum::response::sse::Event;
 fn events(subscription: Subscription) -> impl Stream<Item = Result<SseEvent, Infallible>> {
     stream::unfold(subscription, |mut subscription| async move {
         loop {
+            // Send the initial snapshot immediately. After that, wait for a change.
             if subscription.told.is_some() && subscription.shown.changed().await.is_err() {
                 return None;
             }
+
             let shown = subscription.shown.borrow_and_update().clone();
             if let Some(event) = subscription.next(&shown) {
                 return Some((Ok(event), subscription));
@@ -281,18 +310,20 @@ fn events(subscription: Subscription) -> impl Stream<Item = Result<SseEvent, Inf
 }
 
 impl Subscription {
-    /// Returns what the subscriber lacks of what is shown, if anything.
-    fn next(&mut self, shown: &Shown) -> Option<SseEvent> {
-        let zxid = shown.version;
-        let now: BTreeMap<String, Instance> = of_service(shown, &self.name)
+    /// Returns the event that brings the subscriber up to date with `view`, or `None` if it already
+    /// is.
+    fn next(&mut self, view: &Shown) -> Option<SseEvent> {
+        let zxid = view.version;
+        let current: BTreeMap<String, Instance> = of_service(view, &self.name)
             .map(|(id, instance)| (id.clone(), instance.clone()))
             .collect();
         let parent = format!("/services/{}/providers", self.name);
         let path = |id: &str| format!("{parent}/{id}");
-        let before = self.told.replace(now.clone());
+
+        let before = self.told.replace(current.clone());
         let (event, data) = match before {
             None => {
-                let znodes = now.iter().map(|(id, instance)| WatchedZnode {
+                let znodes = current.iter().map(|(id, instance)| WatchedZnode {
                     path: path(id),
                     payload: payload(instance),
                     stat: None,
@@ -304,13 +335,14 @@ impl Subscription {
                 ("snapshot", serde_json::to_string(&Snapshot { zxid, watches }))
             }
             Some(before) => {
-                let changes = difference(&before, &now, path);
+                let changes = difference(&before, &current, path);
                 if changes.is_empty() {
                     return None;
                 }
                 ("change", serde_json::to_string(&ToldChange { zxid, changes }))
             }
         };
+
         let data = data.expect("the API's own types are JSON");
         Some(SseEvent::default().event(event).id(zxid.to_string()).data(data))
     }
@@ -324,14 +356,16 @@ fn payload(instance: &Instance) -> Payload {
     Payload(Some(data.to_string().into_bytes()))
 }
 
+/// Returns the changes that turn `before` into `after`. `path` maps an instance id to its znode
+/// path.
 fn difference(
     before: &BTreeMap<String, Instance>,
-    now: &BTreeMap<String, Instance>,
+    after: &BTreeMap<String, Instance>,
     path: impl Fn(&str) -> String,
 ) -> Vec<ZnodeChange> {
-    let ids: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
+    let ids: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let changes = ids.into_iter().filter_map(|id| {
-        let (kind, instance) = match (before.get(id), now.get(id)) {
+        let (kind, instance) = match (before.get(id), after.get(id)) {
             (None, Some(instance)) => (ChangeKind::Created, Some(instance)),
             (Some(_), None) => (ChangeKind::Deleted, None),
             (Some(old), Some(new)) if old != new => (ChangeKind::Changed, Some(new)),

@@ -1,4 +1,5 @@
-//! Messages between nodes: pushed at once and at most once, fetched on a timer. Nothing here waits for another node.
+//! Replication between nodes. Changes are pushed immediately and at most once, and also pulled
+//! periodically. Requests never wait for a peer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,52 +10,55 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::replica::{Pulled, Push};
 use super::serve::Node;
 
-/// Maximum number of pushes that wait for one peer. Further ones are dropped, and the next pull replaces them.
+/// The maximum number of queued pushes per peer. Further pushes are dropped, and the next pull
+/// makes up for them.
 const PUSHES_MAX: usize = 1_024;
-/// Pushes in one request.
+/// The maximum number of pushes in one request.
 const BATCH_MAX: usize = 256;
 const PULL_EVERY: Duration = Duration::from_secs(1);
-/// How often a node sends the sessions that it has heard from to the others: several times per shortest timeout.
+/// How often a node forwards the heartbeats that it has received to its peers. This is several
+/// times per minimum session timeout.
 const HEARD_EVERY: Duration = Duration::from_millis(250);
 const EXPIRE_EVERY: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_millis(1_000);
 
-/// The ways to the other nodes.
+/// The outgoing queues to the peers.
 #[derive(Debug, Default)]
 pub(super) struct Bus {
     peers: Vec<mpsc::Sender<Push>>,
 }
 
 impl Bus {
-    /// Tells all other nodes, as far as they listen.
+    /// Sends `push` to all peers, on a best-effort basis.
     pub(super) fn push(&self, push: &Push) {
         for peer in &self.peers {
-            // A full queue belongs to a peer that is away.
+            // A full queue means that the peer is unreachable, so drop the push.
             let _ = peer.try_send(push.clone());
         }
     }
 }
 
-/// The ends of the queues that [`start`] serves, with the peers' addresses.
+/// Each peer's address and the receiving end of its queue, which [`start`] drains.
 pub(super) type Ends = Vec<(String, mpsc::Receiver<Push>)>;
 
-/// Returns a bus to these addresses and what has to be given to [`start`].
+/// Creates a bus to `peers`, and the queues to pass to [`start`].
 pub(super) fn bus(peers: &[String]) -> (Bus, Ends) {
-    let (senders, ends) = peers
+    let (senders, queues) = peers
         .iter()
         .map(|peer| {
             let (sender, receiver) = mpsc::channel(PUSHES_MAX);
             (sender, (peer.clone(), receiver))
         })
         .unzip();
-    (Bus { peers: senders }, ends)
+    (Bus { peers: senders }, queues)
 }
 
-/// Starts what sends, fetches and expires. Ends with the process.
-pub(super) fn start(node: &Arc<Node>, ends: Ends) -> Result<(), String> {
+/// Spawns the tasks that push, pull and expire sessions. They run until the process exits.
+pub(super) fn start(node: &Arc<Node>, queues: Ends) -> Result<(), String> {
     let http = reqwest::Client::builder().timeout(PATIENCE).no_proxy().build();
     let http = http.map_err(|err| format!("cannot make an HTTP client: {err}"))?;
-    for (peer, pushes) in ends {
+
+    for (peer, pushes) in queues {
         tokio::spawn(send(http.clone(), format!("http://{peer}/ap/push"), pushes));
         tokio::spawn(fetch(Arc::clone(node), http.clone(), format!("http://{peer}")));
     }
@@ -66,7 +70,7 @@ pub(super) fn start(node: &Arc<Node>, ends: Ends) -> Result<(), String> {
 async fn send(http: reqwest::Client, url: String, mut pushes: mpsc::Receiver<Push>) {
     let mut batch = Vec::new();
     while pushes.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        // What does not arrive is lost, as on any bus without memory.
+        // Failed pushes are not retried, as on any bus without persistence.
         let _ = http.post(&url).json(&batch).send().await;
         batch.clear();
     }
@@ -75,12 +79,16 @@ async fn send(http: reqwest::Client, url: String, mut pushes: mpsc::Receiver<Pus
 async fn fetch(node: Arc<Node>, http: reqwest::Client, peer: String) {
     let mut ticks = interval(PULL_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         ticks.tick().await;
+
         let pull = node.with(|replica, _| replica.pull());
-        let answer = http.post(format!("{peer}/ap/pull")).json(&pull).send().await;
-        let Ok(answer) = answer else { continue };
-        let Ok(pulled) = answer.json::<Pulled>().await else { continue };
+        let response = http.post(format!("{peer}/ap/pull")).json(&pull).send().await;
+        let Ok(response) = response else { continue };
+        let Ok(pulled) = response.json::<Pulled>().await else { continue };
+
+        // Apply what the peer sent, and push back whatever it lacks.
         let missing = node.with(|replica, now| replica.take(pulled, now));
         if !missing.is_empty() {
             let _ = http.post(format!("{peer}/ap/push")).json(&missing).send().await;
@@ -93,9 +101,9 @@ async fn tell_heard(node: Arc<Node>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let heard = node.with(|replica, _| replica.leases.take_direct());
-        if !heard.is_empty() {
-            node.bus.push(&Push::Heard(heard));
+        let heartbeats = node.with(|replica, _| replica.leases.take_direct());
+        if !heartbeats.is_empty() {
+            node.bus.push(&Push::Heard(heartbeats));
         }
     }
 }

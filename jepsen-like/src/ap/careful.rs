@@ -1,4 +1,5 @@
-//! The same list with replication that converges: the newest stamp of each instance wins, and removal is a record too.
+//! Convergent replication: the newest timestamp wins for each instance, and removals leave
+//! tombstones.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -7,14 +8,15 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Change, Instance, Key};
 
-/// How long a removal is remembered, ms. A node that was away for longer might bring back what was removed meanwhile;
-/// it would not be seen, for its lease has run out.
+/// How long a tombstone is kept. A node that was partitioned for longer may resurrect a removed
+/// instance, but the instance stays hidden because its lease has expired.
 const TOMBSTONE_MS: u64 = 10 * 60 * 1_000;
-/// A stamp further in the future than this is refused: one wrong clock must not win for ever.
+/// Timestamps further in the future than this are rejected, so that a node with a wrong clock
+/// cannot win forever.
 const AHEAD_MS_MAX: u64 = 60 * 1_000;
 
-/// A moment of a hybrid logical clock: wall time that never goes back, a count within it, and who it was. Unique, and
-/// ordered as cause and effect are.
+/// A hybrid logical clock timestamp: a wall time that never decreases, a counter within that
+/// millisecond, and the node id. Timestamps are unique and respect causal order.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -24,30 +26,32 @@ pub(super) struct Stamp {
     node: u8,
 }
 
-/// A change with its stamp.
+/// A timestamped change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) stamp: Stamp,
     pub(super) change: Change,
 }
 
-/// The stamps of all records of a node.
+/// The timestamps of all records on a node.
 pub(super) type Summary = Vec<(Key, Stamp)>;
 
-/// What two nodes have to exchange to be the same.
+/// What two nodes must exchange to converge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Difference {
-    /// What the other lacks.
+    /// The records that are missing or older on the peer.
     pub(super) give: Vec<Record>,
-    /// What is newer there.
+    /// The keys that are missing or older on this node.
     pub(super) want: Vec<Key>,
 }
 
-/// One node's copy of the list.
+/// One node's replica of the instance list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Careful {
     node: u8,
     clock: Stamp,
+
+    /// The latest record for each key. `None` is a tombstone.
     records: BTreeMap<Key, (Stamp, Option<Instance>)>,
 }
 
@@ -56,7 +60,7 @@ impl Careful {
         Careful { node, clock: Stamp::default(), records: BTreeMap::new() }
     }
 
-    /// Yields what is there, without what was removed.
+    /// Iterates over the instances, skipping tombstones.
     pub(super) fn list(&self) -> impl Iterator<Item = (&Key, &Instance)> {
         self.records.iter().filter_map(|(key, (_, instance))| Some((key, instance.as_ref()?)))
     }
@@ -65,62 +69,69 @@ impl Careful {
         self.records.get(key).and_then(|(_, instance)| instance.as_ref())
     }
 
-    /// Makes a change at this node, and returns the record that tells the others.
+    /// Applies a local change and returns the record to send to the peers.
     pub(super) fn publish(&mut self, change: Change, wall_ms: u64) -> Record {
         let Stamp { wall_ms: last_ms, count, .. } = self.clock;
         self.clock = match wall_ms > last_ms {
             true => Stamp { wall_ms, count: 0, node: self.node },
             false => Stamp { wall_ms: last_ms, count: count + 1, node: self.node },
         };
+
         let record = Record { stamp: self.clock, change };
         self.merge(record.clone(), wall_ms);
         record
     }
 
-    /// Takes a record of any node, in any order and any number of times. Returns whether it was news.
+    /// Merges a record from any node. Records may arrive in any order and more than once. Returns
+    /// whether the record was applied.
     pub(super) fn merge(&mut self, record: Record, wall_ms: u64) -> bool {
         let Record { stamp, change: Change { key, instance } } = record;
         if stamp.wall_ms > wall_ms.saturating_add(AHEAD_MS_MAX) {
             return false;
         }
+
         self.clock = self.clock.max(Stamp { node: self.node, ..stamp });
-        if self.records.get(&key).is_some_and(|(has, _)| *has >= stamp) {
+        if self.records.get(&key).is_some_and(|(existing, _)| *existing >= stamp) {
             return false;
         }
         self.records.insert(key, (stamp, instance));
         true
     }
 
-    /// Returns a hash of all keys and stamps: equal on nodes that hold the same.
+    /// Returns a hash of all keys and timestamps. Nodes with the same records have the same digest.
     pub(super) fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.records.iter().for_each(|(key, (stamp, _))| (key, stamp).hash(&mut hasher));
+        for (key, (stamp, _)) in &self.records {
+            (key, stamp).hash(&mut hasher);
+        }
         hasher.finish()
     }
 
-    /// Returns the stamps of all records.
+    /// Returns the timestamps of all records.
     pub(super) fn summary(&self) -> Summary {
         self.records.iter().map(|(key, (stamp, _))| (key.clone(), *stamp)).collect()
     }
 
-    /// Compares the summary of another node with what is here.
+    /// Compares a peer's summary with the local records.
     pub(super) fn difference(&self, theirs: &Summary) -> Difference {
         let theirs: BTreeMap<&Key, Stamp> =
             theirs.iter().map(|(key, stamp)| (key, *stamp)).collect();
+
         let newer_here = self
             .records
             .iter()
             .filter(|(key, (stamp, _))| theirs.get(key).is_none_or(|theirs| theirs < stamp));
         let is_newer_there =
-            |key: &Key, stamp: &Stamp| self.records.get(key).is_none_or(|(has, _)| has < stamp);
+            |key: &Key, stamp: &Stamp| self.records.get(key).is_none_or(|(ours, _)| ours < stamp);
         let want = theirs.iter().filter(|(key, stamp)| is_newer_there(key, stamp));
+
         Difference {
             give: newer_here.map(|(key, _)| self.record(key)).collect(),
             want: want.map(|(key, _)| (*key).clone()).collect(),
         }
     }
 
-    /// Returns the records of these keys, as far as they are there.
+    /// Returns the records for `keys`, skipping unknown keys.
     pub(super) fn records(&self, keys: &[Key]) -> Vec<Record> {
         keys.iter()
             .filter(|key| self.records.contains_key(key))
@@ -133,11 +144,11 @@ impl Careful {
         Record { stamp, change: Change { key: key.clone(), instance } }
     }
 
-    /// Forgets removals, and instances that nobody shows any more, when they are old.
-    pub(super) fn collect(&mut self, wall_ms: u64, is_shown: impl Fn(&Instance) -> bool) {
+    /// Drops old tombstones, and old instances that are no longer visible.
+    pub(super) fn collect(&mut self, wall_ms: u64, is_visible: impl Fn(&Instance) -> bool) {
         self.records.retain(|_, (stamp, instance)| {
             let is_old = stamp.wall_ms.saturating_add(TOMBSTONE_MS) < wall_ms;
-            !is_old || instance.as_ref().is_some_and(&is_shown)
+            !is_old || instance.as_ref().is_some_and(&is_visible)
         });
     }
 }
@@ -155,11 +166,12 @@ mod tests {
         node.list().map(|((_, id), _)| id.clone()).collect()
     }
 
-    /// One round of anti-entropy, as the bus does it.
+    /// Runs one round of anti-entropy, like the bus does.
     fn exchange(a: &mut Careful, b: &mut Careful, wall_ms: u64) {
         if a.digest() == b.digest() {
             return;
         }
+
         let difference = a.difference(&b.summary());
         let wanted = b.records(&difference.want);
         for record in difference.give {
@@ -171,17 +183,17 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_wins_over_what_was_before_it_in_any_order() {
+    fn a_removal_wins_over_earlier_changes_in_any_order() {
         let (mut a, mut b) = (Careful::new(1), Careful::new(2));
-        let there = a.publish(change("1", true), 100);
-        let gone = a.publish(change("1", false), 90);
-        assert!(gone.stamp > there.stamp, "the clock does not go back with the wall");
-        assert!(b.merge(gone, 100) && !b.merge(there, 100));
+        let added = a.publish(change("1", true), 100);
+        let removed = a.publish(change("1", false), 90);
+        assert!(removed.stamp > added.stamp, "the clock does not go back with the wall");
+        assert!(b.merge(removed, 100) && !b.merge(added, 100));
         assert!(ids(&b).is_empty() && a.digest() == b.digest());
     }
 
     #[test]
-    fn what_both_sides_of_a_partition_took_is_on_both_sides_afterwards() {
+    fn writes_on_both_sides_of_a_partition_survive() {
         let (mut a, mut b) = (Careful::new(1), Careful::new(2));
         a.publish(change("1", true), 100);
         b.publish(change("2", true), 100);
@@ -192,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_from_the_far_future_is_refused() {
+    fn a_stamp_from_the_far_future_is_rejected() {
         let (mut a, mut b) = (Careful::new(1), Careful::new(2));
         let record = a.publish(change("1", true), 100 + AHEAD_MS_MAX + 1);
         assert!(!b.merge(record.clone(), 100));
@@ -200,51 +212,59 @@ mod tests {
     }
 
     #[test]
-    fn removals_are_forgotten_when_they_are_old_and_instances_only_when_nobody_shows_them() {
+    fn garbage_collection_drops_old_tombstones_but_keeps_visible_instances() {
         let mut a = Careful::new(1);
         a.publish(change("1", true), 100);
         a.publish(change("2", true), 100);
         a.publish(change("2", false), 100);
+
         a.collect(100 + TOMBSTONE_MS, |_| false);
         assert_eq!(a.summary().len(), 2);
+
         a.collect(101 + TOMBSTONE_MS, |_| true);
         assert_eq!(a.summary().len(), 1);
+
         a.collect(101 + TOMBSTONE_MS, |_| false);
         assert!(a.summary().is_empty());
     }
 
     #[test]
-    fn nodes_converge_whatever_is_lost_repeated_and_reordered() {
+    fn nodes_converge_despite_lost_duplicated_and_reordered_messages() {
         let mut random = StdRng::seed_from_u64(5);
         for round in 0..300 {
             let mut nodes: Vec<Careful> = (1..=3).map(Careful::new).collect();
-            let mut under_way: Vec<Record> = Vec::new();
+            let mut in_flight: Vec<Record> = Vec::new();
             let mut wall_ms = 1_000;
+
             for _ in 0..random.random_range(5..60) {
-                // Each node's wall clock is a little wrong.
+                // Publish, deliver or drop records at random. Each node's wall clock is slightly
+                // skewed.
                 wall_ms += random.random_range(0..3);
-                let at = random.random_range(0..3);
+                let index = random.random_range(0..3);
                 match random.random_range(0..5) {
                     0 | 1 => {
                         let id = random.random_range(0..6).to_string();
                         let change = change(&id, random.random_bool(0.6));
-                        let skewed = wall_ms + at as u64 * 7;
-                        under_way.push(nodes[at].publish(change, skewed));
+                        let skewed = wall_ms + index as u64 * 7;
+                        in_flight.push(nodes[index].publish(change, skewed));
                     }
                     2 | 3 => {
-                        under_way.shuffle(&mut random);
-                        if let Some(record) = under_way.choose(&mut random).cloned() {
-                            nodes[at].merge(record, wall_ms);
+                        in_flight.shuffle(&mut random);
+                        if let Some(record) = in_flight.choose(&mut random).cloned() {
+                            nodes[index].merge(record, wall_ms);
                         }
                     }
-                    _ => under_way.truncate(random.random_range(0..4)),
+                    _ => in_flight.truncate(random.random_range(0..4)),
                 }
             }
+
+            // Three rounds of anti-entropy are enough for three nodes.
             for (a, b) in [(0, 1), (1, 2), (0, 1)] {
                 let mut other = nodes[b].clone();
                 exchange(&mut nodes[a], &mut other, wall_ms);
                 nodes[b] = other;
             }
+
             let lists: Vec<_> = nodes.iter().map(|node| node.list().collect::<Vec<_>>()).collect();
             assert!(lists[0] == lists[1] && lists[1] == lists[2], "round {round}: {nodes:?}");
             let digests: Vec<u64> = nodes.iter().map(Careful::digest).collect();

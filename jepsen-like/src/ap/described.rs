@@ -1,4 +1,4 @@
-//! The form that the articles describe: one version for everything.
+//! Replication as the articles describe it, with a single version counter for all changes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,27 +6,28 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{Change, Instance, Key};
 
-/// Messages kept for nodes that ask for what they missed; one that asks for older ones gets the whole list.
+/// How many messages are retained for nodes that need to catch up. A node that is further behind
+/// gets the whole list.
 const MESSAGES_MAX: usize = 4_096;
 
-/// A change with its version.
+/// A versioned change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Message {
     pub(super) version: u64,
     pub(super) change: Change,
 }
 
-/// Answer to "what is newer than this version?".
+/// The response to a request for everything newer than a given version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Newer {
-    /// These messages, in order.
+    /// The missing messages, in order.
     Messages(Vec<Message>),
-    /// The whole list, since the messages are no longer known.
+    /// The whole list, because the missing messages are no longer retained.
     All { version: u64, list: Vec<Change> },
 }
 
-/// One node's copy of the list.
+/// One node's replica of the instance list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Described {
     version: u64,
@@ -43,15 +44,15 @@ impl Described {
         &self.list
     }
 
-    /// Makes a change at this node, and returns the message that tells the others.
+    /// Applies a local change and returns the message to send to the peers.
     pub(super) fn publish(&mut self, change: Change) -> Message {
         let message = Message { version: self.version + 1, change };
         self.replay(message.clone());
         message
     }
 
-    /// Takes a message of another node: replayed if it is newer than everything here, else dropped. Returns whether it
-    /// was replayed.
+    /// Applies a peer's message if it is newer than the local version, and drops it otherwise.
+    /// Returns whether it was applied.
     pub(super) fn receive(&mut self, message: Message) -> bool {
         let is_newer = message.version > self.version;
         if is_newer {
@@ -67,22 +68,24 @@ impl Described {
             Some(instance) => drop(self.list.insert(key, instance)),
             None => drop(self.list.remove(&key)),
         }
+
         self.messages.push_back(message);
         if self.messages.len() > MESSAGES_MAX {
             self.messages.pop_front();
         }
     }
 
-    /// Returns what a node that has this version lacks, as far as versions tell.
+    /// Returns what a node at `version` is missing, judging by version numbers alone.
     pub(super) fn newer_than(&self, version: u64) -> Newer {
-        let reaches_back = match self.messages.front() {
+        let is_retained = match self.messages.front() {
             Some(oldest) => oldest.version <= version + 1,
             None => self.version <= version,
         };
-        if reaches_back {
+        if is_retained {
             let newer = self.messages.iter().filter(|message| message.version > version);
             return Newer::Messages(newer.cloned().collect());
         }
+
         let list = self
             .list
             .iter()
@@ -90,7 +93,7 @@ impl Described {
         Newer::All { version: self.version, list: list.collect() }
     }
 
-    /// Takes an answer of another node to [`newer_than`](Described::newer_than) this one's version.
+    /// Applies a peer's response from [`newer_than`](Described::newer_than).
     pub(super) fn catch_up(&mut self, newer: Newer) {
         match newer {
             Newer::Messages(messages) => {
@@ -101,15 +104,17 @@ impl Described {
             Newer::All { version, list } if version > self.version => {
                 self.version = version;
                 self.messages.clear();
-                let there = list.into_iter();
-                let there = there.filter_map(|change| Some((change.key, change.instance?)));
-                self.list = there.collect();
+                self.list = list
+                    .into_iter()
+                    .filter_map(|change| Some((change.key, change.instance?)))
+                    .collect();
             }
             Newer::All { .. } => {}
         }
     }
 
-    /// Forgets an instance whose lease has run out here. Each node does so by itself: it is no message.
+    /// Removes an instance whose lease has expired on this node. Expiry is local to each node and
+    /// is not replicated.
     pub(super) fn forget(&mut self, key: &Key) {
         self.list.remove(key);
     }
@@ -130,21 +135,24 @@ mod tests {
             }
         }
         assert_ne!(a.list(), b.list(), "a push was lost, and a later one hides it");
+
         let mut late = Described::default();
         late.catch_up(a.newer_than(late.version()));
         assert_eq!(a.list(), late.list());
     }
 
     #[test]
-    fn two_publishers_that_do_not_see_each_other_lose_registrations_for_good() {
+    fn partitioned_publishers_lose_registrations_permanently() {
         let (mut a, mut b) = (Described::default(), Described::default());
         a.publish(change("1", true));
         b.publish(change("2", true));
         a.publish(change("3", true));
-        // The network is well again; both ask for what is newer.
+
+        // The partition heals, and both nodes pull.
         let (for_a, for_b) = (b.newer_than(a.version()), a.newer_than(b.version()));
         a.catch_up(for_a);
         b.catch_up(for_b);
+
         let ids =
             |node: &Described| node.list().keys().map(|(_, id)| id.clone()).collect::<Vec<_>>();
         assert_eq!(
@@ -154,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_too_far_behind_gets_the_whole_list() {
+    fn a_node_that_is_too_far_behind_gets_the_whole_list() {
         let mut a = Described::default();
         for n in 0..=MESSAGES_MAX {
             a.publish(change(&(n % 10).to_string(), true));
@@ -162,6 +170,7 @@ mod tests {
         assert!(matches!(a.newer_than(1), Newer::Messages(_)));
         let all = a.newer_than(0);
         assert!(matches!(all, Newer::All { .. }));
+
         let mut b = Described::default();
         b.catch_up(all);
         assert_eq!((a.list(), a.version()), (b.list(), b.version()));

@@ -1,29 +1,33 @@
-//! An AP service registry: the message-bus design that articles on large registries describe, as a working program
-//! (`roost-jepsen ap-serve`), so that what it gains and what it costs can be measured beside roost.
+//! An AP service registry, run by `roost-jepsen ap-serve`. It implements the message-bus design
+//! that articles about large registries describe, so that its benefits and costs can be measured
+//! against roost.
 //!
-//! Every node takes every request and answers it alone: registrations, renewals, lists, subscriptions. A change becomes
-//! a message that is pushed to the other nodes at once, and fetched by them on a timer when the push was lost. The
-//! whole list is in memory, and nothing is on disk. Providers renew sessions (leases); every node hears of every
-//! renewal, directly or from the others, and stops showing an instance whose session it has not heard of for a
-//! timeout. Consumers hold lists of their own, so a node that is gone costs them nothing but news.
+//! Every node handles registrations, heartbeats, queries and subscriptions on its own. A change is
+//! pushed to the other nodes immediately, and a periodic pull recovers lost pushes. All state is in
+//! memory. Providers renew sessions (leases). Every node learns of every heartbeat, directly or
+//! from its peers, and hides an instance once its session has had no heartbeat for a full timeout.
+//! Consumers cache their lists, so losing a node only costs them updates.
 //!
-//! There are two forms. They differ only in replication, that is, in what is pushed and pulled and what a node makes
-//! of it; API, sessions and subscriptions are the same.
+//! There are two variants. They differ only in replication: what is pushed and pulled, and how a
+//! node applies it. The API, sessions and subscriptions are the same.
 //!
-//! - *described* (`described.rs`): one growing version. A change gets the version after the node's own; a node
-//!   replays only what is newer than its own version, and asks the others for that. With one publisher at a time this
-//!   is a log. With two it is not: two nodes that take a change each while they cannot see each other give out the
-//!   same versions, and each drops the other's as old.
-//! - *careful* (`careful.rs`): a stamp per instance from a hybrid logical clock, tombstones for what was removed,
-//!   and anti-entropy: nodes compare digests and exchange what differs. Merging is commutative, associative and
-//!   idempotent, so any order, loss and repetition of messages leads to the same state.
+//! - *described* (`described.rs`) uses a single increasing version. A change gets the node's next
+//!   version, and a node requests and applies only changes that are newer than its own version.
+//!   With one publisher at a time, this is a log. With two, it is not: partitioned nodes assign the
+//!   same versions to different changes, and each discards the other's changes as stale.
+//! - *careful* (`careful.rs`) uses a hybrid logical clock timestamp per instance, tombstones for
+//!   removals, and anti-entropy: nodes compare digests and exchange the differences. Merging is
+//!   commutative, associative and idempotent, so nodes converge even if messages are reordered,
+//!   lost or duplicated.
 //!
-//! Layers: `record` (what is replicated), `described` and `careful` (pure), `lease` (pure), `replica` (either form
-//! and the leases, pure: time is passed in), `bus` (sends and fetches), `api` (HTTP), `serve` (puts them together).
+//! `record` defines the replicated data. `described`, `careful` and `lease` are pure, as is
+//! `replica`, which combines one variant with the leases and takes the time as an argument. `bus`
+//! pushes and pulls, `api` serves HTTP, and `serve` wires them together.
 //!
-//! The API speaks the subset of roost's HTTP API that registries share: sessions, registration, lists, and
-//! subscriptions, so that the same client drives both. What it deliberately lacks: everything that needs agreement
-//! (znodes, multi, locks, conditional writes), security, and persistence.
+//! The API is the subset of roost's HTTP API that all registries have in common (sessions,
+//! registration, queries and subscriptions), so the same client can drive both. It deliberately
+//! lacks security, persistence and everything that needs consensus: znodes, multi, locks and
+//! conditional writes.
 
 mod api;
 mod bus;

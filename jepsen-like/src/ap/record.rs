@@ -1,10 +1,10 @@
-//! What is replicated: instances, and changes of them.
+//! The replicated data: instances and changes to them.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// An instance's name: service and id.
+/// Identifies an instance by service name and instance id.
 pub(super) type Key = (String, String);
 
 /// A registered provider.
@@ -15,13 +15,13 @@ pub(super) struct Instance {
     pub(super) weight: u32,
     pub(super) metadata: BTreeMap<String, String>,
     pub(super) status: String,
-    /// Whose lease it is under.
+    /// The session whose lease keeps the instance alive.
     pub(super) session: String,
-    /// That lease's length, ms.
+    /// The timeout of that session.
     pub(super) timeout_ms: u64,
 }
 
-/// A change of one instance; without one it is removed.
+/// A change to one instance. An `instance` of `None` removes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Change {
     pub(super) key: Key,

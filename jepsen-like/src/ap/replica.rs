@@ -1,4 +1,5 @@
-//! One node's state: either form of replication, and the leases. Pure: time is passed in, messages go in and out.
+//! The state of one node: either replication variant, plus the leases. This module is pure: the
+//! caller supplies the time and delivers the messages.
 
 use std::collections::BTreeMap;
 
@@ -9,51 +10,52 @@ use super::described::{Described, Message, Newer};
 use super::lease::Leases;
 use super::record::{Change, Instance, Key};
 
-/// Which replication.
+/// The replication variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Form {
-    /// One growing version, as the articles describe it.
+    /// A single increasing version, as the articles describe it.
     Described,
-    /// A stamp per instance, tombstones, anti-entropy.
+    /// A timestamp per instance, with tombstones and anti-entropy.
     Careful,
 }
 
-/// What the clocks of a node say.
+/// A reading of a node's clocks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Now {
-    /// Monotonic, for leases.
+    /// Monotonic time, for leases.
     pub(super) ms: u64,
-    /// Of the wall, for stamps.
+    /// Wall-clock time, for timestamps.
     pub(super) wall_ms: u64,
 }
 
-/// Pushed to the other nodes.
+/// A message that a node pushes to its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Push {
-    /// A change, described.
+    /// A change in the `described` variant.
     Message(Message),
-    /// A change, carefully.
+    /// A change in the `careful` variant.
     Record(Record),
-    /// Sessions whose clients were just heard, and their timeouts in ms.
+    /// Sessions that recently sent a heartbeat, with their timeouts in milliseconds.
     Heard(Vec<(String, u64)>),
 }
 
-/// Asked of another node on a timer.
+/// A request that a node periodically sends to each peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Pull {
-    /// What is newer than this version?
+    /// Requests everything newer than the given version.
     Newer(u64),
-    /// Do you hold the same? If not, how does it differ?
+    /// Requests the differences from `summary`, unless the peer has the same `digest`.
     Compare { digest: u64, summary: Summary },
 }
 
-/// Answer to a pull.
+/// The response to a [`Pull`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Pulled {
     answer: Answer,
-    /// Sessions of what is given, their timeouts, and how long ago they were heard of, ms.
+    /// For each returned instance: its session, the session's timeout, and the age of its last
+    /// heartbeat, both in milliseconds.
     heard: Vec<(String, u64, u64)>,
 }
 
@@ -87,7 +89,8 @@ impl Replica {
         Replica { replication, leases: Leases::default() }
     }
 
-    /// Returns what this node shows: instances whose sessions it has heard of within their timeouts.
+    /// Returns the instances that clients can see, which are those whose sessions have not expired
+    /// on this node.
     pub(super) fn shown(&self, now: Now) -> BTreeMap<Key, Instance> {
         let is_alive = |instance: &Instance| self.leases.is_alive(&instance.session, now.ms);
         match &self.replication {
@@ -109,22 +112,22 @@ impl Replica {
         }
     }
 
-    /// Returns the keys of a session's instances.
+    /// Returns the keys of the instances that belong to `session`.
     pub(super) fn of_session(&self, session: &str) -> Vec<Key> {
-        let is_its = |instance: &Instance| instance.session == session;
+        let in_session = |instance: &Instance| instance.session == session;
         match &self.replication {
             Replication::Described(described) => {
-                let list = described.list().iter().filter(|(_, instance)| is_its(instance));
+                let list = described.list().iter().filter(|(_, instance)| in_session(instance));
                 list.map(|(key, _)| key.clone()).collect()
             }
             Replication::Careful(careful) => {
-                let list = careful.list().filter(|(_, instance)| is_its(instance));
+                let list = careful.list().filter(|(_, instance)| in_session(instance));
                 list.map(|(key, _)| key.clone()).collect()
             }
         }
     }
 
-    /// Makes a change here, and returns what to push.
+    /// Applies a local change and returns the message to push to the peers.
     pub(super) fn publish(&mut self, change: Change, now: Now) -> Push {
         match &mut self.replication {
             Replication::Described(described) => Push::Message(described.publish(change)),
@@ -132,7 +135,7 @@ impl Replica {
         }
     }
 
-    /// Takes what another node pushed. What the other form says is passed over.
+    /// Applies a peer's push. Changes from the other variant are ignored.
     pub(super) fn receive(&mut self, push: Push, now: Now) {
         match (&mut self.replication, push) {
             (_, Push::Heard(sessions)) => {
@@ -156,14 +159,14 @@ impl Replica {
         }
     }
 
-    /// A registration is a sign of life.
+    /// Treats a registration as a heartbeat of its session.
     fn hear_of_new(&mut self, instance: Option<Instance>, now: Now) {
         if let Some(instance) = instance {
             self.leases.hear_of(&instance.session, instance.timeout_ms, 0, now.ms);
         }
     }
 
-    /// Returns what to ask another node.
+    /// Builds the next pull request for a peer.
     pub(super) fn pull(&self) -> Pull {
         match &self.replication {
             Replication::Described(described) => Pull::Newer(described.version()),
@@ -173,7 +176,7 @@ impl Replica {
         }
     }
 
-    /// Answers another node's pull; `None` when it is of the other form.
+    /// Responds to a peer's pull. Returns `None` if the peer runs the other variant.
     pub(super) fn answer(&self, pull: &Pull, now: Now) -> Option<Pulled> {
         let answer = match (&self.replication, pull) {
             (Replication::Described(described), Pull::Newer(version)) => {
@@ -187,7 +190,10 @@ impl Replica {
             }
             _ => return None,
         };
-        let given: Vec<&Change> = match &answer {
+
+        // Attach the heartbeats of the returned instances, so that the peer can tell which are
+        // alive.
+        let changes: Vec<&Change> = match &answer {
             Answer::Newer(Newer::Messages(messages)) => {
                 messages.iter().map(|message| &message.change).collect()
             }
@@ -197,20 +203,24 @@ impl Replica {
             }
             Answer::Same => Vec::new(),
         };
-        let given = given.into_iter().filter_map(|change| change.instance.as_ref());
-        let heard = given.map(|instance| {
-            let ago_ms = self.leases.ago_ms(&instance.session, now.ms);
-            (instance.session.clone(), instance.timeout_ms, ago_ms)
-        });
-        let heard = heard.collect();
+        let heard = changes
+            .into_iter()
+            .filter_map(|change| change.instance.as_ref())
+            .map(|instance| {
+                let ago_ms = self.leases.ago_ms(&instance.session, now.ms);
+                (instance.session.clone(), instance.timeout_ms, ago_ms)
+            })
+            .collect();
+
         Some(Pulled { answer, heard })
     }
 
-    /// Takes the answer to a pull, and returns what the other node lacks.
+    /// Applies the response to a pull, and returns the changes that the peer lacks.
     pub(super) fn take(&mut self, pulled: Pulled, now: Now) -> Vec<Push> {
         for (session, timeout_ms, ago_ms) in &pulled.heard {
             self.leases.hear_of(session, *timeout_ms, *ago_ms, now.ms);
         }
+
         match (&mut self.replication, pulled.answer) {
             (Replication::Described(described), Answer::Newer(newer)) => {
                 described.catch_up(newer);
@@ -226,16 +236,19 @@ impl Replica {
         }
     }
 
-    /// Lets go of what has run out. The described form forgets it; the careful one only does not show it, so that it
-    /// is back as soon as its session is heard of again, and forgets it when it is old.
+    /// Handles expired sessions. The `described` variant deletes their instances. The `careful`
+    /// variant only hides them, so that they reappear when heartbeats resume, and deletes them once
+    /// they are old.
     pub(super) fn expire(&mut self, now: Now) {
         let Replica { replication, leases } = self;
         match replication {
             Replication::Described(described) => {
-                let is_over = |instance: &Instance| !leases.is_alive(&instance.session, now.ms);
-                let list = described.list().iter().filter(|(_, instance)| is_over(instance));
-                let over: Vec<Key> = list.map(|(key, _)| key.clone()).collect();
-                over.iter().for_each(|key| described.forget(key));
+                let is_expired = |instance: &Instance| !leases.is_alive(&instance.session, now.ms);
+                let list = described.list().iter().filter(|(_, instance)| is_expired(instance));
+                let expired: Vec<Key> = list.map(|(key, _)| key.clone()).collect();
+                for key in &expired {
+                    described.forget(key);
+                }
                 leases.collect(now.ms, |_| false);
             }
             Replication::Careful(careful) => {
@@ -254,9 +267,9 @@ pub(super) mod tests {
 
     use super::{Change, Form, Instance, Key, Now, Pull, Replica};
 
-    /// A change of the instance of this id, whose session is its own.
-    pub(in super::super) fn change(id: &str, is_there: bool) -> Change {
-        let instance = is_there.then(|| Instance {
+    /// Returns a change that adds or removes the instance `id`. Each instance has its own session.
+    pub(in super::super) fn change(id: &str, is_present: bool) -> Change {
+        let instance = is_present.then(|| Instance {
             host: "127.0.0.1".into(),
             port: 80,
             weight: 100,
@@ -282,46 +295,52 @@ pub(super) mod tests {
         (a, b)
     }
 
-    fn pull(to: &mut Replica, from: &mut Replica, at: Now) {
-        let pulled = from.answer(&to.pull(), at).unwrap();
-        to.take(pulled, at).into_iter().for_each(|push| from.receive(push, at));
+    fn pull(to: &mut Replica, from: &mut Replica, time: Now) {
+        let pulled = from.answer(&to.pull(), time).unwrap();
+        for push in to.take(pulled, time) {
+            from.receive(push, time);
+        }
     }
 
     #[test]
-    fn a_push_that_was_lost_is_made_good_by_the_next_pull() {
+    fn the_next_pull_recovers_a_lost_push() {
         for form in [Form::Described, Form::Careful] {
             let (mut a, mut b) = pair(form);
             a.publish(change("1", true), now(0));
             pull(&mut b, &mut a, now(500));
             assert_eq!(b.shown(now(999)), a.shown(now(999)), "{form:?}");
             assert!(b.shown(now(1_000)).is_empty(), "the lease counts from where it was heard");
+
             b.receive(super::Push::Heard(vec![("s1".into(), 1_000)]), now(900));
             assert_eq!(b.shown(now(1_899)).len(), 1);
         }
     }
 
     #[test]
-    fn what_a_node_stopped_to_show_in_a_partition_comes_back_only_in_the_careful_form() {
-        for (form, back) in [(Form::Described, 0), (Form::Careful, 1)] {
+    fn instances_that_expired_in_a_partition_return_only_in_the_careful_variant() {
+        for (form, expected) in [(Form::Described, 0), (Form::Careful, 1)] {
             let (mut a, mut b) = pair(form);
             let push = a.publish(change("1", true), now(0));
             b.receive(push, now(0));
-            // No word reaches b, while the provider goes on renewing at a.
+
+            // `b` is partitioned, while the provider keeps sending heartbeats to `a`.
             b.expire(now(2_000));
             assert!(b.shown(now(2_000)).is_empty());
+
             a.leases.hear("s1", 1_000, 2_500);
-            let heard = super::Push::Heard(a.leases.take_direct());
-            b.receive(heard, now(2_500));
+            let heartbeats = super::Push::Heard(a.leases.take_direct());
+            b.receive(heartbeats, now(2_500));
             pull(&mut b, &mut a, now(2_600));
-            assert_eq!(b.shown(now(2_600)).len(), back, "{form:?}");
+            assert_eq!(b.shown(now(2_600)).len(), expected, "{form:?}");
             assert_eq!(a.shown(now(2_600)).len(), 1);
         }
     }
 
     #[test]
-    fn a_node_does_not_take_what_the_other_form_says() {
+    fn messages_from_the_other_variant_are_ignored() {
         let (mut a, _) = pair(Form::Careful);
         let push = a.publish(change("1", true), now(0));
+
         let mut other = Replica::new(Form::Described, 2);
         other.receive(push, now(0));
         assert!(other.shown(now(0)).is_empty());

@@ -1,4 +1,4 @@
-//! The program: a node, its bus and its API.
+//! Runs a node of the AP registry, with its bus and its HTTP API.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,23 +13,23 @@ use super::record::{Instance, Key};
 use super::replica::{Form, Now, Replica};
 use crate::clock::{Clock, wall_ms};
 
-/// How to run a node.
+/// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Who it is, 1 to 255, unique among the nodes.
+    /// The node id, from 1 to 255. Must be unique in the cluster.
     pub node: u8,
-    /// Which replication; the same on all nodes.
+    /// The replication variant. Must be the same on all nodes.
     pub form: Form,
-    /// Where clients and other nodes reach it.
+    /// The address to listen on, for both clients and peers.
     pub listen: SocketAddr,
-    /// Where it reaches the others, `host:port` each.
+    /// The `host:port` of each peer.
     pub peers: Vec<String>,
 }
 
-/// What a node shows at a moment.
+/// A snapshot of the instances that a node serves to clients.
 #[derive(Debug, Default)]
 pub(super) struct Shown {
-    /// Grows with every change of what is shown; this node's own.
+    /// Incremented whenever `list` changes. Local to this node.
     pub(super) version: u64,
     pub(super) list: BTreeMap<Key, Instance>,
 }
@@ -45,37 +45,40 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Works on the state, and tells subscribers if what is shown has changed by it.
-    pub(super) fn with<T>(&self, work: impl FnOnce(&mut Replica, Now) -> T) -> T {
-        // A request that panicked has left a state that is whole: every step of the replica is.
+    /// Runs `f` on the locked replica, then notifies subscribers if the visible instances changed.
+    pub(super) fn with<T>(&self, f: impl FnOnce(&mut Replica, Now) -> T) -> T {
+        // Ignore poisoning: every step leaves the replica consistent, even if a request panics.
         let mut replica = self.replica.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Now { ms: self.clock.now_ms(), wall_ms: wall_ms() };
-        let answer = work(&mut replica, now);
+        let result = f(&mut replica, now);
+
         let list = replica.shown(now);
         self.shown.send_if_modified(|shown| {
-            let is_news = shown.list != list;
-            if is_news {
+            let has_changed = shown.list != list;
+            if has_changed {
                 *shown = Arc::new(Shown { version: shown.version + 1, list });
             }
-            is_news
+            has_changed
         });
-        answer
+
+        result
     }
 
-    /// Returns what the node shows now, and a way to wait for changes.
+    /// Refreshes the view and returns a receiver for it.
     pub(super) fn shown(&self) -> watch::Receiver<Arc<Shown>> {
         self.with(|_, _| ());
         self.shown.subscribe()
     }
 }
 
-/// Runs a node until the process ends. Error: one line that says what to do.
+/// Runs a node until the process exits. Fails with a one-line message for the user.
 pub async fn serve(options: Options) -> Result<(), String> {
     let Options { node, form, listen, peers } = options;
     let listener = TcpListener::bind(listen)
         .await
         .map_err(|err| format!("cannot listen on {listen}: {err}"))?;
-    let (bus, ends) = bus(&peers);
+
+    let (bus, queues) = bus(&peers);
     let node = Arc::new(Node {
         id: node,
         bus,
@@ -83,7 +86,8 @@ pub async fn serve(options: Options) -> Result<(), String> {
         shown: watch::Sender::new(Arc::default()),
         clock: Clock::start(),
     });
-    start(&node, ends)?;
+    start(&node, queues)?;
+
     axum::serve(listener, api::router(node))
         .await
         .map_err(|err| format!("the HTTP API failed: {err}"))

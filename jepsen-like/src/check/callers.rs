@@ -1,4 +1,5 @@
-//! What the callers of a service notice of its registry: providers that are listed and dead, or alive and missing, and lists that differ.
+//! Measures how a registry's faults affect the callers of a service: dead providers that are still
+//! listed, live providers that are missing, and consumers whose lists disagree.
 
 use std::collections::BTreeSet;
 
@@ -8,40 +9,48 @@ use super::life::Lives;
 use super::registry::{CURVE_STEP_US, Distribution, Frame, Held, list_at};
 use crate::history::registry::{End, Event, Noted};
 
-/// What they notice. Times are ms. A problem that is not over at the end of the run counts until then.
+/// The impact on callers. Times are in milliseconds. A problem that persists at the end of the run
+/// is counted up to that point.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Callers {
-    /// How long a consumer still listed a provider that had crashed.
+    /// How long consumers kept listing a crashed provider.
     pub crashed_ms: Distribution,
-    /// The same for a provider that accepts connections and does not answer.
+    /// How long consumers kept listing a hung provider, which accepts connections but does not
+    /// respond.
     pub hung_ms: Distribution,
-    /// How long each time a provider that had to be listed was missing from a consumer's list, to a quarter of a second.
+    /// The length of each period in which a consumer's list lacked a provider that had to be
+    /// listed, with a resolution of 250 ms.
     pub missing_ms: Distribution,
-    /// How long each time the lists of two consumers differed.
+    /// The length of each period in which two consumers had different lists.
     pub different_ms: Distribution,
-    /// The share of the time in which they differed, in %.
+    /// The percentage of time in which two consumers had different lists.
     pub different_percent: f64,
-    /// Calls whose first attempt went to a provider that no longer worked.
+    /// The number of calls whose first attempt went to a dead provider.
     pub calls_to_dead: u64,
-    /// Calls whose attempts all failed while a provider that had to be listed was missing from the list.
+    /// The number of calls that failed on every attempt while the list lacked a provider that had
+    /// to be listed.
     pub calls_without_living: u64,
 }
 
-pub(super) fn measure(events: &[Noted], lives: &Lives, held: &Held<'_>, frame: &Frame) -> Callers {
+pub(super) fn measure(events: &[Noted], lives: &Lives, lists: &Held<'_>, frame: &Frame) -> Callers {
     let mut callers = Callers::default();
-    let stays = |wanted| Distribution::of(stays_listed(lives, held, frame, wanted));
-    (callers.crashed_ms, callers.hung_ms) = (stays(End::Crashed), stays(End::Hung));
-    callers.missing_ms = Distribution::of(missing(lives, held, frame));
-    let different = different(held, frame);
+    let stale_durations = |end| Distribution::of(stays_listed(lives, lists, frame, end));
+    (callers.crashed_ms, callers.hung_ms) =
+        (stale_durations(End::Crashed), stale_durations(End::Hung));
+    callers.missing_ms = Distribution::of(missing(lives, lists, frame));
+
+    let different = different(lists, frame);
     let pairs = u64::from(frame.consumers) * u64::from(frame.consumers.saturating_sub(1)) / 2;
-    let all_ms = pairs as f64 * frame.end_us.saturating_sub(frame.start_us) as f64 / 1e3;
-    callers.different_percent = different.iter().sum::<f64>() * 100.0 / all_ms.max(1.0);
+    let total_ms = pairs as f64 * frame.end_us.saturating_sub(frame.start_us) as f64 / 1e3;
+    callers.different_percent = different.iter().sum::<f64>() * 100.0 / total_ms.max(1.0);
     callers.different_ms = Distribution::of(different);
+
     for Noted { what, .. } in events {
         let Event::Called { consumer, start_us, first, any, provider } = what else { continue };
         let is_dead = lives.get(provider).is_some_and(|life| !life.works(*start_us));
         callers.calls_to_dead += u64::from(!first && is_dead);
-        let list = list_at(held, *consumer, *start_us);
+
+        let list = list_at(lists, *consumer, *start_us);
         let lacks = |id: &String| list.is_none_or(|list| !list.contains(id));
         let is_lacking =
             || lives.iter().any(|(id, life)| life.must_be_listed(*start_us, frame) && lacks(id));
@@ -50,60 +59,73 @@ pub(super) fn measure(events: &[Noted], lives: &Lives, held: &Held<'_>, frame: &
     callers
 }
 
-/// Returns how long each consumer listed each provider after that had ended in this way, ms, if it did at that moment.
-fn stays_listed(lives: &Lives, held: &Held<'_>, frame: &Frame, wanted: End) -> Vec<f64> {
-    let mut stays = Vec::new();
+/// Returns how long, in milliseconds, each consumer kept listing each provider that ended in the
+/// way `wanted`. Consumers that did not list the provider when it ended are skipped.
+fn stays_listed(lives: &Lives, lists: &Held<'_>, frame: &Frame, wanted: End) -> Vec<f64> {
+    let mut durations = Vec::new();
     for (id, life) in lives {
         let Some((down_us, end)) = life.down else { continue };
         if end != wanted {
             continue;
         }
+
         for consumer in 0..frame.consumers {
-            if !list_at(held, consumer, down_us).is_some_and(|list| list.contains(id)) {
+            if !list_at(lists, consumer, down_us).is_some_and(|list| list.contains(id)) {
                 continue;
             }
-            let later = held[&consumer].iter().filter(|(at_us, _)| *at_us > down_us);
+
+            let later = lists[&consumer].iter().filter(|(at_us, _)| *at_us > down_us);
             let mut gone = later.filter(|(_, list)| !list.contains(id));
             let until_us = gone.next().map_or(frame.end_us, |(at_us, _)| *at_us);
-            stays.push(until_us.saturating_sub(down_us) as f64 / 1e3);
+            durations.push(until_us.saturating_sub(down_us) as f64 / 1e3);
         }
     }
-    stays
+    durations
 }
 
-fn missing(lives: &Lives, held: &Held<'_>, frame: &Frame) -> Vec<f64> {
+/// Returns the length in milliseconds of each period in which a consumer lacked a provider that had
+/// to be listed.
+fn missing(lives: &Lives, lists: &Held<'_>, frame: &Frame) -> Vec<f64> {
     let step_ms = CURVE_STEP_US as f64 / 1e3;
     let mut spans = Vec::new();
+
     for (id, life) in lives {
         for consumer in 0..frame.consumers {
             let mut steps = 0;
             for at_us in (frame.start_us..frame.end_us).step_by(CURVE_STEP_US as usize) {
                 let is_listed =
-                    list_at(held, consumer, at_us).is_some_and(|list| list.contains(id));
+                    list_at(lists, consumer, at_us).is_some_and(|list| list.contains(id));
                 if !is_listed && life.must_be_listed(at_us, frame) {
                     steps += 1;
                 } else if steps > 0 {
                     spans.push(f64::from(std::mem::take(&mut steps)) * step_ms);
                 }
             }
-            spans.extend((steps > 0).then(|| f64::from(steps) * step_ms));
+            if steps > 0 {
+                spans.push(f64::from(steps) * step_ms);
+            }
         }
     }
+
     spans
 }
 
-/// Returns how long each time two consumers held different lists, ms, for all pairs.
-fn different(held: &Held<'_>, frame: &Frame) -> Vec<f64> {
+/// Returns the length in milliseconds of each period in which two consumers had different lists,
+/// over all pairs of consumers.
+fn different(lists: &Held<'_>, frame: &Frame) -> Vec<f64> {
     let mut spans = Vec::new();
     let empty = BTreeSet::new();
-    for one in 0..frame.consumers {
-        for other in one + 1..frame.consumers {
-            let changes = [one, other].map(|consumer| held.get(&consumer)).into_iter().flatten();
+
+    for first in 0..frame.consumers {
+        for second in first + 1..frame.consumers {
+            let changes =
+                [first, second].map(|consumer| lists.get(&consumer)).into_iter().flatten();
             let times: BTreeSet<u64> = changes.flatten().map(|(at_us, _)| *at_us).collect();
+
             let mut since = None;
             for at_us in times.into_iter().filter(|at_us| *at_us < frame.end_us) {
-                let list = |consumer| list_at(held, consumer, at_us).unwrap_or(&empty);
-                match (list(one) == list(other), since) {
+                let list = |consumer| list_at(lists, consumer, at_us).unwrap_or(&empty);
+                match (list(first) == list(second), since) {
                     (false, None) => since = Some(at_us),
                     (true, Some(from_us)) => {
                         spans.push((at_us - from_us) as f64 / 1e3);
@@ -112,7 +134,11 @@ fn different(held: &Held<'_>, frame: &Frame) -> Vec<f64> {
                     _ => {}
                 }
             }
-            spans.extend(since.map(|from_us: u64| (frame.end_us - from_us) as f64 / 1e3));
+
+            // The lists still differ at the end of the run.
+            if let Some(from_us) = since {
+                spans.push((frame.end_us - from_us) as f64 / 1e3);
+            }
         }
     }
     spans
@@ -141,13 +167,14 @@ mod tests {
             vec![down(5, "a", End::Crashed), down(6, "b", End::Hung), down(7, "c", End::Left)];
         let lists = vec![held(2, &["a", "b", "c"]), held(9, &["b", "c"])];
         let lives = [provider("a"), provider("b"), provider("c")].concat();
+
         let callers = callers(vec![lives, ends, lists]);
         assert_eq!(callers.crashed_ms.values, [4_000.0]);
         assert_eq!(callers.hung_ms.values, [14_000.0]);
     }
 
     #[test]
-    fn each_time_that_a_living_provider_is_missing_counts_by_itself() {
+    fn each_absence_of_a_live_provider_is_counted_separately() {
         let lists = vec![held(2, &["a"]), held(5, &[]), held(7, &["a"]), held(19, &[])];
         assert_eq!(callers(vec![provider("a"), lists]).missing_ms.values, [1_000.0, 2_000.0]);
     }
@@ -167,17 +194,18 @@ mod tests {
             other(14, &["a", "b"]),
             other(18, &[]),
         ];
+
         let callers = super::super::registry::measure(&events, &frame).callers;
         assert_eq!(callers.different_ms.values, [1_000.0, 2_000.0, 4_000.0]);
         assert_eq!(callers.different_percent, 35.0);
     }
 
     #[test]
-    fn a_call_fails_because_of_the_list_if_that_names_a_dead_provider_or_lacks_a_living_one() {
+    fn a_failed_call_is_blamed_on_a_list_with_a_dead_provider_or_without_a_live_one() {
         let down = at(5, Event::Down { provider: "a".into(), end: End::Crashed });
         let lists = vec![held(2, &["a", "b"]), held(10, &["a"]), down];
         let lives = [provider("a"), provider("b")].concat();
-        // To one that works, a call fails because of the network.
+        // The first call goes to a live provider, so its failure is blamed on the network.
         let calls = vec![called(4, "a", false), called(6, "a", true), called(11, "", false)];
         let callers = callers(vec![lives, lists, calls]);
         assert_eq!((callers.calls_to_dead, callers.calls_without_living), (1, 1));

@@ -1,43 +1,52 @@
-//! What each provider sent to a registry, and what the answers of the registry promised.
+//! Reconstructs each provider's lifecycle from the history: what it sent to the registry, and what
+//! the registry's responses guaranteed.
 
 use std::collections::BTreeMap;
 
 use super::registry::{CURVE_STEP_US, Frame};
 use crate::history::registry::{Answered, Asked, End, Event, Noted};
 
-/// One provider's life.
+/// The lifecycle of one provider.
 #[derive(Default)]
 pub(super) struct Life {
     pub(super) up_us: Option<u64>,
     pub(super) down: Option<(u64, End)>,
-    /// Acknowledged registrations and renewals: sent, acknowledged.
+    /// The send and acknowledgement times of each successful registration and renewal.
     kept: Vec<(u64, u64)>,
-    /// Answered pings, likewise.
+    /// The send and response times of each successful ping.
     pinged: Vec<(u64, u64)>,
-    /// First acknowledged registration.
+    /// When the first registration was acknowledged.
     pub(super) registered_us: Option<u64>,
-    /// When a deregistration was first sent, and when one was acknowledged.
+    /// When a deregistration was first sent.
     leaving_us: Option<u64>,
+
+    /// When a deregistration was first acknowledged.
     pub(super) left_us: Option<u64>,
-    /// When it was first sent that its id be freed, without hearing what came of that.
+    /// When the first request to free the provider's id with an unknown outcome was sent.
     freed_us: Option<u64>,
 }
 
 impl Life {
-    /// Returns whether it answers calls.
+    /// Returns whether the provider is serving calls at `at_us`.
     pub(super) fn works(&self, at_us: u64) -> bool {
         self.up_us.is_some_and(|up| up <= at_us) && self.down.is_none_or(|(down, _)| at_us < down)
     }
 
-    /// Returns whether the registry has promised that it is listed at this moment.
+    /// Returns whether the registry has guaranteed that the provider is listed at `at_us`.
     pub(super) fn must_be_listed(&self, at_us: u64, frame: &Frame) -> bool {
-        let is_now = is_within(at_us, frame.timeout_us);
-        let calm_us = frame.healed_us.saturating_add(2 * frame.timeout_us);
-        let is_ping = |ping: &(u64, u64)| ping.0 >= calm_us && is_now(ping);
-        self.is_member(at_us) && (self.kept.iter().any(&is_now) || self.pinged.iter().any(is_ping))
+        let is_current = is_within(at_us, frame.timeout_us);
+
+        // Even an isolated ZooKeeper node responds to pings, so a ping only counts once the cluster
+        // has had time to recover from the last fault.
+        let settled_us = frame.healed_us.saturating_add(2 * frame.timeout_us);
+        let is_valid_ping = |ping: &(u64, u64)| ping.0 >= settled_us && is_current(ping);
+
+        self.is_member(at_us)
+            && (self.kept.iter().any(&is_current) || self.pinged.iter().any(is_valid_ping))
     }
 
-    /// Returns whether it works and is registered, as far as anybody can know who does not ask about its session.
+    /// Returns whether the provider is serving and registered at `at_us`, regardless of the state
+    /// of its session.
     fn is_member(&self, at_us: u64) -> bool {
         self.works(at_us)
             && self.registered_us.is_some_and(|registered| registered <= at_us)
@@ -45,7 +54,8 @@ impl Life {
             && self.freed_us.is_none_or(|freed| at_us < freed)
     }
 
-    /// Returns whether it had to be listed for a whole timeout before the end: long enough for everybody to hear of it.
+    /// Returns whether the provider had to be listed throughout the last session timeout of the
+    /// run, which is long enough for every consumer to learn about it.
     pub(super) fn must_be_listed_at_the_end(&self, frame: &Frame) -> bool {
         let from_us = frame.end_us.saturating_sub(frame.timeout_us);
         let mut moments = (from_us..=frame.end_us).step_by(CURVE_STEP_US as usize);
@@ -53,15 +63,16 @@ impl Life {
     }
 }
 
-/// Returns whether a request that was sent and acknowledged at such times promises something for a moment.
+/// Returns a predicate that tells whether a renewal, given by its send and acknowledgement times,
+/// keeps the session alive at `at_us`.
 fn is_within(at_us: u64, timeout_us: u64) -> impl Fn(&(u64, u64)) -> bool {
     move |&(sent, acknowledged)| acknowledged <= at_us && at_us < sent.saturating_add(timeout_us)
 }
 
-/// All of them, by their ids.
+/// The lifecycles of all providers, by id.
 pub(super) type Lives = BTreeMap<String, Life>;
 
-/// Returns the lives of all providers of a run.
+/// Reconstructs the lifecycles of all providers from the history of a run.
 pub(super) fn lives(events: &[Noted]) -> Lives {
     let mut lives = Lives::new();
     for Noted { at_us, what } in events {
@@ -75,20 +86,20 @@ pub(super) fn lives(events: &[Noted]) -> Lives {
             }
             Event::Asked { what, provider, start_us, result, .. } if !provider.is_empty() => {
                 let life = lives.entry(provider.clone()).or_default();
-                let is_done = *result == Answered::Ok;
+                let succeeded = *result == Answered::Ok;
                 match what {
-                    Asked::Register if is_done => {
+                    Asked::Register if succeeded => {
                         life.registered_us = life.registered_us.or(Some(*at_us));
                         life.kept.push((*start_us, *at_us));
                     }
-                    Asked::Renew if is_done => life.kept.push((*start_us, *at_us)),
-                    Asked::Ping if is_done => life.pinged.push((*start_us, *at_us)),
+                    Asked::Renew if succeeded => life.kept.push((*start_us, *at_us)),
+                    Asked::Ping if succeeded => life.pinged.push((*start_us, *at_us)),
                     Asked::Free if *result == Answered::Unknown => {
                         life.freed_us = life.freed_us.or(Some(*start_us));
                     }
                     Asked::Deregister => {
                         life.leaving_us = life.leaving_us.or(Some(*start_us));
-                        life.left_us = life.left_us.or(is_done.then_some(*at_us));
+                        life.left_us = life.left_us.or(succeeded.then_some(*at_us));
                     }
                     _ => {}
                 }

@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use super::lock::Holding;
 use super::{Verdict, shown};
 
-/// If two successful probes are further apart, the cluster may have had no quorum between them.
+/// If two successful probes are further apart than this, the cluster may have lost its quorum in
+/// between.
 const PROBE_GAP_US_MAX: u64 = 1_000_000;
 
 /// One attempt to take a lock, which may have created an entry in the lock's directory.
@@ -67,7 +68,8 @@ pub struct Probe {
 /// The start and the end of a period, in µs.
 pub type Period = (u64, u64);
 
-/// Returns the periods in which the cluster was not seen to work under one leader, in order.
+/// Returns, in order, the periods in which the probes did not show the cluster working under a
+/// single leader.
 pub fn find_outages(probes: &[Probe]) -> Vec<Period> {
     let mut outages = Vec::new();
     let mut last_good: Option<&Probe> = None;
@@ -119,6 +121,7 @@ pub fn check_intact(claims: &[Claim], sightings: &[Sighting]) -> Verdict {
         }
     }
 
+    // Report each value that no client wrote, once.
     let mut known: BTreeSet<&str> = claims.iter().map(|claim| claim.value.as_str()).collect();
     for sighting in sightings {
         for value in sighting.entries.keys() {
@@ -199,15 +202,16 @@ pub fn check_liveness(
 /// Returns the time by which the entry of a claim must be gone.
 fn find_deadline(claim: &Claim, outages: &[Period], faults: &[Period], grace_us: u64) -> u64 {
     // A heartbeat that was sent during a fault may reach the leader only when the fault ends.
-    let mut heard_us = claim.silent_from_us;
+    let mut last_heartbeat_us = claim.silent_from_us;
     for &(from_us, until_us) in faults {
-        if (from_us..until_us).contains(&heard_us) {
-            heard_us = until_us;
+        if (from_us..until_us).contains(&last_heartbeat_us) {
+            last_heartbeat_us = until_us;
         }
     }
 
+    // The timeout restarts after each outage that begins before the deadline.
     let allowed_us = claim.timeout_us + grace_us;
-    let mut deadline_us = heard_us.saturating_add(allowed_us);
+    let mut deadline_us = last_heartbeat_us.saturating_add(allowed_us);
     for &(from_us, until_us) in outages {
         if from_us < deadline_us {
             deadline_us = deadline_us.max(until_us.saturating_add(allowed_us));

@@ -1,12 +1,12 @@
-//! A transaction is seen whole or not at all. The writers of a group set all its znodes to one value in one
-//! transaction, so each read of the group from one state must return one value.
+//! Checks that transactions are atomic. Writers set all znodes of a group to the same value in one
+//! transaction, so every snapshot read of the group must return a single value.
 //!
-//! It needs no zxids, and so is a second opinion beside `witness`. Cost: O(n).
+//! This check does not use zxids, so it is independent of `witness`. Runs in O(n).
 
 use super::Verdict;
 use crate::history::kv::{KvAnswer, KvCall, KvOp};
 
-/// Demands of each read of several znodes that all have the same value, or none is there.
+/// Checks that in every read of several znodes, either all have the same value or none exists.
 pub fn check(history: &[KvOp]) -> Verdict {
     let mut violations = Vec::new();
     for op in history {
@@ -15,6 +15,7 @@ pub fn check(history: &[KvOp]) -> Verdict {
         else {
             continue;
         };
+
         let mut values = seen.iter().map(|seen| seen.map(|seen| seen.value));
         let first = values.next();
         if values.any(|value| Some(value) != first) {
@@ -34,7 +35,7 @@ mod tests {
     use crate::history::{Op, Outcome};
 
     #[test]
-    fn a_mix_of_two_transactions_is_found() {
+    fn a_mix_of_two_transactions_is_rejected() {
         let read = |values: [Option<u64>; 2]| {
             let seen = values
                 .map(|value| value.map(|value| Seen { value, version: 1, czxid: 1, mzxid: 2 }));

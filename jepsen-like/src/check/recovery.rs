@@ -23,7 +23,7 @@ pub struct Recovery {
     pub sequence: Option<(u64, u64)>,
 }
 
-/// Checks all recoveries. Reports each kind of violation once among recoveries of one name.
+/// Checks all recoveries. Each kind of violation is reported once per recovery name.
 pub fn check(recoveries: &[Recovery]) -> Verdict {
     let mut violations = BTreeMap::new();
 

@@ -1,26 +1,33 @@
-//! Measures of a registry, of whatever kind, under the registry workload. Nothing here is a verdict: a registry that
-//! chose availability is expected to answer with old lists, one that chose consistency to refuse, and both are shown.
+//! Measures how a registry of any kind behaves under the registry workload.
 //!
-//! Words. A provider *works* from `Up` to `Down`. It *must be listed* at a moment when it works and a registration or
-//! renewal of it that was sent less than the timeout before was acknowledged: that much every registry promised it. A
-//! *ghost* is listed and does not work. A provider that must be listed and is not, is *missing*. A ping is no renewal: a
-//! node that is cut off answers it. Only long after the last fault, when every node is heard, is it as good as one. A
-//! provider that asked for its own id to be freed and was not told what came of that, must never be listed again: the
-//! request may arrive late.
+//! These are measurements, not verdicts. An AP registry is expected to serve stale lists, and a CP
+//! registry to reject requests. The report shows both.
 //!
-//! | measure | what it is |
+//! Definitions:
+//!
+//! - A provider is *serving* from its `Up` event to its `Down` event.
+//! - A serving provider *must be listed* if it has an acknowledged registration or renewal that was
+//!   sent less than one timeout ago. Every registry guarantees that much. A ping does not count as
+//!   a renewal, because an isolated node responds to it too, except long after the last fault, when
+//!   all nodes are connected.
+//! - A provider that asked to free its own id and never learned the outcome is not required to be
+//!   listed from then on, because the request may take effect late.
+//! - A *ghost* is listed but not serving.
+//! - A *missing* provider must be listed but is not.
+//!
+//! | measure | definition |
 //! |---|---|
-//! | failed calls | a consumer's call whose first attempt failed, and whose retries failed as well: what users feel |
-//! | ghosts, missing | per consumer, over time; their integrals in provider-seconds |
-//! | stale reads | lists that lacked what must be listed when they were asked for, or held what had deregistered; and since when |
-//! | lost | providers that had to be listed for a whole timeout before the end and are not in every consumer's list |
-//! | availability | answered share of requests per second, by node and by site, and kind (writes, reads, subscriptions) |
-//! | convergence | from the last fault's end until every node's list is the truth, and stays so |
-//! | notification | from the acknowledgement of a change to the moment at which a consumer holds it |
-//! | detection | from a crash to the moment at which a consumer no longer holds the provider |
+//! | failed calls | calls whose first attempt failed, and calls whose retries failed too, which is what users notice |
+//! | ghosts, missing | the count per consumer over time, and its integral in provider-seconds |
+//! | stale reads | lists that lacked a provider that had to be listed or contained a deregistered one, and how stale they were |
+//! | lost | providers that had to be listed throughout the last timeout, but that some consumer lacks at the end |
+//! | availability | the share of requests with a response, per second, by node, by site and by kind (writes, reads, subscriptions) |
+//! | convergence | the time from the end of the last fault until every node's list is correct and stays correct |
+//! | notification | the time from the acknowledgement of a change until a consumer has it |
+//! | detection | the time from a crash until a consumer no longer lists the provider |
 //! | callers | see `callers` |
 //!
-//! Cost: O(events · providers): a run has thousands of the one and tens of the other.
+//! Runs in O(events · providers). A run has thousands of events and tens of providers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,119 +37,121 @@ use super::callers::{self, Callers};
 use super::life::{Life, Lives, lives};
 use crate::history::registry::{Answered, Asked, End, Event, Noted};
 
-/// Distance of the points of a curve, µs.
+/// The sampling interval of the curves.
 pub const CURVE_STEP_US: u64 = 250_000;
 
-/// What a run was, beside its events.
+/// The timing and size of a run, which are needed to interpret its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frame {
-    /// When the workload began, µs.
+    /// When the workload started.
     pub start_us: u64,
-    /// When the last fault ended, µs.
+    /// When the last fault ended.
     pub healed_us: u64,
-    /// When the workload ended, µs.
+    /// When the workload ended.
     pub end_us: u64,
-    /// The sessions' timeout, µs.
+    /// The session timeout.
     pub timeout_us: u64,
-    /// Consumers, numbered from 0.
+    /// The number of consumers. They are numbered from 0.
     pub consumers: u32,
-    /// Nodes, numbered from 1.
+    /// The number of nodes. They are numbered from 1.
     pub nodes: u8,
 }
 
-/// Some figures of a number of values.
+/// A set of samples, for computing quantiles.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Distribution {
-    /// All of them, sorted.
+    /// The samples, in ascending order.
     pub values: Vec<f64>,
 }
 
 impl Distribution {
-    /// Returns the distribution of these values.
+    /// Creates a distribution from unsorted samples.
     pub fn of(mut values: Vec<f64>) -> Distribution {
         values.sort_by(f64::total_cmp);
         Distribution { values }
     }
 
-    /// Returns the value below which this share of them lies, `None` when there are none.
-    pub fn quantile(&self, share: f64) -> Option<f64> {
+    /// Returns the quantile at `fraction` (0 to 1), or `None` if there are no samples.
+    pub fn quantile(&self, fraction: f64) -> Option<f64> {
         let last = self.values.len().checked_sub(1)?;
-        let at = (share * last as f64).round() as usize;
-        self.values.get(at.min(last)).copied()
+        let index = (fraction * last as f64).round() as usize;
+        self.values.get(index.min(last)).copied()
     }
 
-    /// Returns the median: of an even number of values, the mean of the two in the middle.
+    /// Returns the median. For an even number of samples, this is the mean of the middle two.
     pub fn median(&self) -> Option<f64> {
         let last = self.values.len().checked_sub(1)?;
         Some(f64::midpoint(self.values[last / 2], self.values[last.div_ceil(2)]))
     }
 }
 
-/// Answered and all requests of one second.
+/// The requests of one second: how many got a response, and the total.
 pub type Answers = (u32, u32);
 
-/// Answered and all requests per second, of each node or each site, by its number.
+/// Per-second response counts for each node or site, keyed by its number.
 pub type Strips = BTreeMap<u8, Vec<Answers>>;
 
-/// What was measured.
+/// The measurements of one run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Measures {
-    /// Calls by consumers.
+    /// The number of calls that consumers made.
     pub calls: u64,
-    /// Of which the first attempt failed.
+    /// The number of calls whose first attempt failed.
     pub failed_first: u64,
-    /// Of which all attempts failed.
+    /// The number of calls that failed on every attempt.
     pub failed_all: u64,
-    /// Per second of the run: calls, failed first, failed all.
+    /// `calls`, `failed_first` and `failed_all` for each second of the run.
     pub calls_by_second: Vec<(u32, u32, u32)>,
-    /// Mean ghosts per consumer, every [`CURVE_STEP_US`].
+    /// The mean number of ghosts per consumer, sampled every [`CURVE_STEP_US`].
     pub ghosts: Vec<f64>,
-    /// Mean missing per consumer, likewise.
+    /// The mean number of missing providers per consumer, sampled like `ghosts`.
     pub missing: Vec<f64>,
-    /// Integral of `ghosts`.
+    /// The integral of `ghosts` over time.
     pub ghost_provider_seconds: f64,
-    /// Integral of `missing`.
+    /// The integral of `missing` over time.
     pub missing_provider_seconds: f64,
-    /// Lists asked for by consumers and answered.
+    /// The number of successful list requests by consumers.
     pub reads: u64,
-    /// How stale the stale ones were, ms.
+    /// The staleness of each stale read.
     pub staleness_ms: Distribution,
-    /// Providers that some consumer lacks at the end, though they must be listed.
+    /// Providers that must be listed, but that some consumer lacks at the end.
     pub lost: Vec<String>,
-    /// Ghosts that some consumer holds at the end.
+    /// Ghosts that some consumer still lists at the end.
     pub ghosts_at_end: Vec<String>,
-    /// Per node, for writes: per second.
+    /// The availability of writes, by node.
     pub writes: Strips,
-    /// Likewise for lists.
+    /// The availability of list requests, by node.
     pub lists: Strips,
-    /// Likewise for subscriptions.
+    /// The availability of subscribe requests, by node.
     pub subscribes: Strips,
-    /// Per site of clients, whichever nodes they asked, for writes: per second.
+    /// The availability of writes, by client site, whichever nodes the clients used.
     #[serde(default)]
     pub site_writes: Strips,
-    /// Likewise for lists.
+    /// The availability of list requests, by client site.
     #[serde(default)]
     pub site_lists: Strips,
-    /// Likewise for subscriptions.
+    /// The availability of subscribe requests, by client site.
     #[serde(default)]
     pub site_subscribes: Strips,
-    /// From the last fault's end to all nodes having the truth, ms; `None`: not within the run.
+    /// The time from the end of the last fault until all nodes were correct, or `None` if they did
+    /// not converge during the run.
     pub converged_ms: Option<f64>,
-    /// Change acknowledged → consumer has it, ms.
+    /// The time from the acknowledgement of a change until a consumer had it.
     pub notification_ms: Distribution,
-    /// Changes that a consumer never got, although they held until the end.
+    /// The number of changes that a consumer never saw, although they were in effect until the end.
     pub never_notified: u64,
-    /// Crash → consumer has noticed, ms.
+    /// The time from a crash until a consumer dropped the provider.
     pub detection_ms: Distribution,
-    /// What callers notice.
+    /// The impact on callers.
     #[serde(default)]
     pub callers: Callers,
 }
 
-/// Computes all measures.
+/// Computes all measurements from the history of a run.
 pub fn measure(events: &[Noted], frame: &Frame) -> Measures {
     let lives = lives(events);
     let held = held(events);
+
     let mut measures = Measures::default();
     calls(events, frame, &mut measures);
     curves(&lives, &held, frame, &mut measures);
@@ -152,10 +161,11 @@ pub fn measure(events: &[Noted], frame: &Frame) -> Measures {
     measures.converged_ms = convergence(events, &lives, frame);
     delays(&lives, &held, frame, &mut measures);
     measures.callers = callers::measure(events, &lives, &held, frame);
+
     measures
 }
 
-/// Each consumer's lists, in the order of time.
+/// The successive lists of each consumer, each with the time at which the consumer got it.
 pub(super) type Held<'a> = BTreeMap<u32, Vec<(u64, &'a BTreeSet<String>)>>;
 
 fn held(events: &[Noted]) -> Held<'_> {
@@ -168,10 +178,12 @@ fn held(events: &[Noted]) -> Held<'_> {
     held
 }
 
+/// Returns the number of one-second buckets in the run.
 fn seconds(frame: &Frame) -> usize {
     (frame.end_us.saturating_sub(frame.start_us) / 1_000_000) as usize + 1
 }
 
+/// Returns the one-second bucket that `at_us` falls into.
 fn second_of(at_us: u64, frame: &Frame) -> usize {
     let second = (at_us.saturating_sub(frame.start_us) / 1_000_000) as usize;
     second.min(seconds(frame) - 1)
@@ -184,11 +196,13 @@ fn calls(events: &[Noted], frame: &Frame, measures: &mut Measures) {
         measures.calls += 1;
         measures.failed_first += u64::from(!first);
         measures.failed_all += u64::from(!any);
+
         let second = &mut measures.calls_by_second[second_of(*start_us, frame)];
         *second = (second.0 + 1, second.1 + u32::from(!first), second.2 + u32::from(!any));
     }
 }
 
+/// Samples the mean number of ghosts and missing providers per consumer.
 fn curves(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures) {
     let consumers = f64::from(frame.consumers.max(1));
     let mut at_us = frame.start_us;
@@ -196,20 +210,24 @@ fn curves(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures
         let (mut ghosts, mut missing) = (0_usize, 0_usize);
         for consumer in 0..frame.consumers {
             let list = list_at(held, consumer, at_us);
-            let holds = |id: &String| list.is_some_and(|list| list.contains(id));
-            ghosts += lives.iter().filter(|(id, life)| holds(id) && !life.works(at_us)).count();
-            let due = |life: &Life| life.must_be_listed(at_us, frame);
-            missing += lives.iter().filter(|(id, life)| due(life) && !holds(id)).count();
+            let is_listed = |id: &String| list.is_some_and(|list| list.contains(id));
+            ghosts += lives.iter().filter(|(id, life)| is_listed(id) && !life.works(at_us)).count();
+            let is_required = |life: &Life| life.must_be_listed(at_us, frame);
+            missing +=
+                lives.iter().filter(|(id, life)| is_required(life) && !is_listed(id)).count();
         }
+
         measures.ghosts.push(ghosts as f64 / consumers);
         measures.missing.push(missing as f64 / consumers);
         at_us += CURVE_STEP_US;
     }
+
     let step = CURVE_STEP_US as f64 / 1e6;
     measures.ghost_provider_seconds = measures.ghosts.iter().sum::<f64>() * step;
     measures.missing_provider_seconds = measures.missing.iter().sum::<f64>() * step;
 }
 
+/// Returns the list that `consumer` had at `at_us`, or `None` if it had none yet.
 pub(super) fn list_at<'a>(
     held: &Held<'a>,
     consumer: u32,
@@ -217,7 +235,7 @@ pub(super) fn list_at<'a>(
 ) -> Option<&'a BTreeSet<String>> {
     let lists = held.get(&consumer)?;
     let after = lists.partition_point(|(since, _)| *since <= at_us);
-    after.checked_sub(1).map(|at| lists[at].1)
+    after.checked_sub(1).map(|index| lists[index].1)
 }
 
 fn stale_reads(events: &[Noted], lives: &Lives, frame: &Frame, measures: &mut Measures) {
@@ -225,29 +243,36 @@ fn stale_reads(events: &[Noted], lives: &Lives, frame: &Frame, measures: &mut Me
     for Noted { at_us, what } in events {
         let Event::Listed { consumer: Some(_), start_us, providers, .. } = what else { continue };
         measures.reads += 1;
-        let lacks = lives.iter().filter(|(id, life)| {
-            let due = |at| life.must_be_listed(at, frame);
-            !providers.contains(*id) && due(*start_us) && due(*at_us)
+
+        // A read is stale if it lacks a provider that had to be listed for its whole duration, or
+        // contains one that had deregistered before it began. The oldest such change counts.
+        let missing = lives.iter().filter(|(id, life)| {
+            let is_required = |time_us| life.must_be_listed(time_us, frame);
+            !providers.contains(*id) && is_required(*start_us) && is_required(*at_us)
         });
-        let lacks = lacks.filter_map(|(_, life)| life.registered_us);
+        let missing = missing.filter_map(|(_, life)| life.registered_us);
         let left = lives.iter().filter(|(id, _)| providers.contains(*id));
         let left = left.filter_map(|(_, life)| life.left_us).filter(|left| left < start_us);
-        if let Some(since) = lacks.chain(left).min() {
+        if let Some(since) = missing.chain(left).min() {
             staleness.push((start_us - since.min(*start_us)) as f64 / 1e3);
         }
     }
+
     measures.staleness_ms = Distribution::of(staleness);
 }
 
+/// Finds the lost providers and the ghosts in the consumers' final lists.
 fn at_the_end(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures) {
     let lists: Vec<_> =
         (0..frame.consumers).map(|consumer| list_at(held, consumer, frame.end_us)).collect();
+
     for (id, life) in lives {
-        let holds = |list: &Option<&BTreeSet<String>>| list.is_some_and(|list| list.contains(id));
-        if life.must_be_listed_at_the_end(frame) && !lists.iter().all(holds) {
+        let is_listed =
+            |list: &Option<&BTreeSet<String>>| list.is_some_and(|list| list.contains(id));
+        if life.must_be_listed_at_the_end(frame) && !lists.iter().all(is_listed) {
             measures.lost.push(id.clone());
         }
-        if !life.works(frame.end_us) && lists.iter().any(holds) {
+        if !life.works(frame.end_us) && lists.iter().any(is_listed) {
             measures.ghosts_at_end.push(id.clone());
         }
     }
@@ -265,6 +290,7 @@ fn availability(events: &[Noted], frame: &Frame, measures: &mut Measures) {
         }
         (by_node, by_site)
     });
+
     for Noted { what, .. } in events {
         let Event::Asked { node, site, what, start_us, result, .. } = what else { continue };
         let (by_node, by_site) = match what {
@@ -273,65 +299,79 @@ fn availability(events: &[Noted], frame: &Frame, measures: &mut Measures) {
             what if what.is_write() => (&mut *writes.0, &mut *writes.1),
             _ => continue,
         };
-        for strip in [by_node.get_mut(node), by_site.get_mut(site)].into_iter().flatten() {
-            let (answered, all) = &mut strip[second_of(*start_us, frame)];
-            *all += 1;
+
+        for buckets in [by_node.get_mut(node), by_site.get_mut(site)].into_iter().flatten() {
+            let (answered, total) = &mut buckets[second_of(*start_us, frame)];
+            *total += 1;
             *answered += u32::from(matches!(result, Answered::Ok | Answered::Refused));
         }
     }
 }
 
-/// Returns from when on the observer found the truth at every node until the end.
+/// Returns the milliseconds from the end of the last fault until the observer saw a correct list on
+/// every node for the rest of the run.
 fn convergence(events: &[Noted], lives: &Lives, frame: &Frame) -> Option<f64> {
-    let mut right_since: BTreeMap<u8, Option<u64>> =
+    let mut correct_since: BTreeMap<u8, Option<u64>> =
         (1..=frame.nodes).map(|node| (node, None)).collect();
+
     for Noted { at_us, what } in events {
         let Event::Listed { node, consumer: None, start_us, providers } = what else { continue };
         if *start_us < frame.healed_us || *at_us > frame.end_us {
             continue;
         }
-        let lacks = lives.iter().any(|(id, life)| {
-            let due = |at| life.must_be_listed(at, frame);
-            !providers.contains(id) && due(*start_us) && due(*at_us)
+
+        let has_missing = lives.iter().any(|(id, life)| {
+            let is_required = |time_us| life.must_be_listed(time_us, frame);
+            !providers.contains(id) && is_required(*start_us) && is_required(*at_us)
         });
-        // What stopped a moment ago may still be listed: its timeout runs.
-        let ghosts = providers
+        // A provider that stopped recently may still be listed until its session expires.
+        let has_ghosts = providers
             .iter()
             .filter_map(|id| lives.get(id))
             .any(|life| life.down.is_some_and(|(down, _)| down + 2 * frame.timeout_us < *start_us));
-        if let Some(since) = right_since.get_mut(node) {
-            *since = if lacks || ghosts { None } else { since.or(Some(*at_us)) };
+
+        if let Some(since) = correct_since.get_mut(node) {
+            *since = if has_missing || has_ghosts { None } else { since.or(Some(*at_us)) };
         }
     }
-    let latest = right_since.values().copied().collect::<Option<Vec<u64>>>()?.into_iter().max()?;
+
+    let latest =
+        correct_since.values().copied().collect::<Option<Vec<u64>>>()?.into_iter().max()?;
     Some(latest.saturating_sub(frame.healed_us) as f64 / 1e3)
 }
 
+/// Measures how long consumers take to see a registration and to detect a crash.
 fn delays(lives: &Lives, held: &Held<'_>, frame: &Frame, measures: &mut Measures) {
     let (mut notified, mut detected) = (Vec::new(), Vec::new());
     for (id, life) in lives {
         for consumer in 0..frame.consumers {
             let lists = held.get(&consumer).map_or(&[][..], Vec::as_slice);
-            if let Some(registered) = life.registered_us.filter(|at| *at < frame.end_us) {
-                let got = lists.iter().find(|(_, list)| list.contains(id)).map(|(at, _)| *at);
-                match got {
-                    Some(at) => notified.push(at.saturating_sub(registered) as f64 / 1e3),
+
+            if let Some(registered) = life.registered_us.filter(|at_us| *at_us < frame.end_us) {
+                let seen_us =
+                    lists.iter().find(|(_, list)| list.contains(id)).map(|(at_us, _)| *at_us);
+                match seen_us {
+                    Some(at_us) => notified.push(at_us.saturating_sub(registered) as f64 / 1e3),
                     None if life.must_be_listed(frame.end_us, frame) => {
                         measures.never_notified += 1;
                     }
                     None => {}
                 }
             }
+
             if list_at(held, consumer, life.down.map_or(0, |(down, _)| down))
                 .is_some_and(|list| list.contains(id))
                 && let Some((down, End::Crashed)) = life.down
             {
-                let later = lists.iter().filter(|(at, _)| *at > down);
+                let later = lists.iter().filter(|(at_us, _)| *at_us > down);
                 let gone = later.clone().find(|(_, list)| !list.contains(id));
-                detected.extend(gone.map(|(at, _)| (at - down) as f64 / 1e3));
+                if let Some((gone_us, _)) = gone {
+                    detected.push((gone_us - down) as f64 / 1e3);
+                }
             }
         }
     }
+
     measures.notification_ms = Distribution::of(notified);
     measures.detection_ms = Distribution::of(detected);
 }

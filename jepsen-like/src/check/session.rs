@@ -1,74 +1,80 @@
-//! Sessions: never ended early, and said to have ended only when their znodes are gone.
+//! Checks that sessions never expire early, and are reported as expired only after their znodes are
+//! gone.
 //!
-//! 1. *Never early.* An acknowledged opening or renewal, sent at s, means that the session lives at least until
-//!    s + timeout. So neither "expired" nor the absence of its znode may be answered before that, unless the client
-//!    has asked for its end.
-//! 2. *Gone when said.* A linearizable read that begins after "expired" was answered does not find the znode.
-//! 3. *Gone in time.* A silent session's znode is gone within the timeout plus a grace that the caller chooses; beyond it
-//!    the znode is a ghost. During an outage sessions may end late, and the next leader has to give each of them a full
-//!    timeout. So [`gone_in_time`] counts from the end of the last fault at the earliest, and [`ghost_us`] only measures
-//!    the whole run. Both use the suite's own clock.
+//! 1. *Never early.* If an open or renew request sent at time s is acknowledged, the session lives
+//!    at least until s + timeout. Before then, no response may report that it has expired or that
+//!    its znode is missing, unless the client has closed it.
+//! 2. *Gone once reported.* A linearizable read that starts after an "expired" response does not
+//!    find the znode.
+//! 3. *Gone in time.* A silent session's znode disappears within the timeout plus a grace period
+//!    that the caller chooses. After that, the znode is a ghost. Sessions may expire late during an
+//!    outage, because the next leader must give each of them a full timeout. So [`check_liveness`]
+//!    counts from the end of the last fault at the earliest, while [`ghost_us`] covers the whole
+//!    run but only measures. Both use the suite's own clock.
 //!
-//! Cost: O(n) per session.
+//! Runs in O(n) per session.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Verdict, shown};
 
-/// What one client did with one session, and what anybody saw of its znode.
+/// The history of one session: its client's requests, and all observations of its znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionLife {
-    /// Its id.
+    /// The session id.
     pub session: String,
-    /// Its timeout, µs.
+    /// The session timeout.
     pub timeout_us: u64,
-    /// In the order of their ends.
+    /// The events, ordered by their end time.
     pub events: Vec<SessionEvent>,
 }
 
-/// One answered request, from its sending to its answer, µs.
+/// One request and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionEvent {
-    /// When it was sent.
+    /// When the request was sent.
     pub start_us: u64,
-    /// When it was answered.
+    /// When the response arrived.
     pub end_us: u64,
-    /// What was answered.
+    /// What the response revealed about the session.
     pub said: Said,
 }
 
-/// What an answer says of a session.
+/// What a response reveals about a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Said {
-    /// It was opened or renewed, and so promised for a whole timeout.
+    /// The session was opened or renewed, which guarantees it a full timeout.
     Alive,
-    /// It was asked to live on, and nothing was promised: the answer was no promise, or did not come.
+    /// A renewal was sent, but guarantees nothing: either the response carries no guarantee, or
+    /// none arrived.
     PerhapsRenewed,
-    /// The client asked for its end; the event ends when it was answered or given up.
+    /// The client closed the session. The event ends with the response, or when the client gave up.
     Closed,
-    /// It has expired.
+    /// The session was reported as expired.
     Expired,
-    /// A linearizable read found its znode.
+    /// A linearizable read found the session's znode.
     ZnodeThere,
-    /// A linearizable read, after its creation was acknowledged, did not.
+    /// A linearizable read did not find the znode, although its creation had been acknowledged.
     ZnodeGone,
 }
 
 impl SessionLife {
-    /// Returns until when the session had to live, as known from what was sent before this moment and acknowledged.
+    /// Returns the time until which the session was guaranteed to live, based on the acknowledged
+    /// renewals that were sent by `before_us`. Closing the session ends the guarantee.
     fn lives_until_us(&self, before_us: u64) -> u64 {
         let renewals = self
             .events
             .iter()
             .filter(|event| event.said == Said::Alive && event.start_us <= before_us);
         let until = renewals.map(|event| event.start_us + self.timeout_us).max().unwrap_or(0);
+
         let closed = self.events.iter().filter(|event| event.said == Said::Closed);
         closed.map(|event| event.start_us).min().map_or(until, |closed| until.min(closed))
     }
 }
 
-/// Demands the first two rules.
+/// Checks the two safety rules: "never early" and "gone once reported".
 pub fn check(lives: &[SessionLife]) -> Verdict {
     let mut violations = Vec::new();
     for life in lives {
@@ -76,6 +82,7 @@ pub fn check(lives: &[SessionLife]) -> Verdict {
         for event in &life.events {
             let until = life.lives_until_us(event.end_us);
             let (session, at) = (&life.session, shown(event.end_us));
+
             match event.said {
                 Said::Expired | Said::ZnodeGone if event.end_us < until => {
                     violations.push(format!(
@@ -91,26 +98,29 @@ pub fn check(lives: &[SessionLife]) -> Verdict {
                 }
                 _ => {}
             }
+
             if event.said == Said::Expired {
                 expired_us = Some(expired_us.unwrap_or(event.end_us));
             }
         }
     }
+
     Verdict::of(violations)
 }
 
-/// Demands the third rule: no znode is found later than its session's timeout and the grace after the session was last
-/// asked to live on, or after the end of all faults.
+/// Checks the third rule: a znode is gone within the session timeout plus `grace_us`, counted from
+/// the session's last request or from `healed_us`, whichever is later.
 pub fn gone_in_time(lives: &[SessionLife], healed_us: u64, grace_us: u64) -> Verdict {
     let mut violations = Vec::new();
     for life in lives {
-        let asks = life.events.iter().filter(|event| {
+        let requests = life.events.iter().filter(|event| {
             matches!(event.said, Said::Alive | Said::PerhapsRenewed | Said::Closed)
         });
-        let last_us = asks.map(|event| event.end_us).max().unwrap_or(0).max(healed_us);
+        let last_us = requests.map(|event| event.end_us).max().unwrap_or(0).max(healed_us);
         let due_us = last_us + life.timeout_us + grace_us;
+
         let seen = life.events.iter().filter(|event| event.said == Said::ZnodeThere);
-        if let Some(late) = seen.map(|event| event.start_us).max().filter(|at| *at > due_us) {
+        if let Some(late) = seen.map(|event| event.start_us).max().filter(|at_us| *at_us > due_us) {
             violations.push(format!(
                 "session {}: its znode was found at {}, although it had to be gone at {}",
                 life.session,
@@ -119,10 +129,12 @@ pub fn gone_in_time(lives: &[SessionLife], healed_us: u64, grace_us: u64) -> Ver
             ));
         }
     }
+
     Verdict::of(violations)
 }
 
-/// Returns for how long in all znodes were found after their sessions had been silent for timeout and grace, µs.
+/// Returns the total time for which znodes were still found after their session's timeout plus
+/// `grace_us`.
 pub fn ghost_us(lives: &[SessionLife], grace_us: u64) -> u64 {
     let ghost = |life: &SessionLife| {
         let due = life.lives_until_us(u64::MAX) + grace_us;
@@ -144,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_is_long_enough_is_good() {
+    fn a_session_that_lives_long_enough_is_accepted() {
         let silent = life(&[
             (0, 5, Said::Alive),
             (50, 55, Said::Alive),
@@ -158,14 +170,14 @@ mod tests {
     }
 
     #[test]
-    fn an_early_end_is_found() {
+    fn an_early_expiry_is_rejected() {
         assert!(check(&[life(&[(0, 5, Said::Alive), (90, 99, Said::Expired)])]).is_violated());
         let renewed = [(0, 5, Said::Alive), (50, 60, Said::Alive), (120, 130, Said::ZnodeGone)];
         assert!(check(&[life(&renewed)]).is_violated());
     }
 
     #[test]
-    fn a_znode_that_outlives_the_word_of_its_end_is_found() {
+    fn a_znode_that_is_found_after_the_reported_expiry_is_rejected() {
         let bad = [(0, 5, Said::Alive), (100, 110, Said::Expired), (111, 112, Said::ZnodeThere)];
         assert!(check(&[life(&bad)]).is_violated());
     }
@@ -177,18 +189,19 @@ mod tests {
     }
 
     #[test]
-    fn a_znode_that_stays_is_late_after_the_last_ask_and_after_the_last_fault() {
+    fn the_deadline_counts_from_the_last_request_or_the_last_fault() {
         let late = [life(&[(0, 5, Said::Alive), (190, 191, Said::ZnodeThere)])];
         assert_eq!(gone_in_time(&late, 0, 85), Verdict::Ok);
         assert!(gone_in_time(&late, 0, 84).is_violated());
         assert_eq!(gone_in_time(&late, 70, 20), Verdict::Ok, "a fault held it up");
-        let asked =
+
+        let renewed =
             [(0, 5, Said::Alive), (60, 70, Said::PerhapsRenewed), (190, 191, Said::ZnodeThere)];
-        assert_eq!(gone_in_time(&[life(&asked)], 0, 20), Verdict::Ok, "it may have been renewed");
+        assert_eq!(gone_in_time(&[life(&renewed)], 0, 20), Verdict::Ok, "it may have been renewed");
     }
 
     #[test]
-    fn a_renewal_that_promised_nothing_is_no_reason_to_live() {
+    fn an_unconfirmed_renewal_does_not_extend_the_guarantee() {
         let early =
             [(0, 5, Said::Alive), (60, 70, Said::PerhapsRenewed), (101, 102, Said::Expired)];
         assert_eq!(check(&[life(&early)]), Verdict::Ok);

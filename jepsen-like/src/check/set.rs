@@ -1,8 +1,12 @@
-//! Sequential znodes as a set: every name is given once, also after it was deleted, names grow in the order of their
-//! zxids, what was acknowledged is there at the end unless somebody asked for its deletion, what was certainly deleted is
-//! not, and what is there was asked for.
+//! Checks sequential znodes as a set:
 //!
-//! Cost: O(n log n).
+//! - Each name is assigned only once, even after it was deleted.
+//! - Names increase in zxid order.
+//! - An acknowledged element exists at the end, unless a client tried to delete it.
+//! - An element whose deletion was acknowledged does not exist at the end.
+//! - Every element at the end was added by a client.
+//!
+//! Runs in O(n log n).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +15,24 @@ use serde::{Deserialize, Serialize};
 use super::{Verdict, shown};
 use crate::history::{Op, Outcome};
 
-/// An element added: `call` is its value, unique in a run, the answer the name given.
+/// An add operation. `call` is the element's value, which is unique in the run. The response has
+/// the assigned name.
 pub type AddOp = Op<u64, Added>;
 
-/// An element deleted: `call` is its name.
+/// A remove operation. `call` is the element's name.
 pub type RemoveOp = Op<String, ()>;
 
-/// Answer to a sequential create.
+/// The response to a sequential create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Added {
-    /// The name with its number, below one parent.
+    /// The name of the znode, including its sequence number. All elements have the same parent.
     pub name: String,
-    /// Its place in the order.
+    /// The zxid of the create.
     pub zxid: u64,
 }
 
-/// Compares the adds and removes with what a last, linearizable read found: names and their values.
+/// Compares the adds in `history` and the `removes` with `found`, the names and values from a final
+/// linearizable read.
 pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u64>) -> Verdict {
     let mut violations = Vec::new();
     let maybe_removed: BTreeSet<&str> = removes
@@ -34,6 +40,8 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
         .filter(|op| !matches!(op.outcome, Outcome::Failed(_)))
         .map(|op| op.call.as_str())
         .collect();
+
+    // Deleted elements must stay deleted.
     for op in removes.iter().filter(|op| op.answer().is_some()) {
         if found.contains_key(&op.call) {
             violations.push(format!(
@@ -43,12 +51,14 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
             ));
         }
     }
-    let mut asked: BTreeSet<u64> = BTreeSet::new();
+
+    // Each acknowledged add must have its own name and survive with its value.
+    let mut attempted: BTreeSet<u64> = BTreeSet::new();
     let mut names: BTreeMap<&str, &AddOp> = BTreeMap::new();
     let mut by_zxid: BTreeMap<u64, &str> = BTreeMap::new();
     for op in history {
         if !matches!(op.outcome, Outcome::Failed(_)) {
-            asked.insert(op.call);
+            attempted.insert(op.call);
         }
         let Some(added) = op.answer() else { continue };
         if let Some(earlier) = names.insert(&added.name, op) {
@@ -58,6 +68,7 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
             ));
         }
         by_zxid.insert(added.zxid, &added.name);
+
         match found.get(&added.name) {
             None if maybe_removed.contains(added.name.as_str()) => {}
             None => violations.push(format!(
@@ -72,6 +83,8 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
             Some(_) => {}
         }
     }
+
+    // Names must increase in zxid order.
     for (earlier, later) in by_zxid.iter().zip(by_zxid.iter().skip(1)) {
         if earlier.1 >= later.1 {
             violations.push(format!(
@@ -80,15 +93,18 @@ pub fn check(history: &[AddOp], removes: &[RemoveOp], found: &BTreeMap<String, u
             ));
         }
     }
+
+    // Each final element must come from exactly one add.
     let mut values: BTreeMap<u64, &str> = BTreeMap::new();
     for (name, value) in found {
-        if !asked.contains(value) {
+        if !attempted.contains(value) {
             violations.push(format!("{name} holds {value}, which nobody added"));
         }
         if let Some(other) = values.insert(*value, name) {
             violations.push(format!("{value} was added once and is there as {other} and {name}"));
         }
     }
+
     Verdict::of(violations)
 }
 
@@ -113,46 +129,53 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_add_may_be_there_once_or_not() {
+    fn an_unknown_add_takes_effect_at_most_once() {
         let history = [ok(1, "n-1", 5), add(2, Outcome::Unknown("cut".into())), ok(3, "n-3", 7)];
         assert_eq!(check(&history, &[], &found(&[("n-1", 1), ("n-3", 3)])), Verdict::Ok);
         assert_eq!(
             check(&history, &[], &found(&[("n-1", 1), ("n-2", 2), ("n-3", 3)])),
             Verdict::Ok
         );
+
         let twice = found(&[("n-1", 1), ("n-2", 2), ("n-3", 3), ("n-4", 2)]);
         assert!(check(&history, &[], &twice).is_violated());
     }
 
     #[test]
-    fn lost_doubled_disordered_and_foreign_elements_are_found() {
+    fn lost_duplicated_reordered_and_unexpected_elements_are_rejected() {
         let two = [ok(1, "n-1", 5), ok(2, "n-2", 6)];
         assert!(check(&two, &[], &found(&[("n-1", 1)])).is_violated(), "lost");
         assert!(check(&two, &[], &found(&[("n-1", 2), ("n-2", 1)])).is_violated(), "mixed up");
         let all = found(&[("n-1", 1), ("n-2", 2), ("n-3", 3)]);
         assert!(check(&two, &[], &all).is_violated(), "foreign");
+
         let same = [ok(1, "n-1", 5), ok(2, "n-1", 6)];
         assert!(check(&same, &[], &found(&[("n-1", 1)])).is_violated(), "given twice");
+
         let back = [ok(1, "n-2", 5), ok(2, "n-1", 6)];
         assert!(check(&back, &[], &found(&[("n-2", 1), ("n-1", 2)])).is_violated(), "out of order");
     }
 
     #[test]
-    fn what_was_deleted_stays_away_and_only_it_may_be_missing() {
+    fn deleted_elements_stay_deleted_and_no_others_may_be_missing() {
         let two = [ok(1, "n-1", 5), ok(2, "n-2", 6)];
         let remove = |outcome| {
             let call = "n-1".to_owned();
             [RemoveOp { process: 1, node: 1, start_us: 9, end_us: 10, call, outcome }]
         };
         let (without, with) = (found(&[("n-2", 2)]), found(&[("n-1", 1), ("n-2", 2)]));
+
         let done = remove(Outcome::Ok(()));
         assert_eq!(check(&two, &done, &without), Verdict::Ok);
         assert!(check(&two, &done, &with).is_violated(), "it came back");
+
         let unknown = remove(Outcome::Unknown("cut".into()));
         assert_eq!(check(&two, &unknown, &without), Verdict::Ok);
         assert_eq!(check(&two, &unknown, &with), Verdict::Ok);
+
         let failed = remove(Outcome::Failed("refused".into()));
         assert!(check(&two, &failed, &without).is_violated(), "nobody deleted it");
+
         let again = [ok(1, "n-1", 5), ok(2, "n-1", 11)];
         assert!(check(&again, &done, &found(&[])).is_violated(), "its name was given again");
     }

@@ -1,9 +1,9 @@
 //! Checks that drains, overrides and deregistrations decide whether an instance gets traffic.
 //!
-//! A round concerns one instance. Its steps happen one after another and all of them have a known
-//! outcome, so a small model can say what each linearizable read must find. The instance gets
-//! traffic if it is registered, its own status is up, no override takes it out of service, and its
-//! session is not the one that was drained.
+//! A round follows one instance. Its steps are sequential and all have a known outcome, so a small
+//! model can predict what each linearizable read must find. The instance gets traffic if it is
+//! registered, its own status is up, no override takes it out of service, and its session is not
+//! the one that was drained.
 //!
 //! The leader needs a moment to apply a new override or to revert a removed one. Every other step,
 //! including a registration under an existing override, takes effect immediately.
@@ -17,11 +17,11 @@ use super::Verdict;
 /// How many reads through one view may still find the old state after an override has changed.
 pub const STALE_READS_MAX: usize = 50;
 
-/// A way in which consumers find instances.
+/// An API through which consumers discover instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum View {
-    /// The service over HTTP.
+    /// The service in roost's HTTP API.
     Http,
     /// The keys under `roost/NAME`, which gRPC's resolver reads.
     EtcdResolver,
@@ -37,7 +37,7 @@ pub enum View {
 pub enum Step {
     /// The instance wrote its registration.
     Registered {
-        /// Its session or lease.
+        /// The instance's session or lease.
         session: String,
         /// Whether the status that it wrote is up.
         is_up: bool,
@@ -52,11 +52,11 @@ pub enum Step {
     Deregistered,
     /// `roost undo` succeeded.
     Undone,
-    /// A command reported, with this message, that it cannot find the instance.
+    /// A command failed to find the instance, with the given message.
     NotFound(String),
     /// A consumer read the service.
     Read {
-        /// How it read.
+        /// The API that the consumer used.
         view: View,
         /// Whether the instance got traffic.
         has_traffic: bool,
@@ -74,7 +74,7 @@ pub struct Round {
     pub abandoned: Option<String>,
 }
 
-/// Checks every read of every round. Reports only the first violation among rounds of one name.
+/// Checks every read of every round. Only the first violation per round name is reported.
 pub fn check(rounds: &[Round]) -> Verdict {
     let mut violations = BTreeMap::new();
     for round in rounds {
@@ -104,7 +104,7 @@ fn check_round(steps: &[Step]) -> Result<(), String> {
     Ok(())
 }
 
-/// What is known about the instance.
+/// The expected state of the instance.
 #[derive(Default)]
 struct Model<'a> {
     session: Option<&'a str>,
@@ -178,7 +178,7 @@ mod tests {
         Step::Registered { session: session.into(), is_up }
     }
 
-    /// Asserts that after a registration in the session `a` and these steps, the checker accepts
+    /// Asserts that, after a registration in session `a` followed by `steps`, the checker accepts
     /// the read `right` and rejects the opposite result.
     #[track_caller]
     fn assert_requires(steps: &[Step], right: Step) {
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_status_counts_after_an_override() {
+    fn the_instance_status_applies_after_an_override_is_removed() {
         let steps = [Step::OverrideSet, NO_TRAFFIC, register("a", false), Step::OverrideRemoved];
         assert_requires(&steps, NO_TRAFFIC);
     }

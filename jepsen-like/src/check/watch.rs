@@ -1,21 +1,27 @@
-//! Compares the events of subscribers with the writes.
+//! Compares the notifications that subscribers received with the writes.
 //!
-//! A subscriber's stream has snapshots, changes and resets. The rules for each:
-//! 1. zxids of changes grow, and a change does not come again after a snapshot that includes it;
-//! 2. every acknowledged write between the beginning of a stretch (its snapshot) and its end comes exactly once, with its
-//!    value;
-//! 3. every change was written (a write of unknown outcome counts as written if a subscriber has got it);
-//! 4. a snapshot has exactly what was written last before it;
-//! 5. all subscribers agree on what a zxid did, also where the writers do not know.
+//! A subscriber's stream consists of snapshots, changes and resets. Every stream must obey these
+//! rules:
+//!
+//! 1. The zxids of changes increase, and no change is repeated after a snapshot that includes it.
+//! 2. Within a segment, which starts with a snapshot, every acknowledged write is delivered exactly
+//!    once, with its value.
+//! 3. Every change was written. A write with an unknown outcome counts as written once a subscriber
+//!    has received it.
+//! 4. A snapshot contains exactly the latest writes before it.
+//! 5. All subscribers agree on what each zxid did, even if the writer does not know.
 //!
 //! An etcd watcher without `prev_kv` may miss values that were replaced before it caught up
-//! ([`Told::CatchUp`]). It must still get the last change of every key.
+//! ([`Notification::CatchUp`]). It must still get the last change of every key.
 //!
-//! In the end the replay of each stream is the tree ([`arrived`]): what a subscription that only says "look again" can be
-//! held to, and what finds news that never came.
+//! Finally, replaying each stream must yield the final tree ([`check_converged`]). This catches
+//! notifications that never arrived, and also applies to subscriptions that only tell the client to
+//! read again.
 //!
-//! A reset ends a stretch: what follows is not asked for until the next snapshot, and the number of resets is for the
-//! report. Cost: O((writes + messages) log n) per subscriber.
+//! A reset ends a segment. Nothing is required until the next snapshot, and the number of resets is
+//! only of interest to the report.
+//!
+//! Runs in O((writes + messages) log n) per subscriber.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -24,62 +30,65 @@ use serde::{Deserialize, Serialize};
 
 use super::Verdict;
 
-/// A value of a path after a write; `None` when it was deleted.
+/// The value of a path after a write, or `None` if the write deleted it.
 pub type Value = Option<u64>;
 
 /// A write to a watched path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Written {
-    /// Where.
+    /// The path that was written.
     pub path: String,
-    /// What; values are unique in a run.
+    /// The new value. Values are unique in a run.
     pub value: Value,
-    /// Its place in the order; `None` for an unknown outcome.
+    /// The zxid of the write, or `None` if its outcome is unknown.
     pub zxid: Option<u64>,
 }
 
-/// One message of a stream.
+/// One message in a subscriber's stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Told {
-    /// All paths and their values in the state of a zxid.
+    /// The state of all watched paths at a zxid.
     Snapshot {
-        /// The state.
+        /// The zxid of the state.
         zxid: u64,
-        /// What is there.
+        /// The value of each existing path.
         values: BTreeMap<String, u64>,
     },
     /// What one transaction did to the watched paths.
     Change {
-        /// The transaction.
+        /// The zxid of the transaction.
         zxid: u64,
-        /// Paths and their values after it.
+        /// The changed paths and their new values.
         changes: Vec<(String, Value)>,
     },
     /// Changes were skipped.
     Reset,
-    /// Everything up to this zxid has been told.
+    /// All changes up to `zxid` have been delivered.
     Progress {
-        /// That zxid.
+        /// The zxid that the stream has reached.
         zxid: u64,
     },
-    /// The following changes up to this zxid may leave out values that were replaced by then.
+    /// The following changes up to `zxid` may omit values that were replaced by then.
     CatchUp {
-        /// The state that the subscriber catches up with.
+        /// The zxid that the subscriber is catching up to.
         zxid: u64,
     },
 }
 
-/// The history of the watched paths, and what else is allowed.
+/// Everything that is known about the writes to the watched paths.
 struct Truth<'a> {
     /// Acknowledged writes, by zxid.
     known: BTreeMap<u64, Vec<(&'a str, Value)>>,
+
+    /// Writes with an unknown outcome.
     unknown: Vec<(&'a str, Value)>,
-    /// Writes of unknown outcome that a subscriber has got, by zxid. They are the same for all subscribers.
+    /// Writes with an unknown outcome that some subscriber received, by zxid. All subscribers must
+    /// agree on these.
     revealed: BTreeMap<u64, Vec<(String, Value)>>,
 }
 
-/// Checks the five rules for all subscribers' streams over the same paths.
+/// Checks the module's five rules. All `streams` watch the same paths.
 pub fn check(writes: &[Written], streams: &[Vec<Told>]) -> Verdict {
     let mut truth =
         Truth { known: BTreeMap::new(), unknown: Vec::new(), revealed: BTreeMap::new() };
@@ -91,63 +100,71 @@ pub fn check(writes: &[Written], streams: &[Vec<Told>]) -> Verdict {
             None => truth.unknown.push((&write.path, write.value)),
         }
     }
+
     let mut violations = Vec::new();
-    for (at, stream) in streams.iter().enumerate() {
-        let mut say = |what: String| violations.push(format!("subscriber {at}: {what}"));
-        truth.follow(stream, &mut say);
+    for (index, stream) in streams.iter().enumerate() {
+        let mut report =
+            |violation: String| violations.push(format!("subscriber {index}: {violation}"));
+        truth.follow(stream, &mut report);
     }
-    // Only now all unknown writes that a subscriber has got are known.
-    for (at, stream) in streams.iter().enumerate() {
-        let mut say = |what: String| violations.push(format!("subscriber {at}: {what}"));
-        truth.compare_snapshots(stream, &mut say);
-        truth.find_gaps(stream, &mut say);
+
+    // The remaining rules need a second pass, once all streams have revealed their unknown writes.
+    for (index, stream) in streams.iter().enumerate() {
+        let mut report =
+            |violation: String| violations.push(format!("subscriber {index}: {violation}"));
+        truth.compare_snapshots(stream, &mut report);
+        truth.find_gaps(stream, &mut report);
     }
+
     Verdict::of(violations)
 }
 
-/// Returns the state that a stream leads to. `None` without a snapshot since the last reset.
+/// Returns the state that results from applying `stream`, or `None` if it has no snapshot since the
+/// last reset.
 pub fn replay(stream: &[Told]) -> Option<BTreeMap<String, u64>> {
-    let mut held: Option<BTreeMap<String, u64>> = None;
-    for told in stream {
-        match told {
-            Told::Snapshot { values, .. } => held = Some(values.clone()),
-            Told::Reset => held = None,
+    let mut state: Option<BTreeMap<String, u64>> = None;
+    for notification in stream {
+        match notification {
+            Told::Snapshot { values, .. } => state = Some(values.clone()),
+            Told::Reset => state = None,
             Told::Progress { .. } | Told::CatchUp { .. } => {}
             Told::Change { changes, .. } => {
-                let Some(held) = &mut held else { continue };
+                let Some(state) = &mut state else { continue };
                 for (path, value) in changes {
                     match value {
-                        Some(value) => held.insert(path.clone(), *value),
-                        None => held.remove(path),
+                        Some(value) => state.insert(path.clone(), *value),
+                        None => state.remove(path),
                     };
                 }
             }
         }
     }
-    held
+    state
 }
 
-/// Checks that the replay of each stream is the state at the end.
+/// Checks that replaying each stream yields `tree`, the final state.
 pub fn arrived(streams: &[Vec<Told>], tree: &BTreeMap<String, u64>) -> Verdict {
     let mut violations = Vec::new();
-    for (at, stream) in streams.iter().enumerate() {
-        let held = replay(stream);
-        if held.as_ref() != Some(tree) {
-            violations.push(format!("subscriber {at} ended with {held:?}, the tree with {tree:?}"));
+    for (index, stream) in streams.iter().enumerate() {
+        let state = replay(stream);
+        if state.as_ref() != Some(tree) {
+            violations
+                .push(format!("subscriber {index} ended with {state:?}, the tree with {tree:?}"));
         }
     }
     Verdict::of(violations)
 }
 
-/// Checks that a watch whose writes are not known can always resume, and never goes back.
+/// Checks that a watch can always resume and never goes backwards. This needs no knowledge of the
+/// writes.
 ///
-/// gRPC's resolver for etcd stops for good when its revision is reported as compacted.
+/// gRPC's etcd resolver stops permanently if its revision is reported as compacted.
 pub fn check_resumable(stream: &[Told]) -> Verdict {
     let mut violations = Vec::new();
     let mut last = 0;
 
-    for told in stream {
-        match told {
+    for notification in stream {
+        match notification {
             Told::Reset => violations.push(format!("the watch could not resume after {last}")),
             Told::Change { zxid, .. } if *zxid <= last => {
                 violations.push(format!("zxid {zxid} was told after {last}"));
@@ -162,11 +179,11 @@ pub fn check_resumable(stream: &[Told]) -> Verdict {
 }
 
 impl Truth<'_> {
-    /// Rules 1, 3 and 5.
-    fn follow(&mut self, stream: &[Told], say: &mut impl FnMut(String)) {
+    /// Checks rules 1, 3 and 5.
+    fn follow(&mut self, stream: &[Told], report: &mut impl FnMut(String)) {
         let mut last: Option<u64> = None;
-        for told in stream {
-            match told {
+        for notification in stream {
+            match notification {
                 Told::Snapshot { zxid, .. } => last = Some(*zxid),
                 Told::Reset => last = None,
                 Told::CatchUp { .. } => {}
@@ -175,67 +192,77 @@ impl Truth<'_> {
                 }
                 Told::Change { zxid, changes } => {
                     if last.is_some_and(|last| *zxid <= last) {
-                        say(format!("zxid {zxid} was told again, or late, after {last:?}"));
+                        report(format!("zxid {zxid} was told again, or late, after {last:?}"));
                     }
                     last = Some(*zxid);
-                    self.explain(*zxid, changes, say);
+                    self.explain(*zxid, changes, report);
                 }
             }
         }
     }
 
-    fn explain(&mut self, zxid: u64, changes: &[(String, Value)], say: &mut impl FnMut(String)) {
-        let told: Vec<(&str, Value)> =
+    /// Checks that some write explains the `changes` that were delivered for `zxid`. If that write
+    /// had an unknown outcome, records it as revealed.
+    fn explain(&mut self, zxid: u64, changes: &[(String, Value)], report: &mut impl FnMut(String)) {
+        let received: Vec<(&str, Value)> =
             changes.iter().map(|(path, value)| (path.as_str(), *value)).collect();
+
         if let Some(known) = self.known.get(&zxid) {
-            if *known != told {
-                say(format!("of zxid {zxid} {told:?} was told, but it did {known:?}"));
+            if *known != received {
+                report(format!("of zxid {zxid} {received:?} was told, but it did {known:?}"));
             }
         } else if let Some(revealed) = self.revealed.get(&zxid) {
             if revealed != changes {
-                say(format!("of zxid {zxid} {told:?} was told, another was told {revealed:?}"));
+                report(format!(
+                    "of zxid {zxid} {received:?} was told, another was told {revealed:?}"
+                ));
             }
-        } else if told.iter().all(|change| self.unknown.contains(change)) {
+        } else if received.iter().all(|change| self.unknown.contains(change)) {
             self.revealed.insert(zxid, changes.to_vec());
         } else {
-            say(format!("of zxid {zxid} {told:?} was told, which nobody wrote"));
+            report(format!("of zxid {zxid} {received:?} was told, which nobody wrote"));
         }
     }
 
-    /// Rule 4.
-    fn compare_snapshots(&self, stream: &[Told], say: &mut impl FnMut(String)) {
-        for told in stream {
-            let Told::Snapshot { zxid, values } = told else { continue };
+    /// Checks rule 4.
+    fn compare_snapshots(&self, stream: &[Told], report: &mut impl FnMut(String)) {
+        for notification in stream {
+            let Told::Snapshot { zxid, values } = notification else { continue };
+
+            // Replay all writes up to the snapshot's zxid.
             let mut expected: BTreeMap<&str, Value> = BTreeMap::new();
             let known = self.known.range(..=*zxid);
-            let known = known.map(|(zxid, done)| (*zxid, done.clone()));
-            let revealed = self.revealed.range(..=*zxid).map(|(zxid, done)| {
-                (*zxid, done.iter().map(|(path, value)| (path.as_str(), *value)).collect())
+            let known = known.map(|(zxid, writes)| (*zxid, writes.clone()));
+            let revealed = self.revealed.range(..=*zxid).map(|(zxid, writes)| {
+                (*zxid, writes.iter().map(|(path, value)| (path.as_str(), *value)).collect())
             });
             let mut all: Vec<(u64, Vec<(&str, Value)>)> = known.chain(revealed).collect();
             all.sort_by_key(|(zxid, _)| *zxid);
-            all.into_iter().for_each(|(_, done)| expected.extend(done));
+            for (_, writes) in all {
+                expected.extend(writes);
+            }
+
             let paths = expected.keys().copied().chain(values.keys().map(String::as_str));
             for path in paths.collect::<std::collections::BTreeSet<&str>>() {
-                let there = values.get(path).copied();
+                let actual = values.get(path).copied();
                 let due = expected.get(path).copied().flatten();
-                // A write of unknown outcome may appear first in a snapshot.
-                let is_explained = self.unknown.contains(&(path, there));
-                if there != due && !is_explained {
-                    say(format!(
-                        "the snapshot of zxid {zxid} has {there:?} at {path} and not {due:?}"
+                // A write with an unknown outcome may first show up in a snapshot.
+                let is_explained = self.unknown.contains(&(path, actual));
+                if actual != due && !is_explained {
+                    report(format!(
+                        "the snapshot of zxid {zxid} has {actual:?} at {path} and not {due:?}"
                     ));
                 }
             }
         }
     }
 
-    /// Rule 2.
-    fn find_gaps(&self, stream: &[Told], say: &mut impl FnMut(String)) {
+    /// Checks rule 2.
+    fn find_gaps(&self, stream: &[Told], report: &mut impl FnMut(String)) {
         let mut since: Option<u64> = None;
         let mut catch_up_zxid = 0;
-        for told in stream {
-            let (upto, includes) = match told {
+        for notification in stream {
+            let (upto, is_change) = match notification {
                 Told::Snapshot { zxid, .. } => {
                     since = Some(*zxid);
                     continue;
@@ -251,16 +278,20 @@ impl Truth<'_> {
                 Told::Change { zxid, .. } => (*zxid, true),
                 Told::Progress { zxid } => (*zxid, false),
             };
+
+            // Any write between the previous message and this one was skipped. A change delivers
+            // its own zxid, but a progress message does not.
             if let Some(from) = since.filter(|from| *from < upto) {
-                let skipped = |zxid: &u64| *zxid > from && (*zxid < upto || !includes);
+                let skipped = |zxid: &u64| *zxid > from && (*zxid < upto || !is_change);
                 let known = self.known.range(from..=upto).map(|(zxid, _)| *zxid);
                 let revealed = self.revealed.range(from..=upto).map(|(zxid, _)| *zxid);
                 for zxid in known.chain(revealed).filter(skipped) {
                     if !self.is_replaced(zxid, catch_up_zxid) {
-                        say(format!("zxid {zxid} was not told between {from} and {upto}"));
+                        report(format!("zxid {zxid} was not told between {from} and {upto}"));
                     }
                 }
             }
+
             since = since.map(|from| from.max(upto));
         }
     }
@@ -343,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_stream_is_good_and_so_is_one_with_a_reset_and_a_snapshot() {
+    fn complete_streams_and_resets_followed_by_a_snapshot_are_accepted() {
         let whole = vec![
             snapshot(4, &[]),
             change(5, "/a", Some(1)),
@@ -352,6 +383,7 @@ mod tests {
             Told::Progress { zxid: 9 },
         ];
         assert_eq!(one(whole), Verdict::Ok);
+
         let reset = vec![
             snapshot(5, &[("/a", 1)]),
             Told::Reset,
@@ -362,9 +394,10 @@ mod tests {
     }
 
     #[test]
-    fn gaps_doubles_and_changes_that_nobody_made_are_found() {
+    fn gaps_duplicates_and_invented_changes_are_rejected() {
         let first = || vec![snapshot(4, &[]), change(5, "/a", Some(1))];
         let with = |more: Vec<Told>| one([first(), more].concat());
+
         assert!(with(vec![change(8, "/a", None)]).is_violated(), "a gap");
         assert!(with(vec![Told::Progress { zxid: 6 }]).is_violated(), "a gap at the end");
         assert!(with(vec![change(5, "/a", Some(1))]).is_violated(), "a double");
@@ -374,22 +407,22 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_lacks_what_was_written_is_found() {
+    fn a_snapshot_that_misses_a_write_is_rejected() {
         assert!(one(vec![snapshot(6, &[("/a", 1)])]).is_violated());
         assert!(one(vec![snapshot(8, &[("/a", 1), ("/b", 2)])]).is_violated());
     }
 
     #[test]
-    fn what_is_unknown_to_its_writer_is_the_same_for_all_subscribers() {
+    fn all_subscribers_must_agree_on_a_write_with_an_unknown_outcome() {
         let writes = [write("/a", Some(1), Some(5)), write("/a", Some(2), None)];
-        let told = |zxid| vec![snapshot(5, &[("/a", 1)]), change(zxid, "/a", Some(2))];
-        assert_eq!(check(&writes, &[told(6), told(6)]), Verdict::Ok);
+        let stream = |zxid| vec![snapshot(5, &[("/a", 1)]), change(zxid, "/a", Some(2))];
+        assert_eq!(check(&writes, &[stream(6), stream(6)]), Verdict::Ok);
         let silent = vec![snapshot(5, &[("/a", 1)]), Told::Progress { zxid: 7 }];
-        assert!(check(&writes, &[told(6), silent]).is_violated());
+        assert!(check(&writes, &[stream(6), silent]).is_violated());
     }
 
     #[test]
-    fn a_replay_that_lacks_the_last_news_is_found() {
+    fn a_replay_that_misses_the_last_change_is_rejected() {
         let tree = BTreeMap::from([("/b".to_owned(), 2)]);
         let whole =
             vec![snapshot(5, &[("/a", 1)]), change(6, "/b", Some(2)), change(8, "/a", None)];

@@ -1,17 +1,21 @@
-//! Linearizability of each key by itself, after Wing and Gong with the memory of Lowe: a search for an order of the
-//! ops that respects real time and in which every answer is right. It trusts nothing that the server says of order.
+//! Checks each key for linearizability, using Wing and Gong's algorithm with Lowe's memoization. It
+//! searches for an order of the operations that respects real time and makes every response
+//! correct. It ignores the order that the server reports.
 //!
-//! The history is a list of calls and returns. The search takes the first call whose effect is legal out of the list,
-//! and so on; when it meets a return whose call was not taken, the order so far was wrong and the last step is
-//! undone. Two things make it fast. Configurations (which ops are taken, and the state) are remembered as 128-bit
-//! hashes and never searched twice; two different ones share a hash with a probability of about n²/2¹²⁸. And an op
-//! that only observes is taken as soon as it is legal and never undone alone: if it could be taken later, it could as
-//! well be taken now.
+//! The history is a list of calls and returns. The search repeatedly linearizes the first call
+//! whose effect is legal and removes it from the list. If it reaches a return whose call has not
+//! been linearized, the order so far is wrong, and it backtracks. Two optimizations make this fast:
 //!
-//! Ops with an unknown outcome have no return: they may be taken at any time after their call, or never. Writes among
-//! them that nobody saw are left out at first.
+//! - Each configuration (the linearized operations and the state) is cached as a 128-bit hash and
+//!   never searched twice. The probability of a collision is about n²/2¹²⁸.
+//! - A read-only operation is linearized as soon as it is legal, and is never undone on its own. If
+//!   it could be linearized later, it can just as well be linearized now.
 //!
-//! Cost: O(n·2^c) configurations for n ops, c of them concurrent, usually O(n). The budget bounds them.
+//! An operation with an unknown outcome has no return, so it may be linearized at any time after
+//! its call, or never. The first attempt omits such writes if nobody observed them.
+//!
+//! For n operations of which c are concurrent, there are O(n·2^c) configurations, but usually O(n).
+//! A budget limits the search.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -19,17 +23,17 @@ use super::{Verdict, shown};
 use crate::history::Outcome;
 use crate::history::kv::{KvAnswer, KvCall, KvOp, Refusal};
 
-/// Configurations searched for one key before the verdict is "unknown".
+/// How many configurations to search per key before giving up with an unknown verdict.
 const BUDGET: usize = 2_000_000;
 
-/// One op on one key.
+/// An operation on a single key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
-    /// The value was this.
+    /// Observed this value, or that the key did not exist.
     Saw(Option<u64>),
-    /// There was a value.
+    /// Observed that the key existed.
     SawSome,
-    /// There was a value other than this.
+    /// Observed that the key existed with a different value than this one.
     SawOther(u64),
     Create(u64),
     Set(u64),
@@ -38,12 +42,14 @@ enum Action {
 }
 
 impl Action {
-    /// Returns the state after it, or `None` when it cannot have happened in this state.
+    /// Returns the state after this action, or `None` if the action is illegal in `state`.
     fn step(self, state: Option<u64>) -> Option<Option<u64>> {
         match self {
             Action::Saw(value) => (state == value).then_some(state),
             Action::SawSome => state.is_some().then_some(state),
-            Action::SawOther(value) => state.is_some_and(|has| has != value).then_some(state),
+            Action::SawOther(value) => {
+                state.is_some_and(|current| current != value).then_some(state)
+            }
             Action::Create(value) => state.is_none().then_some(Some(value)),
             Action::Set(value) => state.is_some().then_some(Some(value)),
             Action::Cas(from, to) => (state == Some(from)).then_some(Some(to)),
@@ -56,6 +62,7 @@ impl Action {
     }
 }
 
+/// An action with the real-time interval in which it took effect.
 #[derive(Clone, Copy, Debug)]
 struct Step {
     start_us: u64,
@@ -65,7 +72,8 @@ struct Step {
     process: u32,
 }
 
-/// Decides whether every key of a history is linearizable. Stale reads are passed over: they promise nothing.
+/// Checks that every key in `history` is linearizable. Stale reads are ignored, since they
+/// guarantee nothing.
 pub fn check(history: &[KvOp]) -> Verdict {
     let mut keys: BTreeMap<&str, Vec<Step>> = BTreeMap::new();
     for op in history {
@@ -75,11 +83,14 @@ pub fn check(history: &[KvOp]) -> Verdict {
             keys.entry(key).or_default().push(step);
         }
     }
+
     let mut verdict = Verdict::Ok;
     for (key, steps) in keys {
         verdict = verdict.and(match decide(&steps, BUDGET) {
             Found::Order => Verdict::Ok,
-            Found::Nothing(why) => Verdict::of(vec![format!("{key} is not linearizable: {why}")]),
+            Found::Nothing(reason) => {
+                Verdict::of(vec![format!("{key} is not linearizable: {reason}")])
+            }
             Found::BudgetSpent => Verdict::Unknown(format!(
                 "{key}: no order was found within {BUDGET} configurations, and none was excluded"
             )),
@@ -88,14 +99,16 @@ pub fn check(history: &[KvOp]) -> Verdict {
     verdict
 }
 
-/// Returns what an op did to or saw of each key; nothing when it certainly did nothing.
+/// Returns what `op` did to or observed of each key. The result is empty if the operation
+/// definitely had no effect and observed nothing.
 fn actions(op: &KvOp) -> Vec<(&str, Action)> {
-    let answer = match &op.outcome {
-        Outcome::Ok(answer) => Some(answer),
+    let response = match &op.outcome {
+        Outcome::Ok(response) => Some(response),
         Outcome::Unknown(_) => None,
         Outcome::Failed(_) => return Vec::new(),
     };
-    match (&op.call, answer) {
+
+    match (&op.call, response) {
         (KvCall::Read { key }, Some(KvAnswer::Read { seen, .. })) => {
             vec![(key, Action::Saw(seen.map(|seen| seen.value)))]
         }
@@ -116,6 +129,7 @@ fn actions(op: &KvOp) -> Vec<(&str, Action)> {
     }
 }
 
+/// Returns what the rejection of `call` reveals about its key.
 fn refused(call: &KvCall, refusal: Refusal) -> Vec<(&str, Action)> {
     match (call, refusal) {
         (KvCall::Cas { key, from, .. }, Refusal::BadVersion) => {
@@ -131,13 +145,16 @@ fn refused(call: &KvCall, refusal: Refusal) -> Vec<(&str, Action)> {
         ) => {
             vec![(key, Action::Saw(None))]
         }
-        // Which of several znodes was missing is not said.
+        // The response does not say which of several znodes was missing.
         _ => Vec::new(),
     }
 }
 
-/// Searches first without the unknown writes whose values nobody ever saw: they may never have happened, so an order
-/// without them is an order. Only if there is none they are tried too, which can take very much longer.
+/// Searches for a linearization of `steps`.
+///
+/// The first attempt omits unknown writes whose values were never observed. They may never have
+/// happened, so an order without them is valid. They are included only if that attempt fails,
+/// because they can make the search much slower.
 fn decide(steps: &[Step], budget: usize) -> Found {
     let seen: BTreeSet<u64> = steps
         .iter()
@@ -147,6 +164,7 @@ fn decide(steps: &[Step], budget: usize) -> Found {
             _ => None,
         })
         .collect();
+
     let is_needed = |step: &Step| match step.action {
         Action::Create(value) | Action::Set(value) | Action::Cas(_, value) => {
             step.end_us.is_some() || seen.contains(&value)
@@ -154,6 +172,7 @@ fn decide(steps: &[Step], budget: usize) -> Found {
         _ => true,
     };
     let needed: Vec<Step> = steps.iter().copied().filter(is_needed).collect();
+
     match search(&needed, budget) {
         Found::Order => Found::Order,
         _ if needed.len() < steps.len() => search(steps, budget),
@@ -167,37 +186,42 @@ enum Found {
     BudgetSpent,
 }
 
-/// The calls and returns that are still to be explained, as a doubly linked list over a fixed array. The first and
-/// the last are no events but its ends.
+/// The calls and returns that have not been linearized yet, as a doubly linked list in a fixed
+/// array. The first and last entries are sentinels.
 struct Events {
-    /// Which step, and whether this is its return.
+    /// For each entry, the index of its step and whether it is the step's return.
     what: Vec<(usize, bool)>,
     next: Vec<usize>,
     before: Vec<usize>,
-    /// Place of each step's return, if it has one.
+    /// For each step, the position of its return, if it has one.
     returns: Vec<Option<usize>>,
 }
 
 impl Events {
     fn new(steps: &[Step]) -> Events {
         let mut timed: Vec<(u64, bool, usize)> = Vec::with_capacity(steps.len() * 2);
-        for (at, step) in steps.iter().enumerate() {
-            timed.push((step.start_us, false, at));
-            timed.extend(step.end_us.map(|end_us| (end_us, true, at)));
-        }
-        // At equal times calls come first: ops that touch are concurrent.
-        timed.sort_unstable();
-        let mut what = vec![(usize::MAX, false)];
-        what.extend(timed.iter().map(|&(_, is_return, at)| (at, is_return)));
-        what.push((usize::MAX, true));
-        let mut returns = vec![None; steps.len()];
-        for (place, &(at, is_return)) in what.iter().enumerate() {
-            if is_return && at != usize::MAX {
-                returns[at] = Some(place);
+        for (index, step) in steps.iter().enumerate() {
+            timed.push((step.start_us, false, index));
+            if let Some(end_us) = step.end_us {
+                timed.push((end_us, true, index));
             }
         }
+        // At equal times, calls sort before returns, so operations that touch are concurrent.
+        timed.sort_unstable();
+
+        let mut what = vec![(usize::MAX, false)];
+        what.extend(timed.iter().map(|&(_, is_return, index)| (index, is_return)));
+        what.push((usize::MAX, true));
+
+        let mut returns = vec![None; steps.len()];
+        for (position, &(index, is_return)) in what.iter().enumerate() {
+            if is_return && index != usize::MAX {
+                returns[index] = Some(position);
+            }
+        }
+
         let next = (1..=what.len()).collect();
-        let before = (0..what.len()).map(|place| place.saturating_sub(1)).collect();
+        let before = (0..what.len()).map(|position| position.saturating_sub(1)).collect();
         Events { what, next, before, returns }
     }
 
@@ -205,87 +229,102 @@ impl Events {
         self.what.len() - 1
     }
 
-    fn unlink(&mut self, place: usize) {
-        let (before, next) = (self.before[place], self.next[place]);
-        self.next[before] = next;
-        self.before[next] = before;
+    fn unlink(&mut self, position: usize) {
+        let (prev, next) = (self.before[position], self.next[position]);
+        self.next[prev] = next;
+        self.before[next] = prev;
     }
 
-    fn relink(&mut self, place: usize) {
-        let (before, next) = (self.before[place], self.next[place]);
-        self.next[before] = place;
-        self.before[next] = place;
+    fn relink(&mut self, position: usize) {
+        let (prev, next) = (self.before[position], self.next[position]);
+        self.next[prev] = position;
+        self.before[next] = position;
     }
 
-    /// Takes a call and its return out of the list.
+    /// Removes a call and its return from the list.
     fn take(&mut self, call: usize) {
         self.unlink(call);
-        if let Some(place) = self.returns[self.what[call].0] {
-            self.unlink(place);
+        if let Some(position) = self.returns[self.what[call].0] {
+            self.unlink(position);
         }
     }
 
-    /// Puts back what was taken last.
+    /// Undoes the most recent `take`.
     fn put_back(&mut self, call: usize) {
-        if let Some(place) = self.returns[self.what[call].0] {
-            self.relink(place);
+        if let Some(position) = self.returns[self.what[call].0] {
+            self.relink(position);
         }
         self.relink(call);
     }
 }
 
+/// Runs the depth-first search, visiting at most `budget` configurations.
 fn search(steps: &[Step], budget: usize) -> Found {
     let mut events = Events::new(steps);
     let mut state: Option<u64> = None;
-    let mut taken: u128 = 0;
-    let mut memory: HashSet<u128> = HashSet::new();
-    let mut path: Vec<(usize, Option<u64>)> = Vec::new();
-    let mut left = steps.iter().filter(|step| step.end_us.is_some()).count();
-    // The return that was met with the most ops taken: where every order gets stuck.
+    let mut linearized_hash: u128 = 0;
+    let mut visited: HashSet<u128> = HashSet::new();
+    let mut stack: Vec<(usize, Option<u64>)> = Vec::new();
+    let mut remaining = steps.iter().filter(|step| step.end_us.is_some()).count();
+    // The deepest point at which the search got stuck, for the error message: the number of
+    // linearized operations, the step whose return was reached, and the state.
     let mut stuck: (usize, usize, Option<u64>) = (0, 0, None);
-    let mut place = events.next[0];
-    while left > 0 {
-        let (at, is_return) = events.what[place];
+    let mut position = events.next[0];
+
+    while remaining > 0 {
+        let (index, is_return) = events.what[position];
+
+        // A call: linearize it if it is legal and leads to a new configuration, or else skip it.
         if !is_return {
-            let step = steps[at];
+            let step = steps[index];
             if let Some(after) = step.action.step(state) {
-                let key = taken ^ hash(at as u64) ^ hash(!after.map_or(0, |value| value << 1 | 1));
-                if memory.insert(key) {
-                    if memory.len() > budget {
+                let key = linearized_hash
+                    ^ hash(index as u64)
+                    ^ hash(!after.map_or(0, |value| value << 1 | 1));
+                if visited.insert(key) {
+                    if visited.len() > budget {
                         return Found::BudgetSpent;
                     }
-                    path.push((place, state));
-                    (state, taken) = (after, taken ^ hash(at as u64));
-                    left -= usize::from(step.end_us.is_some());
-                    events.take(place);
-                    place = events.next[0];
+
+                    stack.push((position, state));
+                    (state, linearized_hash) = (after, linearized_hash ^ hash(index as u64));
+                    remaining -= usize::from(step.end_us.is_some());
+                    events.take(position);
+                    position = events.next[0];
                     continue;
                 }
             }
-            place = events.next[place];
+            position = events.next[position];
             continue;
         }
-        debug_assert!(place != events.end(), "a step with a return is left");
-        if path.len() >= stuck.0 {
-            stuck = (path.len(), at, state);
+
+        // A return whose call has not been linearized: this order is a dead end.
+        debug_assert!(position != events.end(), "a step with a return is left");
+        if stack.len() >= stuck.0 {
+            stuck = (stack.len(), index, state);
         }
+
+        // Backtrack up to and including the most recent write.
         loop {
-            let Some((call, before)) = path.pop() else { return Found::Nothing(why(steps, stuck)) };
+            let Some((call, before)) = stack.pop() else {
+                return Found::Nothing(why(steps, stuck));
+            };
             let undone = events.what[call].0;
             events.put_back(call);
-            (state, taken) = (before, taken ^ hash(undone as u64));
-            left += usize::from(steps[undone].end_us.is_some());
-            place = events.next[call];
+            (state, linearized_hash) = (before, linearized_hash ^ hash(undone as u64));
+            remaining += usize::from(steps[undone].end_us.is_some());
+            position = events.next[call];
             if !steps[undone].action.only_observes() {
                 break;
             }
         }
     }
+
     Found::Order
 }
 
-fn why(steps: &[Step], (explained, at, state): (usize, usize, Option<u64>)) -> String {
-    let step = &steps[at];
+fn why(steps: &[Step], (explained, index, state): (usize, usize, Option<u64>)) -> String {
+    let step = &steps[index];
     format!(
         "process {} from {} to {} {:?}, which no order explains; the longest one explains {explained} of {} ops and \
          leaves the value {state:?}",
@@ -297,13 +336,14 @@ fn why(steps: &[Step], (explained, at, state): (usize, usize, Option<u64>)) -> S
     )
 }
 
-/// Returns 128 bits of a number that look random: two rounds of splitmix64.
+/// Hashes `number` to 128 bits, with two rounds of splitmix64.
 fn hash(number: u64) -> u128 {
     let mix = |mut z: u64| {
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     };
+
     let high = mix(number.wrapping_add(0x9e37_79b9_7f4a_7c15));
     let low = mix(high ^ number.wrapping_mul(0xd6e8_feb8_6659_fd93));
     u128::from(high) << 64 | u128::from(low)

@@ -1,23 +1,27 @@
-//! All keys at once, in the order that the server itself claims: the zxids of its answers are the witness.
+//! Checks all keys together, in the order that the server reports. The zxids in its responses are
+//! the witness.
 //!
-//! What is demanded:
+//! The rules are:
+//!
 //! 1. No two writes have the same zxid.
-//! 2. *Real time*: the zxid of a write or of a linearizable read is not below that of any op that had ended before it
-//!    began, and a write's is above.
-//! 3. *Replay*: put into the order of zxids, every write was possible (a create met nothing, a conditional write its
-//!    version), and every version answered is what the replay has.
-//! 4. Every read, of its state's zxid, saw exactly what the replay has there: value, version, czxid and mzxid. This
-//!    holds for stale reads too: a state may be old, but not wrong.
+//! 2. *Real time*: the zxid of a linearizable read is at least that of every operation that ended
+//!    before it began. The zxid of a write is strictly greater.
+//! 3. *Replay*: in zxid order, every write was legal (a create found no znode, a conditional write
+//!    found its expected version), and every returned version matches the replay.
+//! 4. Every read saw exactly the replayed state at its zxid: value, version, czxid and mzxid. This
+//!    also applies to stale reads, whose state may be old but not wrong.
 //!
-//! Refusals are left to `wgl`: they carry no zxid.
+//! Rejections carry no zxid, so they are left to `wgl`.
 //!
-//! Unknown outcomes: a value is written once in a run, and a read tells the zxid (`mzxid`) that wrote what it saw. So
-//! an unknown write that anybody saw has its place, and so has a create whose `czxid` anybody saw. One that nobody saw
-//! is taken as not done. Since it may have been overwritten unseen, versions may skip as many as there are such writes
-//! on the key, and a key may be set after an unknown create. An unknown delete leaves no trace at all: from its start
-//! on, finding nothing is no violation here, only for `wgl`.
+//! Writes with an unknown outcome are handled as follows. Each value is written only once per run,
+//! and a read returns the zxid (`mzxid`) that wrote its value. So an unknown write that was
+//! observed has a known position, as does a create whose `czxid` was observed. An unobserved write
+//! is assumed not to have happened. However, it may have been overwritten before anyone saw it, so
+//! a key's version may skip once for each such write, and a key may be set after an unknown create.
+//! An unknown delete leaves no trace. Once it has started, a read that finds nothing is accepted
+//! here, and only `wgl` checks it.
 //!
-//! Cost: O(n log n).
+//! Runs in O(n log n).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,24 +31,26 @@ use super::{Verdict, shown};
 use crate::history::Outcome;
 use crate::history::kv::{KvAnswer, KvCall, KvOp, Seen};
 
-/// One write at its place.
+/// The effect of a write operation on one key.
 #[derive(Clone, Debug)]
 struct Write<'a> {
     op: &'a KvOp,
     key: &'a str,
-    /// `None` deletes.
+    /// The new value, or `None` for a delete.
     value: Option<u64>,
     creates: bool,
-    /// The version that it demanded.
+    /// The version that a conditional write expected.
     demands: Option<i32>,
-    /// The version answered.
+    /// The resulting version, as reported by the server.
     version: Option<i32>,
 }
 
-/// Demands the four rules of a whole history. Ops on znodes that the history's clients did not create are violations:
-/// let the history begin with their creation.
+/// Checks the module's four rules. `history` must include the creation of its znodes, because an
+/// operation on any other znode counts as a violation.
 pub fn check(history: &[KvOp]) -> Verdict {
     let mut violations = real_time(history);
+
+    // Rule 1: index the acknowledged writes by zxid.
     let mut writes: BTreeMap<u64, Vec<Write<'_>>> = BTreeMap::new();
     for op in history {
         if let Outcome::Ok(KvAnswer::Done { zxid, version }) = op.outcome {
@@ -62,8 +68,10 @@ pub fn check(history: &[KvOp]) -> Verdict {
             }
         }
     }
+
     let unseen = place_unknown(history, &mut writes, &mut violations);
     let timelines = replay(&writes, &unseen, &mut violations);
+
     let mut unknown_deletes: BTreeMap<&str, u64> = BTreeMap::new();
     for op in history.iter().filter(|op| op.is_unknown()) {
         if let KvCall::Delete { key } = &op.call {
@@ -71,9 +79,11 @@ pub fn check(history: &[KvOp]) -> Verdict {
             *first = op.start_us.min(*first);
         }
     }
+
     for op in history {
         reads_fit(op, &timelines, &unknown_deletes, &mut violations);
     }
+
     Verdict::of(violations)
 }
 
@@ -82,7 +92,8 @@ fn describe(op: &KvOp) -> String {
     format!("{:?} of process {} at node {} ({start} to {end})", op.call, op.process, op.node)
 }
 
-/// Returns the zxid that an op's answer speaks of, and whether the op is a write.
+/// Returns the zxid of the response to `op` and whether `op` is a write. Returns `None` if
+/// real-time order does not apply to the operation.
 fn ordered(op: &KvOp) -> Option<(u64, bool)> {
     match (&op.call, op.answer()?) {
         (KvCall::ReadStale { .. }, _) | (_, KvAnswer::Refused(_)) => None,
@@ -91,17 +102,20 @@ fn ordered(op: &KvOp) -> Option<(u64, bool)> {
     }
 }
 
-/// Rule 2, by a sweep over starts while the newest zxid among what has ended is kept.
+/// Checks rule 2 by sweeping over the operations in start order, while tracking the highest zxid
+/// among those that have already ended.
 fn real_time(history: &[KvOp]) -> Vec<String> {
     let mut violations = Vec::new();
     let all: Vec<(&KvOp, u64, bool)> = history
         .iter()
         .filter_map(|op| ordered(op).map(|(zxid, is_write)| (op, zxid, is_write)))
         .collect();
+
     let mut by_start = all.clone();
     by_start.sort_by_key(|(op, _, _)| op.start_us);
     let mut by_end = all;
     by_end.sort_by_key(|(op, _, _)| op.end_us);
+
     let mut ended = by_end.into_iter().peekable();
     let mut newest: Option<(u64, &KvOp)> = None;
     for (op, zxid, is_write) in by_start {
@@ -112,6 +126,7 @@ fn real_time(history: &[KvOp]) -> Vec<String> {
                 newest = Some((earlier_zxid, earlier));
             }
         }
+
         if let Some((before, earlier)) = newest
             && (zxid < before || (is_write && zxid == before))
         {
@@ -122,12 +137,20 @@ fn real_time(history: &[KvOp]) -> Vec<String> {
             ));
         }
     }
+
     violations
 }
 
-/// Returns what a write does to each of its keys.
+/// Splits a write operation into its effects on each key.
 fn parts(op: &KvOp, version: Option<i32>) -> Vec<Write<'_>> {
-    let write = |key, value, creates, demands| Write { op, key, value, creates, demands, version };
+    let write = |key, value, creates, expected_version| Write {
+        op,
+        key,
+        value,
+        creates,
+        demands: expected_version,
+        version,
+    };
     match &op.call {
         KvCall::Create { key, value } => vec![write(key.as_str(), Some(*value), true, None)],
         KvCall::Set { key, value } => vec![write(key, Some(*value), false, None)],
@@ -140,7 +163,7 @@ fn parts(op: &KvOp, version: Option<i32>) -> Vec<Write<'_>> {
     }
 }
 
-/// Returns all pairs of key and znode that an op saw.
+/// Returns each existing znode that `op` read, with its key.
 fn seen(op: &KvOp) -> Vec<(&str, Seen)> {
     match (&op.call, op.answer()) {
         (
@@ -150,22 +173,23 @@ fn seen(op: &KvOp) -> Vec<(&str, Seen)> {
             vec![(key, *seen)]
         }
         (KvCall::ReadAll { keys }, Some(KvAnswer::ReadAll { seen, .. })) => {
-            let there = keys.iter().zip(seen).filter_map(|(key, seen)| Some((key, (*seen)?)));
-            there.map(|(key, seen)| (key.as_str(), seen)).collect()
+            let existing = keys.iter().zip(seen).filter_map(|(key, seen)| Some((key, (*seen)?)));
+            existing.map(|(key, seen)| (key.as_str(), seen)).collect()
         }
         _ => Vec::new(),
     }
 }
 
-/// The unknown writes on a key that nobody saw.
+/// The unknown writes to a key that nobody observed.
 #[derive(Clone, Copy, Default)]
 struct Unseen {
     count: i32,
-    /// When the first create among them began.
+    /// When the earliest create among these writes started.
     created_from_us: Option<u64>,
 }
 
-/// Gives unknown writes that were seen their place, and returns the unseen ones of each key.
+/// Inserts the unknown writes that were observed into `writes`, at the zxids that the reads
+/// revealed. Returns the unobserved ones for each key.
 fn place_unknown<'a>(
     history: &'a [KvOp],
     writes: &mut BTreeMap<u64, Vec<Write<'a>>>,
@@ -176,9 +200,13 @@ fn place_unknown<'a>(
     for op in history.iter().filter(|op| op.is_unknown()) {
         for part in parts(op, None) {
             unseen.entry(part.key).or_default().count += 1;
-            part.value.map(|value| unknown.insert((part.key, value), op));
+            if let Some(value) = part.value {
+                unknown.insert((part.key, value), op);
+            }
         }
     }
+
+    // A read of an unknown write's value reveals the write's zxid.
     for op in history {
         for (key, seen) in seen(op) {
             let Some(write) = unknown.get(&(key, seen.value)) else { continue };
@@ -204,12 +232,16 @@ fn place_unknown<'a>(
             }
         }
     }
+
+    // Only the creates that are still unplaced matter from here on.
     let placed: BTreeSet<*const KvOp> =
         writes.values().flatten().map(|write| ptr::from_ref(write.op)).collect();
     unknown.retain(|_, op| {
         matches!(op.call, KvCall::Create { .. }) && !placed.contains(&ptr::from_ref(*op))
     });
-    // A value can be overwritten before anybody sees it. Then `czxid` still tells when the key was created.
+
+    // A value may be overwritten before anyone reads it, but `czxid` still reveals when the key was
+    // created.
     for (key, seen) in history.iter().flat_map(seen) {
         let created = unknown.range((key, 0)..=(key, u64::MAX)).next();
         let Some((&(key, value), &op)) = created else { continue };
@@ -219,6 +251,7 @@ fn place_unknown<'a>(
             place.insert(parts(op, None));
         }
     }
+
     for ((key, _), op) in unknown {
         let first = &mut unseen.entry(key).or_default().created_from_us;
         *first = Some(first.map_or(op.start_us, |first| first.min(op.start_us)));
@@ -226,16 +259,18 @@ fn place_unknown<'a>(
     unseen
 }
 
-/// An unknown write has no answer: a read of each of its keys says which version it made.
+/// Records the version that a read observed for `key`. An unknown write has no response to take it
+/// from.
 fn note_version(parts: &mut [Write<'_>], key: &str, version: i32) {
     for part in parts.iter_mut().filter(|part| part.key == key) {
         part.version = Some(version);
     }
 }
 
+/// The successive states of each key, by the zxid at which they began.
 type Timelines<'a> = BTreeMap<&'a str, BTreeMap<u64, Option<Seen>>>;
 
-/// Rule 3. Returns each key's states by the zxid from which they hold.
+/// Checks rule 3 and returns the resulting timelines.
 fn replay<'a>(
     writes: &BTreeMap<u64, Vec<Write<'a>>>,
     unseen: &BTreeMap<&str, Unseen>,
@@ -248,76 +283,85 @@ fn replay<'a>(
             let slack = unseen.count;
             let timeline = timelines.entry(part.key).or_default();
             let before = timeline.last_key_value().and_then(|(_, seen)| *seen);
-            let mut refuse = |why: String| {
-                violations.push(format!("{} at zxid {zxid} {why}", describe(part.op)));
+            let mut report = |reason: String| {
+                violations.push(format!("{} at zxid {zxid} {reason}", describe(part.op)));
             };
+
             let after = match (part.value, before) {
                 (None, _) => {
                     if before.is_none() && slack == 0 {
-                        refuse("deleted what was not there".into());
+                        report("deleted what was not there".into());
                     }
                     None
                 }
                 (Some(value), before) if part.creates => {
-                    if let Some(there) = before.filter(|_| slack == 0) {
-                        refuse(format!("created what was there: {there:?}"));
+                    if let Some(existing) = before.filter(|_| slack == 0) {
+                        report(format!("created what was there: {existing:?}"));
                     }
                     Some(Seen { value, version: 0, czxid: zxid, mzxid: zxid })
                 }
-                (Some(value), Some(there)) => {
-                    let next = there.version + 1;
-                    let demanded = part.demands.map(|version| version + 1);
-                    let version = part.version.or(demanded).unwrap_or(next);
+                (Some(value), Some(existing)) => {
+                    let next = existing.version + 1;
+                    let required = part.demands.map(|version| version + 1);
+                    let version = part.version.or(required).unwrap_or(next);
                     let is_possible = (next..=next + slack).contains(&version)
-                        && demanded.is_none_or(|demanded| demanded == version);
+                        && required.is_none_or(|required| required == version);
                     if !is_possible {
-                        refuse(format!("has version {version} after {there:?}"));
+                        report(format!("has version {version} after {existing:?}"));
                     }
-                    Some(Seen { value, version, czxid: there.czxid, mzxid: zxid })
+                    Some(Seen { value, version, czxid: existing.czxid, mzxid: zxid })
                 }
                 (Some(value), None) => {
-                    let version = part.version.or(part.demands.map(|it| it + 1)).unwrap_or(1);
-                    let is_created = unseen.created_from_us.is_some_and(|it| it < part.op.end_us);
+                    let version =
+                        part.version.or(part.demands.map(|expected| expected + 1)).unwrap_or(1);
+                    let is_created =
+                        unseen.created_from_us.is_some_and(|from_us| from_us < part.op.end_us);
                     if !is_created || !(1..=slack).contains(&version) {
-                        refuse("set what was not there".into());
+                        report("set what was not there".into());
                     }
-                    // Nobody has seen the zxid of the creation.
+                    // The key comes from an unobserved create, whose zxid is unknown.
                     is_created.then_some(Seen { value, version, czxid: 0, mzxid: zxid })
                 }
             };
             timeline.insert(zxid, after);
         }
     }
+
     timelines
 }
 
-/// Rule 4, for one op.
+/// Checks rule 4 for one operation. `unknown_deletes` has the start of each key's earliest unknown
+/// delete.
 fn reads_fit(
     op: &KvOp,
     timelines: &Timelines<'_>,
     unknown_deletes: &BTreeMap<&str, u64>,
     violations: &mut Vec<String>,
 ) {
-    let at = |key: &str, zxid: u64| {
+    let state_at = |key: &str, zxid: u64| {
         let timeline = timelines.get(key)?;
         timeline.range(..=zxid).next_back().and_then(|(_, seen)| *seen)
     };
-    let mut fit = |key: &str, zxid: u64, seen: Option<Seen>| {
-        let expected = at(key, zxid);
+
+    let mut check_key = |key: &str, zxid: u64, seen: Option<Seen>| {
+        let expected = state_at(key, zxid);
         let may_be_gone = || unknown_deletes.get(key).is_some_and(|start_us| *start_us < op.end_us);
         if seen != expected && !(seen.is_none() && may_be_gone()) {
-            let what = describe(op);
+            let description = describe(op);
             violations.push(format!(
-                "{what} saw {seen:?} of {key} at zxid {zxid}, where it was {expected:?}"
+                "{description} saw {seen:?} of {key} at zxid {zxid}, where it was {expected:?}"
             ));
         }
     };
+
     match (&op.call, op.answer()) {
         (KvCall::Read { key } | KvCall::ReadStale { key }, Some(KvAnswer::Read { zxid, seen })) => {
-            fit(key, *zxid, *seen);
+            check_key(key, *zxid, *seen);
         }
         (KvCall::ReadAll { keys }, Some(KvAnswer::ReadAll { zxid, seen })) => {
-            keys.iter().zip(seen).for_each(|(key, seen)| fit(key, *zxid, *seen));
+            for (key, seen) in keys.iter().zip(seen) {
+                check_key(key, *zxid, *seen);
+            }
         }
         _ => {}
     }
