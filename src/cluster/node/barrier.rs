@@ -1,8 +1,9 @@
-//! Linearizable reads by read index, many per round.
+//! Linearizable reads, using batched ReadIndex rounds.
 //!
-//! A reader needs to know how far this node must have applied, so that it sees every write that was acknowledged before the
-//! read began. Only a leader that a quorum has confirmed during the read can tell. Readers that arrive during a round share the
-//! next one, so the cost is per round and not per read.
+//! To see every write that was acknowledged before it began, a read must wait until this node has
+//! applied the log up to the read index. Only a leader that a quorum confirms after the read began
+//! can supply that index. Reads that arrive during a round share the next one, so the cost is per
+//! round rather than per read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,30 +16,35 @@ use crate::limits::READ_WAITERS_MAX;
 use crate::peer::CallKind;
 use crate::types::Error;
 
-/// Concurrent rounds: the second one starts while the first waits for the network.
+/// The maximum number of concurrent rounds. A new round can start while earlier ones are waiting on
+/// the network.
 const ROUNDS_MAX: usize = 4;
-/// The pause before a round is repeated, unless the leader changes.
+/// The delay before a failed attempt is retried. A leader change cuts it short.
 const RETRY: Duration = Duration::from_millis(10);
-/// The time limit for the answer of a remote leader.
+/// How long to wait for a response from a remote leader.
 const ATTEMPT: Duration = Duration::from_secs(1);
 
 type Waiter = oneshot::Sender<u64>;
 
+/// The queue of reads that are waiting for the next ReadIndex round.
 pub(crate) struct Barrier {
     queue: mpsc::Sender<Waiter>,
 }
 
 impl Barrier {
+    /// Creates the barrier, and the receiver to pass to `run`.
     pub(crate) fn new() -> (Barrier, mpsc::Receiver<Waiter>) {
-        let (queue, waiting) = mpsc::channel(READ_WAITERS_MAX);
-        (Barrier { queue }, waiting)
+        let (queue, receiver) = mpsc::channel(READ_WAITERS_MAX);
+        (Barrier { queue }, receiver)
     }
 
+    /// Returns the number of reads that are queued for the next round.
     pub(crate) fn waiting(&self) -> usize {
         self.queue.max_capacity() - self.queue.capacity()
     }
 
-    /// Returns the log index that a new read must wait for. Waits while there is no leader, so the caller needs a time limit.
+    /// Returns the log index that a read starting now must wait for. Waits indefinitely while there
+    /// is no leader, so the caller must apply a timeout.
     pub(crate) async fn read_index(&self) -> Result<u64, Error> {
         let (waiter, index) = oneshot::channel();
         match self.queue.try_send(waiter) {
@@ -52,20 +58,24 @@ impl Barrier {
     }
 }
 
-pub(crate) async fn run(node: Node, mut waiting: mpsc::Receiver<Waiter>) {
+/// Serves queued reads in batches, with one ReadIndex round per batch.
+pub(crate) async fn run(node: Node, mut queue: mpsc::Receiver<Waiter>) {
     let rounds = Arc::new(Semaphore::new(ROUNDS_MAX));
     while let Ok(permit) = rounds.clone().acquire_owned().await
-        && let Some(first) = waiting.recv().await
+        && let Some(first) = queue.recv().await
     {
+        // The batch is complete before its round starts. A read must never join a round that is
+        // already in progress, because that round's index could miss an acknowledged write.
         let mut waiters = vec![first];
-        while let Ok(more) = waiting.try_recv() {
-            waiters.push(more);
+        while let Ok(waiter) = queue.try_recv() {
+            waiters.push(waiter);
         }
-        let asking = node.clone();
+
+        let round_node = node.clone();
         node.accompany(async move {
-            if let Ok(index) = round(&asking).await {
+            if let Ok(index) = round(&round_node).await {
                 for waiter in waiters {
-                    // The reader may have left.
+                    // The read may have been cancelled.
                     let _ = waiter.send(index);
                 }
             }
@@ -74,26 +84,29 @@ pub(crate) async fn run(node: Node, mut waiting: mpsc::Receiver<Waiter>) {
     }
 }
 
+/// Obtains a read index from the current leader, retrying until it succeeds or the node stops.
 async fn round(node: &Node) -> Result<u64, Error> {
     let Inner { consensus, peers, .. } = &*node.inner;
     let mut leadership = consensus.leadership();
+
     loop {
         let leader = leadership.borrow_and_update().leader;
         let attempt = match leader {
             None => None,
             Some(leader) if leader == node.id() => match consensus.read_index().await {
                 Err(Error::Stopping) => return Err(Error::Stopping),
-                answer => answer.ok(),
+                result => result.ok(),
             },
             Some(leader) => {
-                let answer =
+                let response =
                     peers.call(leader, CallKind::ReadIndex, Bytes::new(), ATTEMPT).await.ok();
-                answer.and_then(|answer| Some(u64::from_le_bytes(answer.as_ref().try_into().ok()?)))
+                response.and_then(|bytes| bytes.as_ref().try_into().ok()).map(u64::from_le_bytes)
             }
         };
         if let Some(index) = attempt {
             return Ok(index);
         }
+
         if let Ok(changed) = tokio::time::timeout(RETRY, leadership.changed()).await {
             changed.map_err(|_| Error::Stopping)?;
         }

@@ -1,13 +1,14 @@
-//! The leader's periodic duties, one after the other on each tick:
+//! The leader's periodic duties, which run in sequence on every tick:
 //!
-//! - create the first administrator of a new cluster, if the configuration names one,
-//! - end the sessions that have timed out ([`expiry`]) and follow up on suspect ones ([`protection`]),
+//! - create the first administrator of a new cluster, if one is configured,
+//! - expire timed-out sessions ([`expiry`]) and re-examine suspect ones ([`protection`]),
 //! - delete container and TTL znodes that are due,
-//! - keep `/zookeeper/config` in step with the membership,
-//! - log the quotas that are exceeded.
+//! - keep `/zookeeper/config` in sync with the membership,
+//! - log exceeded quotas.
 //!
-//! Every node runs this loop. [`ExpiryGate`] lets only a leader with a quorum act. If the deadlines cannot be trusted (after a
-//! change of leader, a pause of the process or a loss of the quorum), every session gets its full timeout again.
+//! Every node runs this loop, but [`ExpiryGate`] lets only a leader with a quorum act. Whenever the
+//! deadlines cannot be trusted (after a leader change, a process pause or a loss of quorum), they
+//! are extended so that no session expires early.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -24,33 +25,38 @@ use crate::session::{Decision, ExpiryGate, Observation};
 use crate::tree::Quota;
 use crate::types::{MemberStatus, Op, ZnodePath};
 
-/// How often the leader checks suspect sessions, ms.
+/// How often the leader checks suspect sessions, in milliseconds.
 const SUSPECTS_INTERVAL_MS: u64 = 500;
 
+/// Runs the housekeeping loop. `empty_ms` is how long an empty container znode survives.
 pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, empty_ms: u64) {
     let consensus = node.consensus();
     let tick_ms = tick.as_millis() as u64;
-    // If a tick is late by a whole tick, the process was not running.
+    // A tick that is late by a whole interval means that the process was paused.
     let mut gate = ExpiryGate::new(2 * tick_ms, node.cluster().lease_ms());
+
     let check_interval_ms = check_interval.as_millis() as u64;
     let (mut next_check_ms, mut next_suspects_ms) = (0, 0);
     let mut over_quota = BTreeSet::new();
     let mut suspects = String::new();
-    // Deadlines are multiples of the tick, so the queue is checked exactly when they pass.
+
+    // Deadlines are multiples of the tick. Aligning the sleep to the tick checks the queue right
+    // when they pass.
     let next_tick = || Duration::from_millis(tick_ms - node.now_ms() % tick_ms);
     loop {
         tokio::time::sleep(next_tick()).await;
         let now_ms = node.now_ms();
-        let seen = Observation {
+        let observation = Observation {
             now_ms,
             leading_term: leading_term(&node),
             quorum_ack_age_ms: consensus.quorum_ack_age_ms(),
         };
-        match gate.tick(seen) {
+
+        match gate.tick(observation) {
             Decision::Wait => {}
             Decision::Restart => {
-                // The gate permits this only to a leader.
-                let Some(term) = seen.leading_term else { continue };
+                // The gate returns `Restart` only on a leader.
+                let Some(term) = observation.leading_term else { continue };
                 tracing::info!(term, "this node leads and restarts the timeout of every session");
                 node.inner.applier.expiry.lock().restart_all(now_ms, term);
                 node.inner.applier.counters.restarts.fetch_add(1, Ordering::Relaxed);
@@ -64,13 +70,15 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
             }
             Decision::Expire => {
                 founder::go_on(&node);
-                expiry::expire_sessions(&node, now_ms, seen.leading_term);
+                expiry::expire_sessions(&node, now_ms, observation.leading_term);
                 expiry::request_liveness_checks(&node, now_ms);
+
                 if now_ms >= next_check_ms {
                     next_check_ms = now_ms + check_interval_ms;
                     delete_due(&node, empty_ms);
                     show_members(&node, consensus);
                 }
+
                 report_quotas(&node, &mut over_quota);
                 if now_ms >= next_suspects_ms {
                     next_suspects_ms = now_ms + SUSPECTS_INTERVAL_MS;
@@ -81,8 +89,10 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
     }
 }
 
-/// Deletes container and TTL znodes that are due. While any will become due, it also writes the cluster clock to the log from
-/// time to time, because the next leader continues from the last write.
+/// Deletes container and TTL znodes that are due.
+///
+/// While anything is still waiting on the cluster clock, this also writes the clock to the log
+/// periodically, because the next leader resumes from the last written value.
 fn delete_due(node: &Node, container_empty_ms: u64) {
     let root = node.local();
     let cluster_ms = node.cluster_ms();
@@ -91,15 +101,17 @@ fn delete_due(node: &Node, container_empty_ms: u64) {
     for op in drained {
         propose_as_super(node, op);
     }
+
     let unwritten_ms = cluster_ms.saturating_sub(root.cluster_ms());
     let needs_clock = root.next_due_ms(container_empty_ms).is_some() || root.suspect_count() > 0;
     let is_behind = needs_clock && unwritten_ms >= CLOCK_UNWRITTEN_MS_MAX;
     if !paths.is_empty() || is_behind {
-        // Without paths, it only writes the clock, which every batch contains.
+        // With no paths, this only advances the clock, which every batch carries.
         propose(node, Op::Reap { paths });
     }
 }
 
+/// Updates `/zookeeper/config` if it no longer matches the membership.
 fn show_members(node: &Node, consensus: &Consensus) {
     let lines = lines(&consensus.status().members);
     if !node.local().shows_members(&lines) {
@@ -107,27 +119,38 @@ fn show_members(node: &Node, consensus: &Consensus) {
     }
 }
 
-/// Returns the lines of `/zookeeper/config` for these members, in ZooKeeper's form:
-/// `server.<id>=<host>:<port>:<port>:participant|observer;<client host>:<client port>`. Clients connect to these addresses, so
-/// there are no lines until the ZooKeeper port of every member is known.
+/// Renders the contents of `/zookeeper/config` in ZooKeeper's format, with one line per member:
+/// `server.<id>=<host>:<port>:<port>:participant|observer;<client host>:<client port>`.
+///
+/// Clients connect to these addresses, so the result is empty until every member's ZooKeeper port
+/// is known.
 fn lines(members: &[MemberStatus]) -> String {
-    let line = |status: &MemberStatus| {
-        let zk_addr = status.member.zk_addr.as_deref()?;
-        // ZooKeeper has a port for followers and one for elections, and its Java client refuses a line with two equal ports. Here
-        // one port serves both. The second is the HTTP port, which `reconfig` accepts too.
-        let (_, port) = status.member.http_addr.rsplit_once(':')?;
-        let role = if status.voter { "participant" } else { "observer" };
-        let (node, peer_addr) = (status.member.node, &status.member.peer_addr);
-        Some(format!("server.{node}={peer_addr}:{port}:{role};{zk_addr}\n"))
-    };
-    members.iter().map(line).collect::<Option<String>>().unwrap_or_default()
+    members.iter().map(zk_config_line).collect::<Option<String>>().unwrap_or_default()
 }
 
-fn report_quotas(node: &Node, known: &mut BTreeSet<ZnodePath>) {
+/// Renders one member's line of `/zookeeper/config`, or returns `None` if an address is missing.
+fn zk_config_line(status: &MemberStatus) -> Option<String> {
+    let zk_addr = status.member.zk_addr.as_deref()?;
+
+    // ZooKeeper has separate quorum and election ports, and its Java client rejects a line in which
+    // they are equal. roost uses one port for both, so the HTTP port stands in for the second.
+    // `reconfig` accepts this form too.
+    let (_, port) = status.member.http_addr.rsplit_once(':')?;
+
+    let role = if status.voter { "participant" } else { "observer" };
+    let node = status.member.node;
+    let peer_addr = &status.member.peer_addr;
+    Some(format!("server.{node}={peer_addr}:{port}:{role};{zk_addr}\n"))
+}
+
+/// Logs a warning when a subtree starts to exceed its quota. `reported` holds the paths that have
+/// already been logged.
+fn report_quotas(node: &Node, reported: &mut BTreeSet<ZnodePath>) {
     let root = node.local();
-    known.retain(|path| root.quota(path).is_some_and(Quota::is_exceeded));
+    reported.retain(|path| root.quota(path).is_some_and(Quota::is_exceeded));
+
     for (path, quota) in root.quotas().filter(|(_, quota)| quota.is_exceeded()) {
-        if known.insert(path.clone()) {
+        if reported.insert(path.clone()) {
             let Quota { znodes, bytes, limits } = quota;
             tracing::warn!(%path, znodes, bytes, ?limits, "the subtree exceeds its quota: delete znodes or raise the quota");
         }
@@ -150,11 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn all_members_are_told_in_the_form_that_clients_parse_or_none() {
+    fn zk_config_lists_all_members_or_none() {
         let known = [member(1, Some("a:2181"), true), member(2, Some("[::1]:2182"), false)];
         let expected = "server.1=h1:7000:8000:participant;a:2181\n\
                         server.2=h2:7000:8000:observer;[::1]:2182\n";
         assert_eq!(lines(&known), expected);
+
         let [first, second] = known;
         assert_eq!(lines(&[first, member(3, None, true), second]), "");
         assert_eq!(lines(&[]), "");

@@ -1,19 +1,22 @@
-//! The node: the handle that all interfaces use. It turns requests into log entries, and applied entries into answers and
-//! notifications. It knows neither the protocols of clients, nor openraft, nor sled.
+//! The node, which is the handle that every client protocol uses. It turns requests into log
+//! entries, and applied entries into responses and notifications. It depends neither on the client
+//! protocols nor on openraft or sled.
 //!
 //! ```text
 //! submit ─▶ Outbox (seq given) ─▶ forward ─▶ leader's batcher ─▶ Consensus ─▶ every node applies
 //!              ▲                                                                   │
-//!              └────────── answer, from this node's own apply ◀── Applier ◀────────┘
+//!              └──────── response, from this node's own apply ◀── Applier ◀────────┘
 //! ```
 //!
-//! Every queue is bounded. If the outbox, the waiting reads, the renewals or the subscriptions are full, the client gets `Busy`. If too many
-//! entries are in flight, the lanes of the leader fill, then the streams from other nodes are not read, and their outboxes fill. A
-//! subscriber that is too slow gets a reset.
+//! Every queue is bounded. A client gets `Busy` when the outbox, the queue of pending reads, the
+//! heartbeat queue or the subscription budget is full. Too many entries in flight cause
+//! backpressure: the leader's lanes fill up, the leader stops reading the streams from the other
+//! nodes, and their outboxes fill up in turn. A subscriber that falls too far behind gets a reset.
 //!
-//! A node has a common core (`apply`, `journal`, `writing`, `barrier`, `peers`, `tasks`, `time`) and six parts, each in a folder. Each part
-//! owns its state and its tasks, and uses only the core and the parts above it in the list `parts!`. `start`, `serve` and `housekeeping`
-//! connect all of them.
+//! A node consists of a shared core (`apply`, `journal`, `writing`, `barrier`, `peers`, `tasks`,
+//! `time`) and six parts, each in its own folder. A part owns its state and its tasks, and may use
+//! only the core and the parts listed before it in `parts!`. `start`, `serve` and `housekeeping`
+//! tie the parts together.
 
 mod access;
 mod apply;
@@ -62,7 +65,7 @@ use crate::tree::Tree;
 use crate::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Zxid};
 
 pub use crate::tree::PRINT_MARK;
-/// A request of a client, from any interface. The node sets its origin.
+/// A client request, from any protocol. The node fills in its origin.
 pub use crate::types::Txn as Request;
 pub use access::admit::reach_of;
 pub use access::anonymous_clients::{
@@ -98,6 +101,7 @@ pub use watching::followers::{Follower, Followers};
 pub use watching::recent::{Recent, Zxids};
 pub use watching::subscription::{Delivery, ResetReason, Subscription, WatchList};
 
+/// Defines a borrowed handle type for each part of the node, and a `Node` method that returns it.
 macro_rules! parts {
     ($($(#[$doc:meta])* $name:ident: $part:ident,)*) => {
         $(
@@ -120,56 +124,57 @@ macro_rules! parts {
 }
 
 parts! {
-    /// Who clients are, what they may do, and the record of what they did.
+    /// Authentication, authorization and auditing of clients.
     access: NodeAccess,
-    /// The members of the cluster, and whether this node is in contact with them.
+    /// Cluster membership, and this node's connectivity to the other members.
     cluster: NodeCluster,
-    /// What happens to registered instances: health checks, drains and overrides.
+    /// Health checks, drains and overrides for registered instances.
     instances: NodeInstances,
-    /// Opening, keeping and ending sessions.
+    /// Opening, renewing and closing sessions.
     sessions: NodeSessions,
-    /// Recent changes, and who follows them.
+    /// Recent changes and their subscribers.
     watching: NodeWatching,
-    /// What operators see of the node.
+    /// Metrics and diagnostics for operators.
     monitoring: NodeMonitoring,
 }
 
-/// How long a write or a linearizable read may wait for a leader and a majority.
+/// How long a write or a linearizable read waits for a leader and a quorum.
 pub const REQUEST_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The replicated result of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TxnResult {
-    /// The transaction.
+    /// The zxid assigned to the transaction.
     pub zxid: Zxid,
-    /// Its result.
+    /// The outcome of applying the transaction.
     pub result: Result<Reply, Failure>,
 }
 
-/// The name of a metric, and its value. `metrics` has the meaning.
+/// A metric's name and current value. The `metrics` module describes each metric.
 pub type Gauge = (&'static str, f64);
 
-/// How current the state for a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Consistency {
-    /// As new as any write that was acknowledged anywhere before the read began. Needs a majority.
+    /// Reflects every write that any node acknowledged before the read began. Requires a quorum.
     Linearizable,
-    /// This node's state, if it contains a given zxid.
+    /// Reads the local state once it has reached a given zxid.
     Sequential,
-    /// This node's state.
+    /// Reads the local state as it is, without waiting.
     Stale,
 }
 
-/// The state for a read, at one zxid. It never changes.
+/// An immutable snapshot of the state at one zxid, for serving a read.
 #[derive(Clone)]
 pub struct View {
-    /// The state.
+    /// The tree to read from.
     pub tree: Arc<Tree>,
-    /// For stale reads, the maximum age of the state, ms. `None` if this node has heard from no leader since its start.
+    /// For stale reads, an upper bound on the age of the state, in milliseconds. `None` if this
+    /// node has not heard from a leader since it started.
     pub age_ms: Option<u64>,
 }
 
-/// A running node. A clone is another handle to it.
+/// A handle to a running node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Node {
     inner: Arc<Inner>,
@@ -180,14 +185,14 @@ struct Inner {
     consensus: Consensus,
     peers: Arc<Peers>,
     barrier: Barrier,
-    /// From where the cluster's clock goes on.
+    /// The reference point from which the cluster clock advances.
     anchor: Mutex<time::Anchor>,
     wal: WalHandle,
     snapshots: Arc<Snapshots>,
     random: Mutex<StdRng>,
     stop: CancellationToken,
     tasks: TaskTracker,
-    /// The first task that has ended too early.
+    /// The name of the first essential task that exited while the node was still running.
     ended: OnceLock<&'static str>,
     access: AccessState,
     cluster: ClusterState,
@@ -195,6 +200,8 @@ struct Inner {
     sessions: SessionsState,
     watching: SubscriptionBudget,
     monitoring: MonitoringState,
+
+    /// Requests that a test has queued to be submitted just ahead of the next write.
     #[cfg(any(test, feature = "testing"))]
     rivals: Mutex<Vec<Request>>,
 }
@@ -205,22 +212,23 @@ impl Node {
         self.inner.applier.node
     }
 
-    /// Returns the id of this node's cluster, if it belongs to one.
+    /// Returns the id of this node's cluster, or `None` if the node has not joined one.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.inner.cluster.membership.cluster_id()
     }
 
-    /// Returns this node's current state. Never waits.
+    /// Returns this node's current tree without waiting.
     pub fn local(&self) -> Arc<Tree> {
         self.inner.applier.root()
     }
 
-    /// Returns the last log index in this node's state. Read it before [`Node::local`], which is then at least as new.
+    /// Returns the index of the last applied log entry. A subsequent call to [`Node::local`]
+    /// returns a tree that is at least that recent.
     pub fn applied(&self) -> Option<u64> {
         self.inner.applier.progress().borrow().index
     }
 
-    /// Returns a random number, from the node's one seeded source.
+    /// Returns a random number from the node's single seeded generator.
     pub fn random(&self) -> u64 {
         self.inner.random.lock().next_u64()
     }
@@ -231,27 +239,32 @@ impl Node {
         bytes
     }
 
-    /// Executes a write. Returns when it is committed and applied on this node. After `Busy` and `NoLeader`, nothing was done.
-    /// After `OutcomeUnknown`, it may still be done.
+    /// Submits a write, and waits until it has been committed and applied on this node.
+    ///
+    /// If it fails with `Busy` or `NoLeader`, the write was not executed. If it fails with
+    /// `OutcomeUnknown`, the write may still take effect.
     pub async fn submit(&self, mut request: Request) -> Result<TxnResult, Error> {
         self.admit_writes()?;
         self.access().admit((request.session, &request.authority), &request.op)?;
         if matches!(request.op, Op::Keys(_) | Op::Grant { .. }) {
             self.cluster().require(Feature::Keys).await?;
         }
+
         self.settle_key(&mut request)?;
         let _turn = self.sessions().turn_for(&request).await?;
         #[cfg(any(test, feature = "testing"))]
         self.let_rivals_go_first();
-        let (waiter, answer) = tokio::sync::oneshot::channel();
+
+        let (waiter, response) = tokio::sync::oneshot::channel();
         self.enqueue(&mut request, Waiter::Once(waiter))?;
-        match tokio::time::timeout(REQUEST_PATIENCE, answer).await {
-            Ok(Ok(answer)) => Ok(answer),
+        match tokio::time::timeout(REQUEST_PATIENCE, response).await {
+            Ok(Ok(result)) => Ok(result),
             Ok(Err(_)) | Err(_) => Err(Error::OutcomeUnknown),
         }
     }
 
-    /// Refuses writes that would only wait: before the cluster exists, while stopping, and on an isolated node.
+    /// Fails fast when a write could only time out: while the node is stopping, before the cluster
+    /// is initialized, or while the node is isolated.
     fn admit_writes(&self) -> Result<(), Error> {
         if self.inner.stop.is_cancelled() {
             return Err(Error::Stopping);
@@ -265,27 +278,33 @@ impl Node {
         Ok(())
     }
 
-    /// Adds a request to the outbox. After an error, the caller can try again.
+    /// Adds `request` to the outbox. On failure nothing is queued, so the caller may retry.
     fn enqueue(&self, request: &mut Request, waiter: Waiter) -> Result<(), Error> {
         let path_bytes = request.op.path_bytes();
         if path_bytes > PARENT_PATH_BYTES_MAX && !self.local().has(Feature::LongNames) {
-            // Members with the first version could not decode it.
-            let why = format!(
+            // Members at the initial feature level would be unable to decode the transaction.
+            let reason = format!(
                 "the path is {path_bytes} bytes long: the limit is {PARENT_PATH_BYTES_MAX} until every member runs roost \
                  0.2.0 or later"
             );
-            return Err(Error::Invalid { why, multi_index: None });
+            return Err(Error::Invalid { why: reason, multi_index: None });
         }
+
+        // The outbox assigns the real sequence number.
         let incarnation = self.inner.applier.incarnation;
         request.origin = Origin { node: self.id(), incarnation, seq: 0 };
         let encoded = outbox::encode(request)?;
+
         self.inner.applier.outbox.lock().push(encoded, waiter)?;
         self.inner.applier.outbox_grew.notify_one();
         Ok(())
     }
 
-    /// Returns a state to read from. The read waits until this node has applied `min_zxid`, except for `Stale`. Errors:
-    /// `NotInitialized` without a state, `NoLeader` or `Timeout` if it takes too long.
+    /// Returns a view of the state with the given `consistency`. Except for stale reads, waits
+    /// until this node has applied `min_zxid`.
+    ///
+    /// Fails with `NotInitialized` if the node belongs to no cluster, and with `NoLeader` or
+    /// `Timeout` if the node cannot provide a recent enough state in time.
     pub async fn read(&self, consistency: Consistency, min_zxid: Zxid) -> Result<View, Error> {
         if consistency == Consistency::Stale {
             return self.present();
@@ -296,16 +315,19 @@ impl Node {
         if consistency == Consistency::Linearizable && self.cluster().is_isolated() {
             return Err(Error::NoLeader);
         }
-        let reading = async {
+
+        let catch_up = async {
             let index = match consistency {
                 Consistency::Linearizable => Some(self.inner.barrier.read_index().await?),
                 _ => None,
             };
             let mut progress = self.inner.applier.progress();
-            let is_there = |now: &Progress| now.index >= index && now.zxid >= min_zxid;
-            progress.wait_for(is_there).await.map_err(|_| Error::Stopping)
+            let is_caught_up =
+                |applied: &Progress| applied.index >= index && applied.zxid >= min_zxid;
+            progress.wait_for(is_caught_up).await.map_err(|_| Error::Stopping)
         };
-        match tokio::time::timeout(REQUEST_PATIENCE, reading).await {
+
+        match tokio::time::timeout(REQUEST_PATIENCE, catch_up).await {
             Ok(Ok(())) => Ok(View { tree: self.local(), age_ms: None }),
             Ok(Err(err)) => Err(err),
             Err(_) if self.cluster().is_isolated() => Err(Error::NoLeader),
@@ -313,26 +335,30 @@ impl Node {
         }
     }
 
-    /// Returns this node's state, as [`Node::read`] does for `Stale`.
+    /// Returns a view of the local state without waiting, like [`Node::read`] with `Stale`.
     pub fn present(&self) -> Result<View, Error> {
         self.check_state()?;
         Ok(View { tree: self.local(), age_ms: self.inner.consensus.age_ms() })
     }
 
-    /// Checks that this node has a state. Otherwise it would answer with empty lists. Errors: `NotInitialized` and `NoLeader`.
+    /// Checks that this node has a state to serve, because reads would otherwise return misleading
+    /// empty lists. Fails with `NotInitialized` or `NoLeader`.
     fn check_state(&self) -> Result<(), Error> {
         if self.cluster_id().is_none() {
             return Err(Error::NotInitialized);
         }
-        self.applied().map(drop).ok_or(Error::NoLeader)
+        if self.applied().is_none() {
+            return Err(Error::NoLeader);
+        }
+        Ok(())
     }
 
-    /// Returns the leader and the term as this node knows them.
+    /// Returns the current leader and term, as known to this node.
     pub fn leadership(&self) -> Leadership {
         self.inner.consensus.present_leadership()
     }
 
-    /// Returns whether this node leads, as far as it knows.
+    /// Returns whether this node believes that it is the leader.
     pub fn is_leading(&self) -> bool {
         self.leadership().leader == Some(self.id())
     }
@@ -341,17 +367,19 @@ impl Node {
         &self.inner.consensus
     }
 
-    /// Checks that this node can serve clients: it belongs to a cluster, knows a leader and has its state. Error: the reason.
+    /// Checks that this node is ready to serve clients: it belongs to a cluster, knows the leader
+    /// and has caught up. Otherwise fails with the reason.
     pub fn readiness(&self) -> Result<(), String> {
         if self.cluster_id().is_none() {
             return Err(Error::NotInitialized.to_string());
         }
-        if let Some(why) = self.fatal() {
-            return Err(format!("this node cannot go on: {why}"));
+        if let Some(reason) = self.fatal() {
+            return Err(format!("this node cannot go on: {reason}"));
         }
         if self.leadership().leader.is_none() {
             return Err("this node knows no leader".into());
         }
+
         match self.inner.consensus.age_ms() {
             Some(age_ms) if age_ms <= self.cluster().lease_ms().max(5_000) => Ok(()),
             Some(age_ms) => Err(format!("this node's state is {age_ms} ms old")),
@@ -359,7 +387,8 @@ impl Node {
         }
     }
 
-    /// Checks that this node can serve stale reads: it is ready, or was until it lost contact to the majority. Error: the reason.
+    /// Checks that this node can serve stale reads: it is ready, or was ready until it lost contact
+    /// with the quorum. Otherwise fails with the reason.
     pub fn readiness_to_show(&self) -> Result<(), String> {
         let was_ready = self.inner.consensus.age_ms().is_some();
         match self.fatal().is_none() && was_ready && self.inner.cluster.participation.is_cut_off() {
@@ -368,16 +397,19 @@ impl Node {
         }
     }
 
-    /// Stops the node and waits for its tasks. Waiting writes end as `OutcomeUnknown`.
+    /// Stops the node and waits for its tasks to exit. Pending writes fail with `OutcomeUnknown`.
     pub async fn stop(&self) {
         self.inner.stop.cancel();
         self.inner.consensus.shutdown().await;
+
         let applier = &self.inner.applier;
         applier.inform(|subscribers| applier.outbox.lock().clear(&mut subscribers.channels));
+
         self.inner.tasks.close();
         self.inner.tasks.wait().await;
+
+        // Closing joins the writer threads, which would block the async runtime.
         let inner = self.inner.clone();
-        // Their threads finish their work. Waiting for them would block this thread.
         let closing = blocking::run(move || {
             inner.cluster.participation.acknowledged.save();
             inner.wal.close();

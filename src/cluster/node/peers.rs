@@ -1,4 +1,5 @@
-//! Connections to the other nodes for everything except consensus: one for each node, shared, and opened on demand.
+//! Connections to the other nodes for all traffic except consensus. There is one shared connection
+//! per node, opened on demand.
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
@@ -19,18 +20,19 @@ use crate::peer::{CallKind, IdentityCheck, Net, NodeIdentity, Peer, PeerError};
 use crate::raft::Consensus;
 use crate::types::{Error, NodeId, parse_address};
 
-/// The time limit for an answer of the leader.
+/// How long to wait for a response from the leader.
 const ASK_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Peers {
     net: Arc<dyn Net>,
     identity: NodeIdentity,
     stop: CancellationToken,
-    /// Set when consensus runs. It knows the addresses of the members.
+    /// Set once consensus has started. Used to look up the members' addresses.
     pub(super) consensus: OnceLock<Consensus>,
-    /// By node, with its address. If that changes, a new connection is opened.
+    /// The connection to each node, with the address it was opened for. It is replaced if the
+    /// address changes.
     peers: Mutex<BTreeMap<NodeId, (String, Peer)>>,
-    /// The hosts from which the other members have connected last.
+    /// The host from which each of the other members last connected.
     hosts: Mutex<BTreeMap<NodeId, String>>,
 }
 
@@ -46,36 +48,42 @@ impl Peers {
         }
     }
 
+    /// Records that `node` connected from the address `remote`.
     pub(super) fn note_caller(&self, node: NodeId, remote: &str) {
         let host = parse_address(remote).map_or_else(|| remote.to_owned(), |(host, _)| host);
         self.hosts.lock().insert(node, host);
     }
 
-    /// Returns whether a host is the machine of a member, as far as the member's own connections prove it.
+    /// Returns whether `host` is the machine that `node` runs on, judging by where that node's
+    /// connections come from.
     pub(super) async fn is_home(&self, node: NodeId, host: &str) -> bool {
-        let found = self.net.resolve(host).await;
+        let ips = self.net.resolve(host).await;
         if node == self.identity.node() {
-            // Only addresses of this machine can be bound.
-            return found.iter().any(|ip| UdpSocket::bind((*ip, 0)).is_ok());
+            // Binding succeeds only for an address of this machine.
+            return ips.iter().any(|ip| UdpSocket::bind((*ip, 0)).is_ok());
         }
+
         let known = self.hosts.lock().get(&node).cloned();
-        known.is_some_and(|known| known == host || found.iter().any(|ip| ip.to_string() == known))
+        known.is_some_and(|known| known == host || ips.iter().any(|ip| ip.to_string() == known))
     }
 
-    /// Returns whether two hosts are the same machine, as far as names and addresses tell.
-    pub(super) async fn is_same_host(&self, one: &str, other: &str) -> bool {
-        if one == other {
+    /// Returns whether two hosts have the same name or resolve to a common IP address.
+    pub(super) async fn is_same_host(&self, first: &str, second: &str) -> bool {
+        if first == second {
             return true;
         }
-        let (ones, others) = futures::join!(self.net.resolve(one), self.net.resolve(other));
-        ones.iter().any(|address| others.contains(address))
+        let (first_ips, second_ips) =
+            futures::join!(self.net.resolve(first), self.net.resolve(second));
+        first_ips.iter().any(|address| second_ips.contains(address))
     }
 
-    /// Opens a separate connection to a node at an address, perhaps with a check of the process that answers.
+    /// Opens a dedicated connection to `node` at `addr`. If given, `check` verifies the identity of
+    /// the remote process.
     pub(super) fn dial(&self, node: NodeId, addr: &str, check: Option<IdentityCheck>) -> Peer {
         Peer::new(self.net.clone(), self.identity.clone(), node, addr, check, &self.stop)
     }
 
+    /// Returns the shared connection to `node`. Fails if the node is not a member.
     pub(super) fn peer(&self, node: NodeId) -> Result<Peer, PeerError> {
         let member = self.consensus.get().and_then(|consensus| consensus.member(node));
         let addr = member
@@ -83,9 +91,10 @@ impl Peers {
                 PeerError::Unreachable(format!("node {node} is not a member of this cluster"))
             })?
             .peer_addr;
+
         let mut peers = self.peers.lock();
         match peers.get(&node) {
-            Some((known, peer)) if *known == addr => Ok(peer.clone()),
+            Some((cached_addr, peer)) if *cached_addr == addr => Ok(peer.clone()),
             _ => {
                 let peer = self.dial(node, &addr, None);
                 peers.insert(node, (addr, peer.clone()));
@@ -99,74 +108,82 @@ impl Peers {
         node: NodeId,
         kind: CallKind,
         payload: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, PeerError> {
-        self.peer(node)?.call(kind, payload, patience).await
+        self.peer(node)?.call(kind, payload, timeout).await
     }
 
+    /// Like `call`, but encodes the request and decodes the response.
     pub(super) async fn ask<A: DeserializeOwned>(
         &self,
         node: NodeId,
         kind: CallKind,
-        question: &(impl Serialize + Sync),
-        patience: Duration,
+        request: &(impl Serialize + Sync),
+        timeout: Duration,
     ) -> Result<A, PeerError> {
-        let answer = self.call(node, kind, codec::encode(question).into(), patience).await?;
-        codec::decode(&answer, PEER_PAYLOAD_BYTES_MAX).map_err(PeerError::Failed)
+        let response = self.call(node, kind, codec::encode(request).into(), timeout).await?;
+        codec::decode(&response, PEER_PAYLOAD_BYTES_MAX).map_err(PeerError::Failed)
     }
 }
 
 impl Node {
-    /// Asks the leader. If that is this node, `own` answers. Error: `NoLeader` if there is no answer.
+    /// Sends `request` to the leader, or calls `handle_locally` if this node is the leader. Fails
+    /// with `NoLeader` if there is no response.
     pub(super) async fn ask_leader<Q: Serialize + Sync, A: DeserializeOwned>(
         &self,
         kind: CallKind,
-        question: &Q,
-        own: fn(&Node, &Q) -> Option<A>,
+        request: &Q,
+        handle_locally: fn(&Node, &Q) -> Option<A>,
     ) -> Result<A, Error> {
         let leader = self.leadership().leader.ok_or(Error::NoLeader)?;
         if leader == self.id() {
-            return own(self, question).ok_or(Error::NoLeader);
+            return handle_locally(self, request).ok_or(Error::NoLeader);
         }
-        let asked = self.inner.peers.ask::<Option<A>>(leader, kind, question, ASK_PATIENCE);
-        asked.await.ok().flatten().ok_or(Error::NoLeader)
+
+        let response = self.inner.peers.ask::<Option<A>>(leader, kind, request, ASK_PATIENCE);
+        response.await.ok().flatten().ok_or(Error::NoLeader)
     }
 
-    /// Asks all other members at once. Returns the answers and this node's own, by node. `None` without an answer.
+    /// Sends `request` to all other members concurrently. Returns each member's response, sorted by
+    /// node id, with `local_response` for this node. The entry is `None` for a member that did not
+    /// respond.
     pub(super) async fn ask_members<T: DeserializeOwned>(
         &self,
         kind: CallKind,
-        question: &(impl Serialize + Sync),
-        patience: Duration,
-        mut own: Option<T>,
+        request: &(impl Serialize + Sync),
+        timeout: Duration,
+        mut local_response: Option<T>,
     ) -> Vec<(NodeId, Option<T>)> {
-        let answers = self.call_members(kind, codec::encode(question).into(), patience).await;
-        let read = |(id, answer): (NodeId, Option<Bytes>)| match answer {
-            Some(answer) => (id, codec::decode(&answer, PEER_PAYLOAD_BYTES_MAX).ok()),
-            None => (id, own.take_if(|_| id == self.id())),
+        let responses = self.call_members(kind, codec::encode(request).into(), timeout).await;
+        let decode = |(id, response): (NodeId, Option<Bytes>)| match response {
+            Some(response) => (id, codec::decode(&response, PEER_PAYLOAD_BYTES_MAX).ok()),
+            None => (id, local_response.take_if(|_| id == self.id())),
         };
-        answers.into_iter().map(read).collect()
+        responses.into_iter().map(decode).collect()
     }
 
-    /// Calls them. This node has no answer. Boxed, because the crates that ask would otherwise compile it again for each type of answer.
+    /// Calls all other members concurrently. The entry for this node is always `None`.
+    ///
+    /// The future is boxed so that calling crates do not compile it again for every response type.
     fn call_members(
         &self,
         kind: CallKind,
-        question: Bytes,
-        patience: Duration,
+        request: Bytes,
+        timeout: Duration,
     ) -> BoxFuture<'_, Vec<(NodeId, Option<Bytes>)>> {
         let members = self.inner.consensus.status().members.into_iter();
         let others = members.map(|status| status.member.node).filter(|id| *id != self.id());
         let calls = others.map(|id| {
-            let answer = self.inner.peers.call(id, kind, question.clone(), patience);
-            answer.map(move |answer| (id, answer.ok()))
+            let response = self.inner.peers.call(id, kind, request.clone(), timeout);
+            response.map(move |response| (id, response.ok()))
         });
         let calls = join_all(calls);
+
         async move {
-            let mut all = calls.await;
-            all.push((self.id(), None));
-            all.sort_unstable_by_key(|(id, _)| *id);
-            all
+            let mut responses = calls.await;
+            responses.push((self.id(), None));
+            responses.sort_unstable_by_key(|(id, _)| *id);
+            responses
         }
         .boxed()
     }

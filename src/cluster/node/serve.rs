@@ -1,4 +1,4 @@
-//! Answers the calls and streams of other nodes.
+//! Handles incoming calls and streams from other nodes.
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -20,13 +20,15 @@ use crate::peer::{CallKind, Handler, Hello, StreamReceiver, StreamSender};
 use crate::raft;
 use crate::types::SessionId;
 
+/// Routes each call or stream from a peer to the part of the node that handles it.
 pub(super) struct Dispatch {
     pub(super) node: Node,
     pub(super) batcher: mpsc::Sender<Chunk>,
 }
 
 impl Dispatch {
-    /// Returns the node if it belongs to the caller's cluster. The connection may be older than this node's membership.
+    /// Returns the node if it belongs to the caller's cluster. This is checked on every call,
+    /// because the connection may predate this node's membership.
     fn member(&self, caller: &Hello) -> Result<Node, String> {
         match self.node.cluster_id() {
             Some(own) if own == caller.cluster => Ok(self.node.clone()),
@@ -37,7 +39,8 @@ impl Dispatch {
         }
     }
 
-    /// Returns the node if it may also take part in consensus, and the caller too.
+    /// Like `require_member`, but also checks that both this node and the caller may take part in
+    /// consensus.
     fn voter(&self, caller: &Hello) -> Result<Node, String> {
         let node = self.member(caller)?;
         node.inner.monitoring.vitals.check_data()?;
@@ -47,25 +50,28 @@ impl Dispatch {
     }
 }
 
+/// Returns `node` unless it restarted too recently to know its anonymous clients.
 fn knowing_its_clients(node: Node) -> Result<Node, String> {
     node.access().check_clients_known().map(|()| node)
 }
 
-/// Answers a question that needs no waiting.
+/// Decodes the request, passes it to the synchronous `handler`, and returns the encoded response as
+/// a ready future.
 fn at_once<Q: DeserializeOwned, A: Serialize>(
     node: Result<Node, String>,
     payload: &[u8],
-    answer: impl FnOnce(&Node, Q) -> A,
+    handler: impl FnOnce(&Node, Q) -> A,
 ) -> BoxFuture<'static, Result<Bytes, String>> {
-    let answered = node.and_then(|node| {
-        let question = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
-        Ok(codec::encode(&answer(&node, question)).into())
+    let response = node.and_then(|node| {
+        let request = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
+        Ok(codec::encode(&handler(&node, request)).into())
     });
-    std::future::ready(answered).boxed()
+    std::future::ready(response).boxed()
 }
 
 impl Handler for Dispatch {
-    /// Admits nodes of the same cluster. A node without a cluster admits every node with the secret, but only to be invited.
+    /// Admits nodes of the same cluster. A node that has no cluster yet admits any node that knows
+    /// the secret, but only so that it can be invited to join.
     fn admit(&self, hello: &Hello) -> Result<(), String> {
         match self.node.cluster_id() {
             Some(own) if hello.cluster != own => Err(format!(
@@ -93,10 +99,11 @@ impl Handler for Dispatch {
         if !matches!(kind, CallKind::Join | CallKind::About) {
             self.node.inner.cluster.membership.note_member(caller);
         }
+
         match kind {
             CallKind::Append => match self.voter(caller) {
                 Ok(node) => node.consensus().serve_append(&payload),
-                Err(why) => std::future::ready(Err(why)).boxed(),
+                Err(reason) => std::future::ready(Err(reason)).boxed(),
             },
             CallKind::Vote | CallKind::PreVote | CallKind::TransferLeader => {
                 let voter = self.voter(caller);
@@ -104,7 +111,7 @@ impl Handler for Dispatch {
             }
             CallKind::ReadIndex => async move {
                 let index = member?.consensus().read_index().await;
-                let index = index.map_err(|refused| refused.to_string())?;
+                let index = index.map_err(|err| err.to_string())?;
                 Ok(Bytes::copy_from_slice(&index.to_le_bytes()))
             }
             .boxed(),
@@ -131,12 +138,12 @@ impl Handler for Dispatch {
                 node.watching().answer(&path, of_children)
             }),
             CallKind::Strangers => {
-                let knowing = member.and_then(knowing_its_clients);
-                at_once(knowing, &payload, |node, ()| node.access().anonymous_clients_here())
+                let checked = member.and_then(knowing_its_clients);
+                at_once(checked, &payload, |node, ()| node.access().anonymous_clients_here())
             }
             CallKind::Dependents => {
-                let knowing = member.and_then(knowing_its_clients);
-                at_once(knowing, &payload, |node, change| node.access().dependents_here(&change))
+                let checked = member.and_then(knowing_its_clients);
+                at_once(checked, &payload, |node, change| node.access().dependents_here(&change))
             }
             CallKind::Deletions => at_once(member, &payload, deletions::answer),
             CallKind::DetailedDeletions => {
@@ -149,7 +156,7 @@ impl Handler for Dispatch {
             CallKind::Status => async move { members::serve(&member?, &payload).await }.boxed(),
             CallKind::About => std::future::ready(level::serve_about(&self.node)).boxed(),
             CallKind::Facts => {
-                std::future::ready(member.and_then(|it| checkup::serve(&it))).boxed()
+                std::future::ready(member.and_then(|node| checkup::serve(&node))).boxed()
             }
             CallKind::Join => {
                 let membership = self.node.inner.cluster.membership.clone();
@@ -174,10 +181,12 @@ impl Handler for Dispatch {
         };
         let from = caller.from;
         let batcher = self.batcher.clone();
+
         async move {
             let outcome = match (member, kind) {
                 (Ok(_), CallKind::Submit) => {
-                    // Kept until the end, because dropping it would tell the other node that the lane is broken.
+                    // Keep the sender alive. Dropping it would signal to the other node that the
+                    // lane is broken.
                     let _open = sender;
                     forward::receive(batcher, receiver).await;
                     Ok(())
@@ -189,6 +198,7 @@ impl Handler for Dispatch {
                 (Ok(_), other) => Err(format!("{other:?} is a call, not a stream")),
                 (Err(why), _) => Err(why),
             };
+
             if let Err(why) = outcome {
                 tracing::warn!(from, ?kind, %why, "a stream from another node failed");
             }

@@ -49,27 +49,28 @@ use crate::tree::Tree;
 use crate::types::{NodeId, Requirement};
 use crate::watch::{Bounds, Pacer};
 
-/// The time after which a node tries again to write a snapshot, ms. Without room on the disk, an attempt costs nothing.
+/// The delay before a failed snapshot is retried, in milliseconds. Retrying is cheap while the disk
+/// is full.
 const SNAPSHOT_RETRY_MS: u64 = 10_000;
-/// The longest record beside the log that this module reads.
+/// The maximum size of the metadata records that this module decodes from the log store.
 const RECORD_BYTES_MAX: usize = 1024;
-/// Makes the mark of a start differ from the other random numbers of the node's seed.
+/// Mixed into the seed so that the start mark differs from the node's other random numbers.
 const MARK_SALT: u64 = 0x6d61_726b;
 
-/// The place of a node's log and snapshots: a directory, or memory in tests.
+/// Where a node keeps its log and snapshots: a directory, or memory in tests.
 pub trait Storage: Send + Sync {
-    /// Returns the directory, if there is one.
+    /// Returns the data directory, or `None` for in-memory storage.
     fn directory(&self) -> Option<&Path> {
         None
     }
 
-    /// Opens the files of the log.
+    /// Opens the log files.
     fn open_log(&self) -> io::Result<Arc<dyn Disk>>;
 
-    /// Opens the snapshots as [`SnapshotStore::open`] does.
+    /// Opens the snapshot store. See [`SnapshotStore::open`].
     fn open_snapshots(&self, current: Option<u64>) -> io::Result<SnapshotStore>;
 
-    /// Starts to write the log.
+    /// Starts the writer that takes ownership of `log`.
     fn start_writer(&self, log: Log, clock: storage::Clock) -> io::Result<WalHandle> {
         spawn_writer(log, clock)
     }
@@ -91,65 +92,67 @@ impl Storage for PathBuf {
 
 /// Everything that a node needs to start.
 pub struct NodeOptions {
-    /// Its id.
+    /// The node's id.
     pub node: NodeId,
-    /// The secret of its cluster.
+    /// The shared secret of the cluster.
     pub secret: peer::Secret,
-    /// Connects to other nodes.
+    /// Opens connections to other nodes.
     pub net: Arc<dyn Net>,
     /// Accepts connections from other nodes.
     pub acceptor: Box<dyn Acceptor>,
-    /// Its log and snapshots.
+    /// Where the log and snapshots are stored.
     pub storage: Arc<dyn Storage>,
-    /// Its clock.
+    /// The source of monotonic and wall-clock time.
     pub clock: Clock,
-    /// The seed of all randomness except the nonces of handshakes.
+    /// The seed for all randomness except handshake nonces.
     pub seed: u64,
-    /// The timing of consensus.
+    /// Raft timing parameters.
     pub raft: raft::Options,
-    /// The interval of housekeeping. Sessions end at most this much late.
+    /// The housekeeping interval. A session expires at most one tick late.
     pub tick: Duration,
-    /// The interval between checks for due container and TTL znodes, rounded up to the one of housekeeping.
+    /// The interval between checks for due container and TTL znodes, rounded up to a multiple of
+    /// `tick`.
     pub check_interval: Duration,
-    /// How long a container stays after it has lost its last child, ms.
+    /// How long a container znode survives after its last child is deleted, in milliseconds.
     pub container_empty_ms: u64,
-    /// Shortest and longest session timeout, ms.
+    /// The minimum and maximum session timeout, in milliseconds.
     pub timeouts_ms: (u32, u32),
-    /// The name and password that make a client `super`, if any.
+    /// The credentials that authenticate a client as `super`, if any.
     pub super_digest: Option<SuperDigest>,
-    /// The first administrator of a new cluster, if it has one from the beginning.
+    /// The administrator to create when a new cluster is initialized, if any.
     pub founder: Option<Founder>,
-    /// The minimum size of the log after which a snapshot is taken, bytes.
+    /// The minimum number of log bytes to apply between snapshots.
     pub snapshot_log_bytes: u64,
     /// Limits for subscriptions and watches.
     pub watch_bounds: Bounds,
-    /// Probes instances if a policy asks for it. `None` disables this.
+    /// Probes instances when a policy requires it. `None` disables probing.
     pub prober: Option<Arc<dyn Prober>>,
-    /// Tests the addresses of new members. `None` accepts them without a test.
+    /// Verifies the addresses of new members. With `None`, they are accepted unverified.
     pub servers: Option<Arc<dyn NodeFinder>>,
-    /// The file for the audit. `None` keeps it in memory only.
+    /// The audit log file. With `None`, the audit log is kept only in memory.
     pub audit: Option<AuditFile>,
-    /// Facts about the program around the node.
+    /// Information about the process that hosts the node.
     pub surroundings: Surroundings,
-    /// A fixed time between two deliveries to one subscriber, ms, for tests. `None` follows the load.
+    /// For tests: a fixed interval between deliveries to a subscriber, in milliseconds. With
+    /// `None`, the interval adapts to the load.
     pub window_ms: Option<u64>,
-    /// The initial state, for tests with other limits or much data.
+    /// The initial state. Tests use it to change limits or to preload data.
     pub tree: Tree,
-    /// Whether the node leaves the health of instances to others, for tests that note it themselves.
+    /// Disables this node's health tracking, for tests that write the health records themselves.
     pub ignores_health: bool,
 }
 
-/// Why a node did not start, or did not go on.
+/// The reason why a node failed to start or to keep running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartError {
-    /// The reason, as a sentence for operators.
+    /// A message for the operator.
     pub why: String,
-    /// Whether a further start would fail in the same way until the configuration is another one.
+    /// Whether every restart will fail in the same way until the configuration changes.
     pub is_final: bool,
 }
 
 impl StartError {
-    /// Returns the failure that each further start would repeat.
+    /// Creates an error that a restart cannot fix.
     pub fn finally(why: String) -> StartError {
         StartError { why, is_final: true }
     }
@@ -162,15 +165,17 @@ impl From<String> for StartError {
 }
 
 impl From<io::Error> for StartError {
-    fn from(why: io::Error) -> StartError {
-        StartError::from(why.to_string())
+    fn from(err: io::Error) -> StartError {
+        StartError::from(err.to_string())
     }
 }
 
 impl Node {
-    /// Starts a node. Returns when it has loaded its state and takes part in its cluster.
+    /// Starts a node. Resolves once the node has loaded its state and is participating in its
+    /// cluster.
     ///
-    /// Boxed, because an async function is compiled by each crate that awaits it, here with consensus and all tasks of a node.
+    /// The future is boxed because every crate that awaits an async function compiles it again, and
+    /// this one includes consensus and all of the node's tasks.
     pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError>> {
         Box::pin(Node::begin(options))
     }
@@ -179,44 +184,52 @@ impl Node {
         let (clock, tick, raft) = (options.clock, options.tick, options.raft);
         let started_ms = clock.now_ms();
         let mark = StdRng::seed_from_u64(options.seed ^ MARK_SALT).next_u64();
+
+        // Recover the stored state, and record this start on disk.
         let storage = options.storage.clone();
-        let (wal, snapshots, log, identity, acknowledged) =
-            open_storage(storage, (options.node, mark), clock.clone()).await?;
-        let present = identity.starts.present();
+        let OpenedStorage { wal, snapshots, log, identity, acknowledged } =
+            open_storage(storage, options.node, mark, clock.clone()).await?;
+        let current_start = identity.starts.present();
         let restarted_ms = (identity.cluster_id != 0).then_some(started_ms);
+
         let peer_identity =
             peer::NodeIdentity::new(options.node, identity.cluster_id, options.secret);
-        let peer_identity = peer_identity.with_start(present.mark);
+        let peer_identity = peer_identity.with_start(current_start.mark);
         let stop = CancellationToken::new();
         let peers = Arc::new(Peers::new(options.net, peer_identity.clone(), stop.clone()));
-        let file = options.audit.map(Writer::start).transpose()?;
+
+        let audit_writer = options.audit.map(Writer::start).transpose()?;
         let applier = Applier::new(
             options.node,
-            present.incarnation,
+            current_start.incarnation,
             clock.clone(),
-            Journal::new(peer_identity.clone(), file),
+            Journal::new(peer_identity.clone(), audit_writer),
             options.watch_bounds,
             Pacer::new(options.window_ms),
-            // A close that was lost with a leader is proposed again after a second.
+            // If a session close is lost in a leader change, it is proposed again after a second.
             ExpiryQueue::new(tick.as_millis() as u64, 1_000),
         );
+
+        // Start consensus, which replays the log into the state machine.
         let membership =
             Membership::new(identity, peer_identity.clone(), wal.clone(), clock.clone());
         let state_machine = StateMachine::new(snapshots.clone(), applier.clone(), options.tree);
         let dial = dial(&peers, &membership);
         let starting =
             Consensus::start(options.node, &raft, clock.clone(), log, state_machine, dial);
-        // Boxed, because it is large and would be copied on the stack again.
+        // Box the future, which is large and would otherwise be copied on the stack again.
         let starting = raft::seeded(options.seed, Box::pin(starting));
         let consensus = starting.await.map_err(|err| err.to_string())?;
-        // Before the other members have confirmed this node, it stands for no election.
+        // Do not campaign until the other members have confirmed this node.
         consensus.let_stand(false);
         drop(peers.consensus.set(consensus.clone()));
+
         let (batcher, chunks) = mpsc::channel(LANE_CHUNKS_MAX);
         let (barrier, readers) = Barrier::new();
         let participation = ParticipationState::new(acknowledged, clock.now_ms());
         let start_ms = clock.now_ms().saturating_sub(started_ms);
         let directory = options.storage.directory();
+
         let node = Node {
             inner: Arc::new(Inner {
                 applier,
@@ -240,9 +253,12 @@ impl Node {
                 rivals: Mutex::default(),
             }),
         };
+
+        // Start the background tasks.
         let dispatch = Arc::new(Dispatch { node: node.clone(), batcher: batcher.clone() });
         let serving = peer::serve(options.acceptor, peer_identity, dispatch, stop);
-        // It ends by itself, after all connections and what they have begun.
+        // The server is not cancelled from outside: it exits once all connections and their
+        // requests have finished.
         node.inner.tasks.spawn(node.essential("the server for other nodes", serving));
         node.spawn_essential("the batcher", batcher::run(node.clone(), chunks));
         node.spawn_essential(
@@ -256,21 +272,24 @@ impl Node {
         node.spawn_essential("the task that expires sessions", housekeeping);
         let snapshots = snapshot_when_due(node.clone(), options.snapshot_log_bytes, tick);
         node.spawn_essential("the task that triggers snapshots", snapshots);
+
         node.instances().start(options.ignores_health);
         node.sessions().start(tick);
         node.watching().start();
         node.monitoring().start();
-        // The node takes part once the other members confirm that it is one of them.
-        if let Err(why) = node.cluster().start(tick).await {
+
+        // The node participates only after the other members have confirmed its membership.
+        if let Err(reason) = node.cluster().start(tick).await {
             node.stop().await;
-            return Err(StartError::finally(why));
+            return Err(StartError::finally(reason));
         }
         node.accompany(deletions::recollect(node.clone()));
         Ok(node)
     }
 }
 
-/// Returns how consensus reaches the other members: only the process counts that this node knows as the member.
+/// Returns the dialer that consensus uses to reach other members. It accepts only the process that
+/// this node knows to be the member.
 fn dial(peers: &Arc<Peers>, membership: &Arc<Membership>) -> Dial {
     let (peers, membership) = (peers.clone(), membership.clone());
     Arc::new(move |node, addr| {
@@ -279,54 +298,74 @@ fn dial(peers: &Arc<Peers>, membership: &Arc<Membership>) -> Dial {
     })
 }
 
-type Opened = (WalHandle, Arc<Snapshots>, LogStore, Identity, Acknowledged);
+/// Everything that `open_storage` opens or recovers.
+struct OpenedStorage {
+    wal: WalHandle,
+    snapshots: Arc<Snapshots>,
+    log: LogStore,
+    identity: Identity,
+    acknowledged: Acknowledged,
+}
 
-/// Opens the store, and makes the new start with this mark durable before anything else happens.
+/// Opens the storage, and durably records this start, identified by `mark`, before anything else is
+/// written.
 async fn open_storage(
     storage: Arc<dyn Storage>,
-    (node, mark): (NodeId, u64),
+    node: NodeId,
+    mark: u64,
     clock: Clock,
-) -> Result<Opened, StartError> {
+) -> Result<OpenedStorage, StartError> {
     let opening = blocking::run(move || {
         let (mut log, recovered) = Log::open(storage.open_log()?)?;
         if let Some(needed) = recovered.records.get(&LogRecord::Requirement) {
-            // The error names the version to run.
+            // Decoding fails if the data needs a newer release, and the error names that release.
             codec::decode::<Requirement>(needed, RECORD_BYTES_MAX)
-                .map_err(|why| format!("the data directory of node {node}: {why}"))?;
+                .map_err(|reason| format!("the data directory of node {node}: {reason}"))?;
         }
+
         let identity = recovered.records.get(&LogRecord::Identity).map(|identity| &identity[..]);
         let identity = Identity::next(node, mark, identity).map_err(StartError::finally)?;
-        // Before the first commit, because that copies a file of the log, and a disk may be full of unfinished snapshots.
+
+        // Open the snapshot store before the first commit. The commit copies a log file, and
+        // unfinished snapshots may be filling the disk.
         let snapshot = recovered.snapshot()?;
         let store = storage.open_snapshots(snapshot.as_ref().map(|pointer| pointer.generation))?;
         log.write_now(vec![Write::Put(LogRecord::Identity, identity.encode().into())])?;
+
         let file = storage.directory().map(|dir| dir.join(ACKNOWLEDGED));
         let acknowledged = Acknowledged::open(file);
         let log_clock = clock.clone();
         let wal = storage.start_writer(log, Box::new(move || log_clock.now_micros()))?;
         let log = LogStore::new(wal.clone(), &recovered)?;
         let snapshots = Snapshots::open(store, wal.clone(), snapshot, clock)?;
-        Ok((wal, snapshots, log, identity, acknowledged))
+        Ok(OpenedStorage { wal, snapshots, log, identity, acknowledged })
     });
+
     opening.await.map_err(|err| format!("cannot open the store: {err}"))?
 }
 
-/// Takes a snapshot after enough of the log was applied: at least `log_bytes_min`, or the size of the state if that is greater,
-/// so that the cost of snapshots remains a constant share of the cost of writes. Nodes use slightly different limits, so that
-/// they do not all write snapshots at the same time. One that has failed is tried again after [`SNAPSHOT_RETRY_MS`].
+/// Triggers a snapshot whenever enough of the log has been applied.
+///
+/// The threshold is `log_bytes_min` or the size of the state, whichever is greater, so that
+/// snapshots remain a constant fraction of the cost of writes. It varies slightly by node id, so
+/// that the nodes do not all snapshot simultaneously. A failed snapshot is retried after
+/// [`SNAPSHOT_RETRY_MS`].
 async fn snapshot_when_due(node: Node, log_bytes_min: u64, interval: Duration) {
     let Inner { applier, consensus, snapshots, .. } = &*node.inner;
-    let (mut mark, mut tried_ms) = (0, 0);
+    let (mut applied_at_snapshot, mut last_attempt_ms) = (0, 0);
+
     loop {
         tokio::time::sleep(interval).await;
+
         let applied = applier.counters.log_bytes.load(Ordering::Relaxed);
-        let due = log_bytes_min.max(applier.root().data_bytes());
-        let due = due + due / 8 * (applier.node % 4);
+        let threshold = log_bytes_min.max(applier.root().data_bytes());
+        let threshold = threshold + threshold / 8 * (applier.node % 4);
+
         let now_ms = applier.clock.now_ms();
         let is_retry =
-            snapshots.stats().failure.is_some() && now_ms - tried_ms >= SNAPSHOT_RETRY_MS;
-        if applied - mark >= due || is_retry {
-            (mark, tried_ms) = (applied, now_ms);
+            snapshots.stats().failure.is_some() && now_ms - last_attempt_ms >= SNAPSHOT_RETRY_MS;
+        if applied - applied_at_snapshot >= threshold || is_retry {
+            (applied_at_snapshot, last_attempt_ms) = (applied, now_ms);
             if consensus.snapshot().await.is_err() {
                 return;
             }

@@ -1,4 +1,4 @@
-//! The tasks of a node. All of them end when it stops.
+//! Spawning of the node's background tasks, all of which exit when the node stops.
 
 use std::panic::AssertUnwindSafe;
 
@@ -8,7 +8,8 @@ use super::Node;
 use crate::threads::{BoxedTask, boxed};
 
 impl Node {
-    /// Returns work that the node cannot do without. If it ends before the node stops, [`Node::fatal`] names it.
+    /// Wraps a task that the node cannot run without. If the task exits before the node stops,
+    /// [`Node::fatal`] reports its `name`.
     pub(super) fn essential(
         &self,
         name: &'static str,
@@ -16,16 +17,16 @@ impl Node {
     ) -> BoxedTask {
         let node = self.clone();
         boxed(async move {
-            // It may have panicked.
+            // Treat a panic like any other early exit.
             drop(AssertUnwindSafe(work).catch_unwind().await);
             if !node.inner.stop.is_cancelled() {
-                // Only the first one counts, because others may end as a result.
+                // Keep only the first name, because other tasks may exit as a consequence.
                 let _ = node.inner.ended.set(name);
             }
         })
     }
 
-    /// Starts such work, which ends when the node stops.
+    /// Spawns an essential task that is cancelled when the node stops.
     pub(super) fn spawn_essential(
         &self,
         name: &'static str,
@@ -34,8 +35,8 @@ impl Node {
         self.accompany(self.essential(name, work));
     }
 
-    /// Starts a task that ends when the node stops. A task that goes on would keep the store open, and the next start would have to write
-    /// it again.
+    /// Spawns a task that is cancelled when the node stops. A task that outlived the node would
+    /// keep the store open, and the next start would have to rewrite it.
     pub fn accompany(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.accompany_boxed(boxed(task));
     }
@@ -53,16 +54,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_essential_task_that_ends_is_named_unless_the_node_stops() {
+    async fn essential_task_exit_is_reported_unless_node_is_stopping() {
         for (is_stopped, panics) in [(false, false), (false, true), (true, false)] {
             let node = Node::in_memory().await;
             if is_stopped {
                 node.inner.stop.cancel();
             }
+
             node.spawn_essential("the work", async move { assert!(!panics, "as it has to") });
             while !is_stopped && node.inner.ended.get().is_none() {
                 tokio::task::yield_now().await;
             }
+
             node.stop().await;
             assert_eq!(node.inner.ended.get().is_some(), !is_stopped, "{panics}");
         }

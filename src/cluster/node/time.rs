@@ -1,13 +1,14 @@
-//! The node's clock, and the cluster's clock as the leader continues it.
+//! The node's local clock, and the cluster clock that the leader advances.
 //!
-//! Every batch carries the cluster's clock. It continues from the applied state at the pace of the leader's monotonic clock, so
-//! it never goes back, and a wall clock that jumps does not affect it. It decides when TTL znodes and empty containers are
-//! deleted.
+//! Every batch carries the cluster time. The leader advances it from the last applied value at the
+//! rate of its own monotonic clock, so it never goes backwards and is unaffected by wall-clock
+//! jumps. The cluster clock determines when TTL znodes and empty containers are deleted.
 
 use super::Node;
 use crate::types::TxnTime;
 
-/// The point from which the cluster clock continues.
+/// A pair of readings of the cluster clock and the local monotonic clock, from which the cluster
+/// time is extrapolated during `term`.
 #[derive(Default)]
 pub(super) struct Anchor {
     term: u64,
@@ -16,17 +17,17 @@ pub(super) struct Anchor {
 }
 
 impl Node {
-    /// Returns the wall clock, ms since 1970, for people to read.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch. For display only.
     pub fn wall_ms(&self) -> u64 {
         self.inner.applier.clock.wall_ms()
     }
 
-    /// Returns the present time of the cluster clock, ms.
+    /// Returns the current cluster time, in milliseconds.
     pub fn cluster_ms(&self) -> u64 {
         self.batch_time().cluster_ms
     }
 
-    /// Returns the time to put into a batch now.
+    /// Returns the timestamp for a batch proposed now.
     pub(super) fn batch_time(&self) -> TxnTime {
         let (now_ms, applied_ms) = (self.now_ms(), self.local().cluster_ms());
         let term = self.leadership().term;
@@ -38,15 +39,17 @@ impl Node {
         self.inner.applier.clock.now_ms()
     }
 
-    /// Returns a monotonic time in µs, for measuring.
+    /// Returns the monotonic time in microseconds, for measuring durations.
     pub fn now_micros(&self) -> u64 {
         self.inner.applier.clock.now_micros()
     }
 }
 
 impl Anchor {
-    /// Returns the cluster clock at this time of the node's clock. At the beginning of a term, entries of earlier ones may not be
-    /// applied yet. The clock follows them.
+    /// Returns the cluster time at the local time `now_ms`.
+    ///
+    /// The anchor is reset in a new term, and whenever `applied_ms` is ahead of it. The latter
+    /// happens early in a term, while entries from previous terms are still being applied.
     fn go_on(&mut self, term: u64, applied_ms: u64, now_ms: u64) -> u64 {
         let cluster_ms = self.cluster_ms + now_ms.saturating_sub(self.now_ms);
         if self.term == term && cluster_ms >= applied_ms {
@@ -62,7 +65,7 @@ mod tests {
     use super::Anchor;
 
     #[test]
-    fn the_clock_goes_on_from_what_is_applied_also_when_that_comes_late() {
+    fn clock_resumes_from_applied_time_even_if_applied_late() {
         let mut anchor = Anchor::default();
         assert_eq!(anchor.go_on(1, 5_000, 70), 5_000);
         assert_eq!(anchor.go_on(1, 5_000, 90), 5_020);

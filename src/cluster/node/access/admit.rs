@@ -1,6 +1,8 @@
-//! Checks of a request against policies, whichever protocol it came through: writes before they reach the log, subscriptions
-//! before they start. Invalid policies are refused here too. A node uses the policies of its own state, so a new policy takes
-//! effect on a node once that node has applied it.
+//! Admission control: checks requests from every protocol against the policies.
+//!
+//! Writes are checked before they reach the log, and subscriptions before they start. Writes of
+//! invalid policies are rejected here too. Each node uses the policies in its local state, so a new
+//! policy takes effect on a node once that node has applied it.
 
 use std::sync::atomic::Ordering;
 
@@ -16,7 +18,7 @@ use crate::tree::{Lifetime, Tree, is_health_note};
 use crate::types::{AclId, Error, Op, SessionId};
 use crate::watch::{WatchKind, WatchMode};
 
-/// Returns which changes a subscriber of this kind gets.
+/// Returns the scope of the changes that a subscription of the given `kind` receives.
 pub fn reach_of(kind: WatchKind) -> Reach {
     match kind {
         WatchKind::Data => Reach::Znode,
@@ -26,6 +28,7 @@ pub fn reach_of(kind: WatchKind) -> Reach {
     }
 }
 
+/// Returns the scope of the changes that a ZooKeeper watch with the given `mode` receives.
 pub(crate) fn reach_of_watch(mode: WatchMode) -> Reach {
     match mode {
         WatchMode::Data => Reach::Znode,
@@ -35,19 +38,23 @@ pub(crate) fn reach_of_watch(mode: WatchMode) -> Reach {
 }
 
 impl NodeAccess<'_> {
-    /// Checks an op against the policies, and records a denial in the audit. Errors: `Invalid` and `Forbidden`.
-    pub(crate) fn admit(self, who: Actor<'_>, op: &Op) -> Result<(), Error> {
-        self.permit(who.0, who.1, op)?;
+    /// Checks `op` against the permissions and policies, and records any denial in the audit log.
+    /// Fails with `Invalid` or `Forbidden`.
+    pub(crate) fn admit(self, actor: Actor<'_>, op: &Op) -> Result<(), Error> {
+        let (session, authority) = actor;
+        self.permit(session, authority, op)?;
+
         let root = self.node.local();
         check_each(&root, op, |op, multi_index| {
-            let Some((path, denial)) = denial_of(&root, who.1, op, multi_index)? else {
+            let Some((path, denial)) = denial_of(&root, authority, op, multi_index)? else {
                 return Ok(());
             };
-            self.deny(&root, who, ("write", &path), denial, multi_index)
+            self.deny(&root, actor, ("write", &path), denial, multi_index)
         })
     }
 
-    /// Checks a subscription against the policies, and records a denial. Error: `Forbidden`.
+    /// Checks a subscription against the policies, and records any denial in the audit log. Fails
+    /// with `Forbidden`.
     pub fn admit_subscription(
         self,
         session: SessionId,
@@ -57,18 +64,28 @@ impl NodeAccess<'_> {
     ) -> Result<(), Error> {
         let root = self.node.local();
         let denial = |path: &str| policy::following_denial(root.policies(), path, reach, authority);
-        // What consumers that use Curator see has the same restrictions as the providers.
-        let own = root.own_path(path, self.node.inner.cluster.membership.shows_to_curator());
-        let Some(denial) = denial(path).or_else(|| denial(&own?)) else { return Ok(()) };
+
+        // The view presented to Curator consumers is subject to the same restrictions as the
+        // providers behind it.
+        let own_path = root.own_path(path, self.node.inner.cluster.membership.shows_to_curator());
+        let Some(denial) = denial(path).or_else(|| denial(&own_path?)) else { return Ok(()) };
         self.deny(&root, (session, authority), ("subscribe", path), denial, None)
     }
 
-    pub(crate) fn note_observed(self, session: SessionId, did: Did<'_>, policy: &str, why: String) {
-        let observed = Denial { rule: policy.to_owned(), why, is_enforced: false };
-        drop(self.deny(&self.node.local(), (session, &[]), did, observed, None));
+    /// Records a request that `policy` would have denied if it were enforced.
+    pub(crate) fn note_observed(
+        self,
+        session: SessionId,
+        action: Did<'_>,
+        policy: &str,
+        reason: String,
+    ) {
+        let observed = Denial { rule: policy.to_owned(), why: reason, is_enforced: false };
+        drop(self.deny(&self.node.local(), (session, &[]), action, observed, None));
     }
 
-    /// Counts what a policy denies, or would deny in `observe` mode, and records it in the audit and the log. Error: it is enforced.
+    /// Records a denial in the metrics, the audit log and the log. Fails with `Forbidden` if the
+    /// policy is enforced, and succeeds if it is in `observe` mode.
     fn deny(
         self,
         root: &Tree,
@@ -79,6 +96,7 @@ impl NodeAccess<'_> {
     ) -> Result<(), Error> {
         let (applier, now_ms) = (&self.node.inner.applier, self.node.wall_ms());
         applier.journal.denied((root.zxid(), now_ms), who, (op, path), &denial);
+
         let Denial { rule, why, is_enforced } = denial;
         let (counter, what) = match is_enforced {
             true => (&applier.counters.denied, "a policy denied the request"),
@@ -88,18 +106,21 @@ impl NodeAccess<'_> {
         };
         counter.fetch_add(1, Ordering::Relaxed);
         tracing::info!(op, rule, path, who = ?names(who.1), why, "{what}");
+
         if !is_enforced {
             return Ok(());
         }
+
         let name = rule.split('/').next().unwrap_or_default();
-        let author = root.policies().get(Kind::Admission, name).map_or("", |it| &it.set_by);
+        let author = root.policies().get(Kind::Admission, name).map_or("", |policy| &policy.set_by);
         let cause = format!("the admission policy {name} of {author}: {why}");
         self.node.inner.access.refusals.note(address_of(who.1), &cause, now_ms);
         Err(Error::Forbidden { rule, why, multi_index })
     }
 }
 
-/// Calls `check` for an op, for each op of a multi with its index, or for each single key of a transaction.
+/// Calls `check` on a single op, on each op of a multi along with its index, or on each single-key
+/// op of an etcd transaction.
 pub(super) fn check_each(
     root: &Tree,
     op: &Op,
@@ -108,12 +129,14 @@ pub(super) fn check_each(
     if let Op::Keys(txn) = op {
         return Parts::of(root, txn).ops.iter().try_for_each(|op| check(op, None));
     }
+
     let is_multi = matches!(op, Op::Multi(_));
     let mut parts = op.parts().iter().zip(0..);
-    parts.try_for_each(|(op, at)| check(op, is_multi.then_some(at)))
+    parts.try_for_each(|(op, index)| check(op, is_multi.then_some(index)))
 }
 
-/// Returns the path of a write and why a policy denies it, if one does. Error: the write is invalid under any policy.
+/// Returns the path and the denial if a policy denies `op`. Fails if the write is invalid
+/// regardless of any policy.
 fn denial_of(
     root: &Tree,
     authority: &[AclId],
@@ -123,7 +146,8 @@ fn denial_of(
     let (path, data, is_ephemeral, is_ttl) = match op {
         Op::Create { parent, name, data, mode, .. } => {
             let parent = if parent.is_root() { "" } else { parent.as_str() };
-            // The number is not known yet, and patterns do not depend on it. It must not look like a port.
+            // The sequence number is not known yet, and patterns do not depend on it, so use a
+            // placeholder that cannot be mistaken for a port.
             let number = if mode.is_sequential() { "0000000001" } else { "" };
             let path = format!("{parent}/{name}{number}");
             (path, data, mode.is_ephemeral(), mode.ttl_ms().is_some())
@@ -136,12 +160,15 @@ fn denial_of(
         }
         _ => return Ok(None),
     };
+
+    // Only the registry itself may write system znodes.
     let invalid = |why: &str| Err(Error::Invalid { why: why.to_owned(), multi_index });
     let is_super = is_super(authority);
     let is_below = |root: &str| path.strip_prefix(root).is_some_and(|rest| rest.starts_with('/'));
-    let is_note = [DRAINS, SUSPECTS, LOSSES].into_iter().any(is_below) || is_health_note(&path);
-    if is_note && !is_super {
-        // The leader applies the effects of a note regardless of access control lists.
+    let is_system_znode =
+        [DRAINS, SUSPECTS, LOSSES].into_iter().any(is_below) || is_health_note(&path);
+    if is_system_znode && !is_super {
+        // The leader acts on these znodes without checking any ACL.
         return invalid(
             "path: only the registry itself writes here. To drain an instance, use POST /v1/drain",
         );
@@ -149,9 +176,11 @@ fn denial_of(
     if access::is_own(&path) && !is_super {
         return invalid("path: only the registry itself writes here: use `roost access`");
     }
+
     let data = data.as_deref();
     policy::check_write(&path, data, is_ttl)
-        .map_err(|wrong| Error::Invalid { why: wrong.to_string(), multi_index })?;
+        .map_err(|err| Error::Invalid { why: err.to_string(), multi_index })?;
+
     let proposed = Proposed { path: &path, data, is_ephemeral, authority };
     Ok(policy::denial(root.policies(), &proposed).map(|denial| (path, denial)))
 }

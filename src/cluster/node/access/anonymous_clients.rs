@@ -1,8 +1,11 @@
-//! Lists the clients on all nodes that have not logged in. Operators need the list before they require logins. Before they revoke a grant or
-//! change a user, they need the clients that depend on it.
+//! Lists the unauthenticated clients of all nodes.
 //!
-//! Some clients have no permanent connection. With a session, they speak within its timeout, and without one they ask again within
-//! [`POLL_MS_MAX`]. A node that has run for a shorter time does not know all its clients, and says so.
+//! Operators need this list before they make authentication mandatory. Likewise, before they revoke
+//! a grant or change a user, they need to know which clients depend on it.
+//!
+//! Some clients have no persistent connection. Those with a session send a request within the
+//! session timeout, and the others poll within [`POLL_MS_MAX`]. A node that has been up for less
+//! time than that cannot know all of its clients yet, and reports this.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -19,19 +22,23 @@ use crate::peer::CallKind;
 use crate::tree::Tree;
 use crate::types::{AclId, NodeId, SessionId, ZnodePath};
 
+/// How long to wait for each member's response.
 const ASK_PATIENCE: Duration = Duration::from_secs(2);
 
-/// The longest time after which a client without a session asks again, ms. Most ask every 10 to 60 s.
+/// The longest expected polling interval of a client without a session, in milliseconds. Most poll
+/// every 10 to 60 s.
 const POLL_MS_MAX: u64 = 90_000;
 
-/// How often clients that have left are removed to make room, ms.
+/// The minimum interval between sweeps that evict inactive clients from a full table, in
+/// milliseconds.
 const SWEEP_MS: u64 = 10_000;
 
-/// The clients without a permanent connection.
+/// Tracks the clients that have no persistent connection.
 #[derive(Default)]
 pub(crate) struct AnonymousClients {
     known: Mutex<KnownClients>,
-    /// When the node has started, ms, if it already had a cluster and so perhaps clients.
+    /// When the node started, in milliseconds. Set only if it already belonged to a cluster, and so
+    /// may have had clients.
     restarted_ms: Option<u64>,
 }
 
@@ -43,17 +50,21 @@ impl AnonymousClients {
 
 #[derive(Default)]
 struct KnownClients {
-    /// The identities of the clients of sessions, as of their latest requests. Ended sessions are removed when there are too many.
+    /// The identities used by each session's latest request. Closed sessions are removed once too
+    /// many have accumulated.
     sessions: HashMap<SessionId, Arc<[AclId]>>,
-    /// Clients that need no session.
+    /// Clients that read without a session, keyed by their identities.
     readers: HashMap<Arc<[AclId]>, ReadingClient>,
+
+    /// When inactive readers were last evicted.
     swept_ms: u64,
 }
 
 #[derive(Default)]
 struct ReadingClient {
+    /// The number of streams that the client has open.
     streams: usize,
-    /// Until when it has to ask again, ms, if it asks at intervals.
+    /// For a polling client, the time by which it must poll again to count as active.
     asks_until_ms: u64,
 }
 
@@ -63,7 +74,7 @@ impl ReadingClient {
     }
 }
 
-/// A stream that a client reads. It counts until this is dropped.
+/// A guard that counts a client as active while it reads a stream.
 pub struct ClientStream {
     node: Node,
     authority: Arc<[AclId]>,
@@ -82,31 +93,33 @@ impl Drop for ClientStream {
     }
 }
 
-/// A client that has not logged in.
+/// A client that has not authenticated, or that a proposed access change would affect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AnonymousClient {
-    /// Its session; [`SessionId::NONE`] if it only reads.
+    /// The client's session, or [`SessionId::NONE`] if it only reads.
     pub session: SessionId,
-    /// Its IP address.
+    /// The client's IP address.
     pub address: String,
-    /// Its user, if it has logged in after all.
+    /// The user name, if the client is authenticated and is listed because of a proposed change.
     pub user: Option<String>,
-    /// Its registrations and other ephemeral znodes.
+    /// The paths of the client's registrations and other ephemeral znodes.
     pub ephemerals: Vec<String>,
-    /// Whether it would lose them, or everything that it reads, if logins were required with the current permissions.
+    /// Whether the client would lose its ephemeral znodes, or all read access, if authentication
+    /// were required under the current grants.
     pub is_at_risk: bool,
 }
 
-/// A change of a user or grant that an operator considers.
+/// A proposed change to a user or a grant.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AccessChange {
-    /// The znode of the user or grant.
+    /// The path of the user's or grant's znode.
     pub path: String,
-    /// What it would say; `None` if it would be deleted.
+    /// The new contents of the znode, or `None` to delete it.
     pub data: Option<Vec<u8>>,
 }
 
-/// Returns the permissions after a change, as if logins were required.
+/// Returns the access rules that would apply after `change`, assuming that authentication is
+/// required.
 fn after(change: Option<&AccessChange>, root: &Tree) -> Access {
     let access = root.access().with(LOGINS, Some(br#"{"required":true}"#), root.zxid());
     match change {
@@ -115,48 +128,51 @@ fn after(change: Option<&AccessChange>, root: &Tree) -> Access {
     }
 }
 
-/// Returns whether a client loses something that it uses: its login, a registration, or what it may read if it registers nothing. Without
-/// `before`, everybody could do everything.
+/// Returns whether a client would lose something that it uses: its credentials, a registration or,
+/// if it registers nothing, read access. `before` is `None` if everything was permitted until now.
 fn is_harmed<'a>(
     root: &Tree,
     before: Option<&Access>,
     after: &Access,
-    who: &[AclId],
+    authority: &[AclId],
     ephemerals: impl Iterator<Item = &'a ZnodePath>,
 ) -> bool {
     let may_register =
-        |access: &Access, path: &str| access.rule(who, path, Right::Register).is_some();
+        |access: &Access, path: &str| access.rule(authority, path, Right::Register).is_some();
     let loses = |path: &ZnodePath| {
         before.is_none_or(|before| may_register(before, path.as_str()))
             && !may_register(after, path.as_str())
     };
+
     let mut ephemerals = ephemerals.peekable();
     match before {
-        Some(before) if before.knows(who) && !after.knows(who) => true,
+        Some(before) if before.knows(authority) && !after.knows(authority) => true,
         _ if ephemerals.peek().is_some() => ephemerals.any(loses),
-        Some(before) => before.grants_of(who).any(|(_, grant)| {
-            // Nobody reads what does not exist.
+        Some(before) => before.grants_of(authority).any(|(_, grant)| {
+            // A grant for a path that does not exist cannot be in use.
             let is_used = root.get(&grant.pattern.prefix).is_some();
-            is_used && !after.covers(who, &grant.pattern, Right::Read)
+            is_used && !after.covers(authority, &grant.pattern, Right::Read)
         }),
-        None => after.grants_of(who).next().is_none(),
+        None => after.grants_of(authority).next().is_none(),
     }
 }
 
-/// The session, the address and the name of a client that would lose something by a change.
+/// The session, address and user name of a client that a change would affect.
 pub(crate) type Dependent = (SessionId, String, String);
 
-/// All known clients without a login, and others that would lose something.
+/// The anonymous clients of the whole cluster, and the authenticated clients that a change would
+/// affect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllAnonymousClients {
-    /// By session.
+    /// The clients, ordered by session.
     pub all: Vec<AnonymousClient>,
-    /// Whether a node has more than [`CLIENTS_NOTED_MAX`].
+    /// Whether the list is truncated because a node has more than [`CLIENTS_NOTED_MAX`] clients.
     pub more: bool,
-    /// Nodes that do not answer, or do not know all their clients yet.
+    /// Nodes that did not respond, or that do not know all of their clients yet.
     pub unknown: Vec<NodeId>,
 }
 
+/// One node's anonymous clients: those with a session, and the addresses of those without.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct NodeAnswer {
     all: Vec<(SessionId, String)>,
@@ -165,12 +181,14 @@ pub(crate) struct NodeAnswer {
 }
 
 impl NodeAccess<'_> {
-    /// Notes who has sent a sign of life of a session, for clients without a permanent connection.
+    /// Records the identities behind a session heartbeat, for clients without a persistent
+    /// connection.
     pub fn note_client(self, session: SessionId, authority: &[AclId]) {
         let mut known = self.node.inner.access.anonymous_clients.known.lock();
         if known.sessions.get(&session).is_some_and(|known| **known == *authority) {
             return;
         }
+
         let root = self.node.local();
         if known.sessions.len() > root.session_count() + CLIENTS_NOTED_MAX {
             known.sessions.retain(|session, _| root.session(*session).is_some());
@@ -178,7 +196,7 @@ impl NodeAccess<'_> {
         known.sessions.insert(session, Arc::from(authority));
     }
 
-    /// Notes that a client reads a stream.
+    /// Records that a client is reading a stream, until the returned guard is dropped.
     pub fn note_stream(self, authority: &[AclId]) -> ClientStream {
         let authority: Arc<[AclId]> = Arc::from(authority);
         let mut known = self.node.inner.access.anonymous_clients.known.lock();
@@ -186,38 +204,46 @@ impl NodeAccess<'_> {
         ClientStream { node: self.node.clone(), authority }
     }
 
-    /// Notes a request of a client that asks at intervals.
+    /// Records a request from a polling client.
     pub fn note_poll(self, authority: &[AclId]) {
         let now_ms = self.node.now_ms();
-        let asks_until_ms = now_ms + POLL_MS_MAX;
+        let poll_deadline_ms = now_ms + POLL_MS_MAX;
+
         let mut known = self.node.inner.access.anonymous_clients.known.lock();
         if let Some(reader) = known.readers.get_mut(authority) {
-            reader.asks_until_ms = asks_until_ms;
+            reader.asks_until_ms = poll_deadline_ms;
             return;
         }
+
         let is_full = known.readers.len() > CLIENTS_NOTED_MAX;
         if is_full && now_ms >= known.swept_ms + SWEEP_MS {
             known.swept_ms = now_ms;
             known.readers.retain(|_, reader| reader.is_there(now_ms));
         }
         if known.readers.len() <= CLIENTS_NOTED_MAX {
-            known.readers.insert(Arc::from(authority), ReadingClient { streams: 0, asks_until_ms });
+            known.readers.insert(
+                Arc::from(authority),
+                ReadingClient { streams: 0, asks_until_ms: poll_deadline_ms },
+            );
         }
     }
 
-    /// Returns the time after which a node has heard from all its clients, ms.
+    /// Returns how long a node must run before it has heard from all of its clients, in
+    /// milliseconds.
     pub fn silence_ms_max(self) -> u64 {
         let root = self.node.local();
         let timeouts_ms = root.sessions().map(|(_, session)| u64::from(session.timeout_ms()));
         timeouts_ms.max().unwrap_or(0).max(POLL_MS_MAX)
     }
 
-    /// Checks that this node has heard from all its clients since its start. Error: not yet.
+    /// Fails if this node has not been up long enough to have heard from all of its clients.
     pub(crate) fn check_clients_known(self) -> Result<(), String> {
-        // Without a session, nothing is registered, and nobody can lose anything. A new cluster need not wait.
+        // Without sessions nothing is registered, so no client can lose anything. A new cluster
+        // therefore need not wait.
         let is_used = self.node.local().session_count() > 0;
         let restarted_ms = self.node.inner.access.anonymous_clients.restarted_ms;
         let restarted_ms = restarted_ms.filter(|_| is_used);
+
         let is_early = |ms: u64| self.node.now_ms() < ms + self.silence_ms_max();
         match restarted_ms.is_some_and(is_early) {
             true => {
@@ -227,15 +253,19 @@ impl NodeAccess<'_> {
         }
     }
 
-    /// Asks all members for clients without a login, and for others that would lose something by a change. Whether one without a login is at
-    /// risk depends on the grants after the change, if there is one. Cost: a call to each member, or two.
+    /// Collects the anonymous clients from all members, along with the authenticated clients that
+    /// `change` would affect.
+    ///
+    /// If there is a `change`, the grants after it determine whether an anonymous client is at
+    /// risk. Costs one call per member, or two with a `change`.
     pub async fn anonymous_clients(self, change: Option<&AccessChange>) -> AllAnonymousClients {
         let (mut found, mut has_more, mut unknown) = (Vec::new(), false, BTreeSet::new());
         let knows_all = self.check_clients_known().is_ok();
-        let own = knows_all.then(|| self.anonymous_clients_here());
-        let asked = self.node.ask_members(CallKind::Strangers, &(), ASK_PATIENCE, own);
-        for (id, answer) in asked.await {
-            let Some(NodeAnswer { all, readers, more }) = answer else {
+
+        let local = knows_all.then(|| self.anonymous_clients_here());
+        let responses = self.node.ask_members(CallKind::Strangers, &(), ASK_PATIENCE, local);
+        for (id, response) in responses.await {
+            let Some(NodeAnswer { all, readers, more }) = response else {
                 unknown.insert(id);
                 continue;
             };
@@ -243,11 +273,13 @@ impl NodeAccess<'_> {
             found.extend(all.into_iter().map(|(session, address)| (session, address, None)));
             found.extend(readers.into_iter().map(|address| (SessionId::NONE, address, None)));
         }
+
         if let Some(change) = change {
-            let own = knows_all.then(|| self.dependents_here(change));
-            let asked = self.node.ask_members(CallKind::Dependents, change, ASK_PATIENCE, own);
-            for (id, answer) in asked.await {
-                let Some(clients) = answer else {
+            let local = knows_all.then(|| self.dependents_here(change));
+            let responses =
+                self.node.ask_members(CallKind::Dependents, change, ASK_PATIENCE, local);
+            for (id, response) in responses.await {
+                let Some(clients) = response else {
                     unknown.insert(id);
                     continue;
                 };
@@ -257,6 +289,7 @@ impl NodeAccess<'_> {
                     .extend(clients.map(|(session, address, user)| (session, address, Some(user))));
             }
         }
+
         let root = self.node.local();
         let (before, after) = (after(None, &root), after(change, &root));
         let before = change.map(|_| &before);
@@ -266,61 +299,71 @@ impl NodeAccess<'_> {
         AllAnonymousClients { all, more: has_more, unknown: unknown.into_iter().collect() }
     }
 
-    /// Returns the clients of this node, by session. Those without one only read.
+    /// Returns this node's clients, sorted by session. Read-only clients have `SessionId::NONE`.
     fn clients_here(self, root: &Tree) -> Vec<(SessionId, Arc<[AclId]>)> {
         let now_ms = self.node.now_ms();
-        let mut all: Vec<(SessionId, Arc<[AclId]>)> = {
+        let mut clients: Vec<(SessionId, Arc<[AclId]>)> = {
             let known = self.node.inner.access.anonymous_clients.known.lock();
             let readers = known.readers.iter().filter(|(_, reader)| reader.is_there(now_ms));
-            let readers = readers.map(|(who, _)| (SessionId::NONE, who.clone()));
-            let sessions = known.sessions.iter().map(|(session, who)| (*session, who.clone()));
+            let readers = readers.map(|(authority, _)| (SessionId::NONE, authority.clone()));
+            let sessions =
+                known.sessions.iter().map(|(session, authority)| (*session, authority.clone()));
             readers.chain(sessions).collect()
         };
-        all.extend(self.node.inner.applier.subscribers.lock().channels.clients());
-        all.retain(|(session, _)| session.is_none() || root.session(*session).is_some());
-        // If there are too many to name, each question gets the same ones.
-        all.sort_unstable();
-        all
+
+        clients.extend(self.node.inner.applier.subscribers.lock().channels.clients());
+        clients.retain(|(session, _)| session.is_none() || root.session(*session).is_some());
+
+        // Sort, so that a truncated list contains the same clients every time.
+        clients.sort_unstable();
+        clients
     }
 
+    /// Returns this node's authenticated clients that `change` would affect.
     pub(crate) fn dependents_here(self, change: &AccessChange) -> Vec<Dependent> {
         let root = self.node.local();
         let (before, after) = (after(None, &root), after(Some(change), &root));
-        let clients = self.clients_here(&root).into_iter().filter(|(session, who)| {
+
+        let clients = self.clients_here(&root).into_iter().filter(|(session, authority)| {
             let ephemerals = root.ephemerals(*session);
-            before.knows(who) && is_harmed(&root, Some(&before), &after, who, ephemerals)
+            before.knows(authority)
+                && is_harmed(&root, Some(&before), &after, authority, ephemerals)
         });
-        let dependent = |(session, who): (SessionId, Arc<[AclId]>)| {
-            (session, address_of(&who).to_owned(), called(&who))
+
+        let dependent = |(session, authority): (SessionId, Arc<[AclId]>)| {
+            (session, address_of(&authority).to_owned(), called(&authority))
         };
         clients.map(dependent).take(CLIENTS_NOTED_MAX).collect()
     }
 
+    /// Returns this node's unauthenticated clients.
     pub(crate) fn anonymous_clients_here(self) -> NodeAnswer {
         let root = self.node.local();
         let (mut all, mut readers) = (Vec::new(), BTreeSet::new());
-        for (session, who) in self.clients_here(&root) {
-            if root.access().knows(&who) {
+        for (session, authority) in self.clients_here(&root) {
+            if root.access().knows(&authority) {
                 continue;
             }
-            let address = address_of(&who).to_owned();
+            let address = address_of(&authority).to_owned();
             if session.is_none() {
                 readers.insert(address);
             } else {
                 all.push((session, address));
             }
         }
-        // Further ones are not noted.
-        let noted = self.node.inner.access.anonymous_clients.known.lock().readers.len();
-        let more = all.len().max(noted) > CLIENTS_NOTED_MAX;
+
+        // Once the table of readers is full, further readers are not tracked at all.
+        let tracked = self.node.inner.access.anonymous_clients.known.lock().readers.len();
+        let more = all.len().max(tracked) > CLIENTS_NOTED_MAX;
         all.truncate(CLIENTS_NOTED_MAX);
         let readers = readers.into_iter().take(CLIENTS_NOTED_MAX).collect();
         NodeAnswer { all, readers, more }
     }
 }
 
-/// Returns these clients, each with its session, its address and its user, once each: a session may have moved between nodes, and most
-/// programs with a session also read.
+/// Deduplicates the `found` clients (session, address and user) and builds the final list.
+/// Duplicates occur because a session can move between nodes, and because most clients with a
+/// session also read without it.
 fn listed(
     root: &Tree,
     found: Vec<(SessionId, String, Option<String>)>,
@@ -334,8 +377,9 @@ fn listed(
             sessions.insert(session, (address, user));
         }
     }
+
     let known: BTreeSet<_> = sessions.values().cloned().collect();
-    let readers = readers.difference(&known).map(|who| (SessionId::NONE, who.clone()));
+    let readers = readers.difference(&known).map(|client| (SessionId::NONE, client.clone()));
     let all = sessions.into_iter().chain(readers);
     let clients = all.map(|(session, (address, user))| {
         let ephemerals = root.ephemerals(session).map(ToString::to_string).collect();
@@ -350,12 +394,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_list_without_all_readers_says_so() {
+    async fn truncated_list_is_flagged() {
         let node = Node::in_memory().await;
-        let reader = |at: usize| node.access().note_stream(&[AclId::new("ip", &at.to_string())]);
+        let reader =
+            |index: usize| node.access().note_stream(&[AclId::new("ip", &index.to_string())]);
         let mut readers: Vec<_> = (0..=CLIENTS_NOTED_MAX).map(reader).collect();
         assert!(node.access().anonymous_clients_here().more);
         assert!(node.access().clients_here(&node.local()).is_sorted(), "the same are left out");
+
         readers.pop();
         assert!(!node.access().anonymous_clients_here().more);
         node.stop().await;

@@ -1,7 +1,9 @@
-//! The first administrator of a new cluster.
+//! Bootstrapping of the first administrator of a new cluster.
 //!
-//! A new cluster is open until somebody requires logins. If the configuration names an administrator, there is no such time. Only this user
-//! can create the cluster. The leader's first write creates the user and requires logins, and until then nobody can write anything else.
+//! Normally, a new cluster is open until an operator requires authentication. Configuring an
+//! administrator closes that window: only this user can create the cluster, the leader's first
+//! write creates the user and requires authentication, and all other writes are rejected until
+//! then.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,12 +21,12 @@ use crate::node::{Node, NodeAccess};
 use crate::tree::Tree;
 use crate::types::{CreateMode, Data, Error, Feature, Op, ZnodePath, opaque};
 
-/// How long the first election may take, and the creation of the user.
+/// How long to wait for the first election and the creation of the administrator.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Znodes of a new state.
+/// The number of znodes in a fresh tree.
 static BUILT_IN: LazyLock<usize> = LazyLock::new(|| Tree::new().znode_count());
 
-/// The first administrator, with the slow hash of the password. As text: `NAME:HASH`.
+/// The name and Argon2id password hash of the first administrator. The string form is `NAME:HASH`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Founder {
     name: String,
@@ -57,11 +59,12 @@ impl FromStr for Founder {
 }
 
 impl Founder {
-    /// Returns the administrator with this name and password.
+    /// Creates an administrator with the given `name`, hashing `password`.
     pub fn new(name: &str, password: &str) -> Founder {
         Founder { name: name.to_owned(), hash: hash_password(password) }
     }
 
+    /// Returns the multi that creates the user, grants it full access and requires authentication.
     fn op(&self, tree: &Tree, wall_ms: u64) -> Option<Op> {
         let Founder { name, hash } = self;
         let records = [
@@ -75,13 +78,15 @@ impl Founder {
             ),
             (access::LOGINS.to_owned(), json!({ "required": true })),
         ];
+
         let mut ops: Vec<Op> = Vec::new();
         for (path, mut fields) in records {
             fields["set_by"] = Value::from("the configuration of the nodes");
             fields["set_at_ms"] = Value::from(wall_ms);
             let path = ZnodePath::parse(&path).ok()?;
             let data = Some(Data::new(fields.to_string().as_bytes()));
-            // Several records have the same missing parents.
+
+            // Several records share the same missing parents, which must be created only once.
             let missing = tree.create_ops(&path, data, CreateMode::Persistent);
             ops.extend(missing.into_iter().filter(|op| !ops.contains(op)).collect::<Vec<_>>());
         }
@@ -89,10 +94,11 @@ impl Founder {
     }
 }
 
+/// Tracks whether the configured administrator still has to be created.
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
     founder: Option<Founder>,
-    /// Whether the cluster has a state, so that the administrator of the configuration no longer matters.
+    /// Set once the tree has content, after which the configured administrator is ignored.
     is_over: AtomicBool,
 }
 
@@ -101,7 +107,8 @@ impl Founding {
         Founding { is_over: AtomicBool::new(founder.is_none()), founder }
     }
 
-    /// Returns the administrator while the cluster does not exist or has no state.
+    /// Returns the configured administrator as long as the cluster does not exist or its tree is
+    /// empty.
     fn awaited(&self, tree: &Tree) -> Option<&Founder> {
         if self.is_over.load(Relaxed) {
             return None;
@@ -113,6 +120,7 @@ impl Founding {
         self.founder.as_ref()
     }
 
+    /// Returns the password hash of `name` if that is the pending administrator.
     pub(super) fn hash_of(&self, tree: &Tree, name: &str) -> Option<String> {
         let founder = self.awaited(tree).filter(|founder| founder.name == name)?;
         Some(founder.hash.clone())
@@ -120,18 +128,22 @@ impl Founding {
 }
 
 impl<'a> NodeAccess<'a> {
-    /// Returns the only user of this node until the leader has created it in the state. `None` if the configuration names nobody.
+    /// Returns the name of the configured administrator, who is this node's only user until the
+    /// leader has written it to the tree. Returns `None` after that, or if no administrator is
+    /// configured.
     pub fn founder(self) -> Option<&'a str> {
         let founding = &self.node.inner.access.founding;
         founding.awaited(&self.node.local()).map(|founder| founder.name.as_str())
     }
 
-    /// Waits a while until a new cluster has a leader, which has created the first administrator. Error: that leader does not create it.
+    /// Waits, up to a timeout, until a new cluster has a leader and the first administrator exists.
+    /// Fails if the administrator is still missing by then.
     pub async fn begun(self) -> Result<(), Error> {
         let has_begun = || self.node.leadership().leader.is_some() && self.founder().is_none();
         let mut progress = self.node.inner.applier.progress();
         let waiting = progress.wait_for(|_| has_begun());
         let waited = tokio::time::timeout(PATIENCE, waiting).await;
+
         match waited.is_ok_and(|outcome| outcome.is_ok()) || self.founder().is_none() {
             true => Ok(()),
             false => Err(Error::Timeout(
@@ -141,7 +153,7 @@ impl<'a> NodeAccess<'a> {
     }
 }
 
-/// As the leader of a new cluster, creates the administrator.
+/// Proposes the creation of the first administrator if it is still pending. Runs on the leader.
 pub(crate) fn go_on(node: &Node) {
     let root = node.local();
     let Some(founder) = node.inner.access.founding.awaited(&root) else { return };
@@ -157,17 +169,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_administrator_survives_the_configuration() {
+    fn founder_round_trips_through_its_string_form() {
         let founder = Founder::new("admin", "a password");
         assert_eq!(founder.to_string().parse(), Ok(founder));
-        for wrong in [
+
+        for invalid in [
             "",
             "admin",
             "admin:",
             "admin:secret",
             "a/b:$argon2id$v=19$m=8,t=1,p=1$AAAAAAAAAAA$AAAAAAAAAAAAAAAA",
         ] {
-            assert!(wrong.parse::<Founder>().is_err(), "{wrong}");
+            assert!(invalid.parse::<Founder>().is_err(), "{invalid}");
         }
     }
 }

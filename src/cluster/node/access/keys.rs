@@ -2,12 +2,14 @@ use crate::access::Right;
 use crate::tree::{Lifetime, Tree};
 use crate::types::{CreateMode, KEYS, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath};
 
-/// The parts of a transaction, with those of inner ones, whatever its conditions decide.
+/// Everything that an etcd transaction may access, including both branches and any nested
+/// transactions.
 #[derive(Default)]
 pub(super) struct Parts {
-    /// What it does to single keys, as ops with the same effect.
+    /// Accesses to single keys, expressed as equivalent znode ops.
     pub(super) ops: Vec<Op>,
-    /// The paths that contain its other ranges, each with the permission for all of it.
+    /// Accesses to key ranges: the path that contains each range, and the permission required on
+    /// that whole subtree.
     pub(super) ranges: Vec<(String, Right)>,
 }
 
@@ -19,28 +21,33 @@ impl Parts {
     }
 
     fn add(&mut self, root: &Tree, txn: &KeyTxn) {
-        txn.conditions.iter().for_each(|condition| self.add_read(&condition.range));
+        for condition in &txn.conditions {
+            self.add_read(&condition.range);
+        }
+
         for request in txn.then.iter().chain(&txn.otherwise) {
             match request {
                 KeyRequest::Range(query) => self.add_read(&query.range),
                 KeyRequest::Txn(inner) => self.add(root, inner),
                 KeyRequest::Put { key, value, lease, wants_former } => {
-                    // The tree refuses a key that is too long.
+                    // The tree will reject a key that is too long.
                     let Ok(path) = ZnodePath::of_key(key) else { continue };
-                    let present = root.get(path.as_str());
-                    let data = value.clone().or_else(|| present?.data().cloned());
-                    let is_lasting =
-                        present.is_some_and(|it| !matches!(it.lifetime(), Lifetime::Ephemeral(_)));
+                    let existing = root.get(path.as_str());
+                    let data = value.clone().or_else(|| existing?.data().cloned());
+                    let is_persistent = existing
+                        .is_some_and(|znode| !matches!(znode.lifetime(), Lifetime::Ephemeral(_)));
+
                     if *wants_former {
                         self.ops.push(Op::Check { path: path.clone(), version: None });
                     }
                     self.ops.push(match lease {
-                        Some(SessionId::NONE) if !is_lasting => {
+                        Some(SessionId::NONE) if !is_persistent => {
                             root.create_op(&path, data, CreateMode::Persistent)
                         }
-                        // To put a lasting key on a lease needs the same permission as any change of it. To keep the lease of a
-                        // key that has ended needs no other permission than before.
-                        _ if !is_lasting && (lease.is_some() || present.is_none()) => {
+                        // Attaching a persistent key to a lease counts as an ordinary update (the
+                        // last arm). Keeping the lease of a key that has already expired requires
+                        // the same permission as it did before the key expired.
+                        _ if !is_persistent && (lease.is_some() || existing.is_none()) => {
                             root.create_op(&path, data, CreateMode::Ephemeral)
                         }
                         _ => Op::SetData { path, data, version: None },
@@ -67,11 +74,13 @@ impl Parts {
     }
 }
 
+/// Returns the path of the key if `range` selects exactly one key.
 fn single(range: &KeyRange) -> Option<ZnodePath> {
     range.top().ok().filter(|_| range.end.is_empty())
 }
 
-/// No key is below a path that is too long, so the permission for all keys is enough there.
+/// Returns the path whose subtree contains `range`. If that path would be too long, no key can
+/// exist under it, so the root of all keys is good enough.
 fn top(range: &KeyRange) -> String {
     range.top().map_or_else(|_| KEYS.to_owned(), |path| path.to_string())
 }
@@ -83,7 +92,7 @@ mod tests {
     use crate::types::{Data, KeyQuery};
 
     #[test]
-    fn a_transaction_needs_what_the_same_changes_of_znodes_need() {
+    fn transaction_maps_to_equivalent_znode_ops() {
         let mut tree = Tree::new().with_all_features();
         put(&mut tree, SessionId::NONE, "/etcd/=lasting", "1");
         let data = |text: &str| Data::new(text.as_bytes());
@@ -94,10 +103,12 @@ mod tests {
             lease,
             wants_former: false,
         };
+
         let lease = SessionId(7);
         let grant = Op::Grant { lease, timeout_ms: 2_000, password: [1; 16] };
         apply(&mut tree, SessionId::NONE, grant);
         apply(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::of(put("leased", Some(lease)))));
+
         let needs = |request| {
             let Parts { ops, ranges } = Parts::of(&tree, &KeyTxn::of(request));
             let names = ops.into_iter().map(|op| match op {
@@ -110,13 +121,15 @@ mod tests {
             let ranges = ranges.into_iter().map(|(top, right)| format!("{right} below {top}"));
             names.chain(ranges).collect::<Vec<_>>()
         };
+
         assert_eq!(needs(put("new", Some(lease))), ["Ephemeral"]);
         assert_eq!(needs(put("new", Some(SessionId::NONE))), ["Persistent"]);
         assert_eq!(needs(put("lasting", Some(lease))), ["set /etcd/=lasting"]);
         assert_eq!(needs(put("leased", Some(SessionId::NONE))), ["Persistent"]);
         assert_eq!(needs(put("leased", None)), ["set /etcd/=leased"]);
-        // It has ended with its lease.
+        // This key has expired along with its lease.
         assert_eq!(needs(put("ended", None)), ["Ephemeral"]);
+
         let read = KeyRequest::Range(KeyQuery::new(range("a/", "a0")));
         assert_eq!(needs(KeyRequest::Txn(KeyTxn::of(read))), ["read below /etcd/a"]);
         let delete = |range| KeyRequest::Delete { range, wants_former: true };

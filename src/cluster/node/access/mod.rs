@@ -1,13 +1,13 @@
-//! Who a client is, and what it may do.
+//! Authentication and authorization of clients.
 //!
 //! | file | task |
 //! |---|---|
 //! | `login` | verifies passwords and tokens |
-//! | `founder` | the first administrator, whom the configuration of a new cluster names |
-//! | `permit` | which permission an op or a subscription needs |
+//! | `founder` | creates the first administrator of a new cluster from the configuration |
+//! | `permit` | decides which permission an op or a subscription requires |
 //! | `admit` | checks a request against permissions and policies before it reaches the log |
-//! | `keys` | what both see of a transaction of an etcd client |
-//! | `anonymous_clients`, `refusals` | clients without a login, and clients that were refused lately |
+//! | `keys` | breaks an etcd transaction into parts that `permit` and `admit` can check |
+//! | `anonymous_clients`, `refusals` | track unauthenticated and recently rejected clients |
 
 pub(crate) mod admit;
 pub(crate) mod anonymous_clients;
@@ -20,12 +20,12 @@ pub(crate) mod refusals;
 use crate::identity::SuperDigest;
 use crate::types::{AclId, SessionId};
 
-/// The session of a client, and its proved identities.
+/// A client's session and its authenticated identities.
 pub(super) type Actor<'a> = (SessionId, &'a [AclId]);
-/// The op in the audit, and the path.
+/// An operation, as named in the audit log, and the path it applies to.
 pub(super) type Did<'a> = (&'static str, &'a str);
 
-/// What this part of a node owns. It has no tasks.
+/// The state of the node's access control. This part runs no background tasks.
 #[derive(Default)]
 pub(super) struct AccessState {
     anonymous_clients: anonymous_clients::AnonymousClients,

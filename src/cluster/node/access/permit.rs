@@ -1,3 +1,5 @@
+//! Authorization: decides which permission an op or a subscription requires, and checks it.
+
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
@@ -13,7 +15,7 @@ use crate::traffic::{Drain, Effect, tombstone_scope};
 use crate::tree::{Lifetime, Tree};
 use crate::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath};
 
-/// Znodes that providers write beside their registrations, in any namespace.
+/// Metadata znodes that providers write alongside their registrations, in any namespace.
 static BESIDE_REGISTRATIONS: LazyLock<[Pattern; 3]> = LazyLock::new(|| {
     ["/services/*/metadata/*", "/dubbo/metadata/**", "/dubbo/mapping/**"]
         .map(|text| Pattern::parse(text).expect("the pattern is valid"))
@@ -21,31 +23,37 @@ static BESIDE_REGISTRATIONS: LazyLock<[Pattern; 3]> = LazyLock::new(|| {
 
 fn is_beside_registrations(path: &str) -> bool {
     let in_namespace =
-        path.strip_prefix("/ns/").and_then(|rest| rest.find('/').map(|at| &rest[at..]));
+        path.strip_prefix("/ns/").and_then(|rest| rest.find('/').map(|index| &rest[index..]));
     let path = in_namespace.unwrap_or(path);
     BESIDE_REGISTRATIONS.iter().any(|pattern| pattern.matches(path))
 }
 
+/// The op of a request that is reported as lacking a permission.
 struct Refused {
     path: String,
     right: Right,
+
+    /// The op's index within a multi.
     index: Option<u32>,
-    /// Whether it only creates a parent.
+    /// Whether the op merely creates a parent znode.
     is_parent: bool,
 }
 
 impl Refused {
-    /// Returns whether the parent is for what has this path. What is below `/roost` may concern any path.
+    /// Returns whether this parent is being created for the sake of `path`. A parent under `/roost`
+    /// may relate to any path.
     fn leads_to(&self, path: &str) -> bool {
         let rest = path.strip_prefix(&self.path);
         rest.is_some_and(|rest| rest.starts_with('/')) || self.path.starts_with("/roost/")
     }
 }
 
+/// Returns whether `op` creates a znode that only serves as a parent.
 fn is_parent(op: &Op) -> bool {
     matches!(op, Op::Create { data, mode, .. } if !mode.is_ephemeral() && is_folder(data.as_deref()))
 }
 
+/// A permission that an op requires, and whether the client has it.
 struct Need {
     path: String,
     right: Right,
@@ -53,38 +61,51 @@ struct Need {
 }
 
 impl NodeAccess<'_> {
-    /// Checks that a client has the permissions for an op.
+    /// Checks that a client has the permissions that `op` requires.
     pub fn permit(self, session: SessionId, authority: &[AclId], op: &Op) -> Result<(), Error> {
         let root = self.node.local();
         if !root.access().are_logins_required() || is_super(authority) {
             return Ok(());
         }
-        let mut refused: Option<Refused> = None;
+
+        let mut rejected: Option<Refused> = None;
         check_each(&root, op, |op, index| {
             let Some((path, right)) = missing(&root, authority, op) else { return Ok(()) };
-            let index = match &refused {
+            let index = match &rejected {
                 None => index,
-                // What the client wants to create there says better what it needs, and a refusal must not tell which parents exist.
-                Some(above) if above.is_parent && above.leads_to(&path) => above.index,
+                // Report the znode that the client really wants rather than its parent. That names
+                // the required permission better, and the error must not reveal which parents
+                // exist.
+                Some(parent) if parent.is_parent && parent.leads_to(&path) => parent.index,
                 Some(_) => return Ok(()),
             };
-            refused = Some(Refused { path, right, index, is_parent: is_parent(op) });
+            rejected = Some(Refused { path, right, index, is_parent: is_parent(op) });
             Ok(())
         })?;
-        if let Some(Refused { path, right, index, .. }) = refused {
+
+        if let Some(Refused { path, right, index, .. }) = rejected {
             return Err(self.not_permitted((session, authority), ("write", &path), right, index));
         }
+
+        // An etcd transaction also needs permission for the whole of each range that it accesses.
         let Op::Keys(txn) = op else { return Ok(()) };
         let access = root.access();
         let ranges = Parts::of(&root, txn).ranges;
         let missing = ranges.iter().find(|(top, right)| !access.may_below(authority, top, *right));
-        missing.map_or(Ok(()), |(top, right)| {
-            Err(self.not_permitted((session, authority), (right.name(), top), *right, None))
-        })
+        if let Some((top, right)) = missing {
+            return Err(self.not_permitted(
+                (session, authority),
+                (right.name(), top),
+                *right,
+                None,
+            ));
+        }
+        Ok(())
     }
 
-    /// Checks that a client may read what a transaction reads. Reading counts as following, because clients can follow keys by reading them
-    /// repeatedly. Writes are checked in any case.
+    /// Checks that a client may perform the reads of an etcd transaction. Subscription policies
+    /// apply to them too, because a client can emulate a subscription by polling. Writes are
+    /// checked on submission regardless.
     pub fn permit_keys(
         self,
         session: SessionId,
@@ -98,17 +119,18 @@ impl NodeAccess<'_> {
         if root.policies().has_none_about_following() {
             return Ok(());
         }
+
         let Parts { ops, ranges } = Parts::of(&root, txn);
         let keys = ops.iter().filter_map(|op| match op {
             Op::Check { path, .. } => Some((path.as_str(), Reach::Znode)),
             _ => None,
         });
         let ranges = ranges.iter().map(|(top, _)| (top.as_str(), Reach::Subtree));
-        let mut read = keys.chain(ranges);
-        read.try_for_each(|(path, reach)| self.admit_subscription(session, authority, path, reach))
+        let mut reads = keys.chain(ranges);
+        reads.try_for_each(|(path, reach)| self.admit_subscription(session, authority, path, reach))
     }
 
-    /// Checks that a client may follow a path.
+    /// Checks that a client may subscribe to `path`.
     pub fn permit_following(
         self,
         session: SessionId,
@@ -116,11 +138,11 @@ impl NodeAccess<'_> {
         path: &str,
         reach: Reach,
     ) -> Result<(), Error> {
-        let may = may_follow(self.node.local().access(), authority, path, reach);
-        self.require(may, (session, authority), ("subscribe", path), Right::Follow)
+        let is_allowed = may_follow(self.node.local().access(), authority, path, reach);
+        self.require(is_allowed, (session, authority), ("subscribe", path), Right::Follow)
     }
 
-    /// Checks that a client has a permission for a path.
+    /// Checks that a client has the permission `right` on `path`.
     pub fn permit_at(
         self,
         session: SessionId,
@@ -128,58 +150,71 @@ impl NodeAccess<'_> {
         path: &str,
         right: Right,
     ) -> Result<(), Error> {
-        let may = self.node.local().may(authority, path, right);
-        self.require(may, (session, authority), (right.name(), path), right)
+        let is_allowed = self.node.local().may(authority, path, right);
+        self.require(is_allowed, (session, authority), (right.name(), path), right)
     }
 
-    /// Checks that a client has a permission for at least one path.
+    /// Checks that a client has the permission `right` on at least one path.
     pub fn permit_anywhere(self, authority: &[AclId], right: Right) -> Result<(), Error> {
-        let may = self.node.local().access().may_anywhere(authority, right);
-        self.require(may, (SessionId::NONE, authority), (right.name(), "/"), right)
+        let is_allowed = self.node.local().access().may_anywhere(authority, right);
+        self.require(is_allowed, (SessionId::NONE, authority), (right.name(), "/"), right)
     }
 
-    fn require(self, may: bool, who: Actor<'_>, did: Did<'_>, right: Right) -> Result<(), Error> {
-        if may { Ok(()) } else { Err(self.not_permitted(who, did, right, None)) }
+    fn require(
+        self,
+        is_allowed: bool,
+        actor: Actor<'_>,
+        action: Did<'_>,
+        right: Right,
+    ) -> Result<(), Error> {
+        if is_allowed { Ok(()) } else { Err(self.not_permitted(actor, action, right, None)) }
     }
 
+    /// Records the rejection of a request that lacks `right`, and returns the error for the client.
     fn not_permitted(
         self,
-        who: Actor<'_>,
-        did: Did<'_>,
+        actor: Actor<'_>,
+        action: Did<'_>,
         right: Right,
         multi_index: Option<u32>,
     ) -> Error {
-        let why = self.node.local().access().refusal(who.1, did.1, right);
-        self.note_refusal(who, did, &why);
-        Error::NotPermitted { why, multi_index }
+        let reason = self.node.local().access().refusal(actor.1, action.1, right);
+        self.note_refusal(actor, action, &reason);
+        Error::NotPermitted { why: reason, multi_index }
     }
 
-    /// Returns whether this node has refused clients within the last hour because of their logins or permissions.
+    /// Returns whether this node has rejected any client for its credentials or permissions within
+    /// the last hour.
     pub fn refuses_clients(self) -> bool {
         !self.node.inner.access.refusals.latest(self.node.wall_ms()).is_empty()
     }
 
-    /// Records in the audit and for `roost doctor` that a client was refused because of its login or its permissions.
-    pub(super) fn note_refusal(self, who: Actor<'_>, did: Did<'_>, why: &str) {
+    /// Records, for the audit log and `roost doctor`, that a client was rejected for its
+    /// credentials or permissions.
+    pub(super) fn note_refusal(self, actor: Actor<'_>, action: Did<'_>, reason: &str) {
         let (at_ms, journal) = (self.node.wall_ms(), &self.node.inner.applier.journal);
-        self.node.inner.access.refusals.note(address_of(who.1), why, at_ms);
-        // No policy has this name.
-        let denial = Denial { rule: "access".to_owned(), why: why.to_owned(), is_enforced: true };
-        journal.denied((self.node.local().zxid(), at_ms), who, did, &denial);
+        self.node.inner.access.refusals.note(address_of(actor.1), reason, at_ms);
+
+        // `access` cannot be confused with the name of a policy rule.
+        let denial =
+            Denial { rule: "access".to_owned(), why: reason.to_owned(), is_enforced: true };
+        journal.denied((self.node.local().zxid(), at_ms), actor, action, &denial);
     }
 }
 
-/// Returns whether a client may follow a path: it must have the permission for everything that it would see.
+/// Returns whether a client may subscribe to `path`. It needs permission for everything that the
+/// subscription would reveal.
 pub fn may_follow(access: &Access, authority: &[AclId], path: &str, reach: Reach) -> bool {
     let may = |path: &str| access.may(authority, path, Right::Follow);
     match reach {
         Reach::Znode | Reach::Children => may(path),
-        // No name is `*`, so only a pattern for all children matches.
+        // No znode is named `*`, so only a pattern that covers all children matches.
         Reach::Entries => may(path) && may(&format!("{}/*", path.trim_end_matches('/'))),
         Reach::Subtree => access.may_below(authority, path, Right::Follow),
     }
 }
 
+/// Returns the path and the permission that `op` requires but the client lacks, if any.
 fn missing(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)> {
     let access = root.access();
     let need = |path: &str, right: Right| Need {
@@ -191,25 +226,28 @@ fn missing(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)>
         let lifetime = root.get(path.as_str()).map(|znode| znode.lifetime());
         matches!(lifetime, Some(Lifetime::Ephemeral(_)))
     };
-    // A refusal names the same permission whether the znode exists or not.
-    let or_write = |path: &ZnodePath, is_lesser_enough: bool| {
+
+    // Requires `Write`, but accepts `Register` if `is_register_enough`. The error always names
+    // `Write`, so it does not reveal whether the znode exists.
+    let or_write = |path: &ZnodePath, is_register_enough: bool| {
         let path = path.as_str();
-        let is_met = is_lesser_enough && access.may(authority, path, Right::Register);
+        let is_met = is_register_enough && access.may(authority, path, Right::Register);
         let write = need(path, Right::Write);
         Need { is_met: is_met || write.is_met, ..write }
     };
-    let own = |path: &str, data: Option<&[u8]>, is_new: bool| {
+    let system_need = |path: &str, data: Option<&[u8]>, is_new: bool| {
         own_need(root, authority, path, data, is_new)
     };
+
     let need = match op {
         Op::Create { parent, name, data, mode, .. } => {
             let parent = if parent.is_root() { "" } else { parent.as_str() };
             let path = format!("{parent}/{name}{}", if mode.is_sequential() { "0" } else { "" });
-            match own(&path, data.as_deref(), true) {
+            match system_need(&path, data.as_deref(), true) {
                 Some(need) => need,
                 None if is_rule(root, &path) => need(&path, Right::Operate),
                 None if mode.is_ephemeral() => need(&path, Right::Register),
-                // Registrations need their parents.
+                // A client that may register may also create the parents of its registrations.
                 None if is_folder(data.as_deref()) => Need {
                     is_met: access.leads_to(authority, &path, Right::Register),
                     path,
@@ -219,16 +257,15 @@ fn missing(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)>
                 None => need(&path, Right::Write),
             }
         }
-        Op::SetData { path, data, .. } => own(path.as_str(), data.as_deref(), false)
+        Op::SetData { path, data, .. } => system_need(path.as_str(), data.as_deref(), false)
             .unwrap_or_else(|| {
                 or_write(path, is_registration(path) || is_beside_registrations(path.as_str()))
             }),
-        Op::Delete { path, .. } => own(path.as_str(), None, false).unwrap_or_else(|| {
+        Op::Delete { path, .. } => system_need(path.as_str(), None, false).unwrap_or_else(|| {
             or_write(path, is_registration(path) || root.get(path.as_str()).is_none())
         }),
-        Op::SetAcl { path, .. } => {
-            own(path.as_str(), None, false).unwrap_or_else(|| need(path.as_str(), Right::Write))
-        }
+        Op::SetAcl { path, .. } => system_need(path.as_str(), None, false)
+            .unwrap_or_else(|| need(path.as_str(), Right::Write)),
         Op::SetOwn { path, .. } | Op::DeleteOwn { path } => need(path.as_str(), Right::Register),
         Op::Check { path, .. } => need(path.as_str(), Right::Read),
         Op::Deregister { candidates } => {
@@ -237,24 +274,32 @@ fn missing(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)>
         }
         _ => return None,
     };
-    (!need.is_met).then_some((need.path, need.right))
+
+    if need.is_met {
+        return None;
+    }
+    Some((need.path, need.right))
 }
 
-/// Returns whether a new znode with this data is only a parent of others. Curator writes the client's address into parents.
+/// Returns whether a new znode with `data` is only a parent for other znodes. Curator stores the
+/// client's IP address in the parents that it creates.
 fn is_folder(data: Option<&[u8]>) -> bool {
     let text = data.map_or(Ok(""), std::str::from_utf8);
     text.is_ok_and(|text| text.is_empty() || text.parse::<IpAddr>().is_ok())
 }
 
-/// Returns whether a znode is a rule of Dubbo, which changes how other instances are called.
+/// Returns whether `path` is a Dubbo configurator or router rule, which changes how other instances
+/// are called.
 fn is_rule(root: &Tree, path: &str) -> bool {
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     let list = root.layouts().list_at(parent);
     list.is_some_and(|list| matches!(list.category, Category::Configurator | Category::Router))
 }
 
-/// Returns the permission for a write to the registry's own znodes. For policies and notes, it must cover everything that they
-/// concern, before and after the write. `None` for other znodes.
+/// Returns the permission required to write a system znode, or `None` if `path` is not one.
+///
+/// For a policy or a record, the permission must cover everything that it applies to, both before
+/// and after the write.
 fn own_need(
     root: &Tree,
     authority: &[AclId],
@@ -267,9 +312,11 @@ fn own_need(
         let is_met = access.may(authority, path, right);
         Some(Need { path: path.to_owned(), right, is_met })
     };
+
     if access::is_own(path) {
         return need(path, Right::Administer);
     }
+
     let is_at_or_below = |top: &str| {
         path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
@@ -279,15 +326,17 @@ fn own_need(
     if !is_at_or_below("/roost") {
         return None;
     }
+
+    // Tombstones and policies require a permission on the patterns that they apply to.
     let mut patterns: Vec<Pattern> = tombstone_scope(path).into_iter().collect();
     let mut right = Right::Operate;
     if let Some((kind, name)) = policy::at(path) {
         if kind == Kind::Overrides {
             right = Right::Steer;
         }
-        let present = root.policies().get(kind, name).map(|policy| policy.pattern.clone());
-        let wanted = data.and_then(|data| Policy::parse(kind, data).ok());
-        patterns.extend(present.into_iter().chain(wanted.map(|policy| policy.pattern)));
+        let current = root.policies().get(kind, name).map(|policy| policy.pattern.clone());
+        let proposed = data.and_then(|data| Policy::parse(kind, data).ok());
+        patterns.extend(current.into_iter().chain(proposed.map(|policy| policy.pattern)));
     }
     if let Some(first) = patterns.first().cloned() {
         let is_covered = |pattern: &Pattern| access.covers(authority, pattern, right);
@@ -295,8 +344,11 @@ fn own_need(
         let is_met = is_covered(path);
         return Some(Need { path: path.as_str().to_owned(), right, is_met });
     }
-    let note = ZnodePath::parse(path).ok();
-    match note.and_then(|note| Drain::target_of(&note).or_else(|| Effect::target_of(&note))) {
+
+    // Drain and effect records require a permission on their target.
+    let record = ZnodePath::parse(path).ok();
+    match record.and_then(|record| Drain::target_of(&record).or_else(|| Effect::target_of(&record)))
+    {
         Some(target) => need(target.as_str(), Right::Steer),
         None if is_new && is_folder(data) => {
             let is_met = access.may_anywhere(authority, Right::Steer);

@@ -1,5 +1,8 @@
-//! Applies log entries for the node. For each entry it publishes the new state, informs watchers and answers clients,
-//! synchronously and in this order. So a client with an answer can read the result.
+//! Carries out the node-local effects of applied log entries.
+//!
+//! For each entry, the applier publishes the new state, notifies subscribers and responds to
+//! clients, synchronously and in that order. A client that has received a response can therefore
+//! read the result of its write.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -27,14 +30,14 @@ use crate::tree::Tree;
 use crate::types::{Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid};
 use crate::watch::{Ahead, Bounds, Change, Hub, Pacer, Rate, Timing};
 
-/// Number, duration and size of actions of one kind.
+/// The count, duration and size of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tasks {
-    /// Their number.
+    /// The number of operations.
     pub count: u64,
-    /// Their total duration, µs.
+    /// Their total duration, in microseconds.
     pub us: u64,
-    /// Bytes of the last, the smallest and the largest one. `None` if there was none or they are not measured.
+    /// The last, smallest and largest size, in bytes. `None` if no size has been recorded.
     pub bytes: Option<(u64, u64, u64)>,
 }
 
@@ -50,47 +53,57 @@ impl Tasks {
     }
 }
 
-/// What this node has counted since its start.
+/// Counters since the node started.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) elections: Mutex<Tasks>,
-    /// Entries that this node has proposed as the leader and that were applied.
+    /// Entries that this node proposed as the leader and that have been applied.
     pub(crate) proposals: Mutex<Tasks>,
-    /// Applied bytes of the log. The snapshot trigger compares them with its own mark.
+    /// The total size of the applied log entries, which determines when the next snapshot is due.
     pub(crate) log_bytes: AtomicU64,
-    /// Sessions that ended by silence, by the reason.
+    /// Expired sessions, indexed by the reason for the expiry.
     pub(crate) expired: [AtomicU64; 5],
-    /// Silent sessions that this node ended as the leader.
+    /// Sessions that this node expired as the leader.
     pub(crate) expired_as_leader: AtomicU64,
-    /// How often this node gave every session its full timeout again as the leader.
+    /// How often this node, as the leader, has reset every session to its full timeout.
     pub(crate) restarts: AtomicU64,
+
+    /// Requests that an enforced policy denied.
     pub(crate) denied: AtomicU64,
+
+    /// Requests that a policy in `observe` mode would have denied.
     pub(crate) observed: AtomicU64,
 }
 
-/// The last applied entry of this node.
+/// How far this node has applied the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub(crate) index: Option<u64>,
     pub(crate) zxid: Zxid,
 }
 
+/// Holds the published state, and everything that has to change together with it.
 pub(crate) struct Applier {
     pub(crate) node: NodeId,
     pub(crate) incarnation: u64,
     pub(crate) clock: Clock,
     pub(crate) journal: Journal,
     root: ArcSwap<Tree>,
-    /// Locked while the new root is published, changes are delivered and requests are answered. So code with this lock sees all
-    /// of that or nothing. Locked before `outbox` if both are needed.
+    /// Held while a new root is published, changes are delivered and responses are sent, so whoever
+    /// holds this lock sees either all of those steps or none.
+    ///
+    /// Lock order: `subscribers` before `outbox`.
     pub(crate) subscribers: Mutex<Subscribers>,
     pub(crate) outbox: Mutex<Outbox>,
-    /// Notified if a delay ends earlier than all others.
+    /// Notified when a delayed delivery becomes due earlier than all the others.
     pub(crate) due_sooner: Notify,
-    /// The number of channels that were ever opened.
+    /// Numbers the channels that this node opens.
     pub(crate) connections: AtomicU64,
+
+    /// Notified when a transaction is added to the outbox.
     pub(crate) outbox_grew: Notify,
-    /// Notified when the tree found a gap in this node's transactions.
+    /// Notified when the outbox has been rewound, after a gap in this node's transactions or a
+    /// snapshot install.
     pub(crate) outbox_rewound: Notify,
     pub(crate) expiry: Mutex<ExpiryQueue>,
     progress: ordered_watch::Sender<Progress>,
@@ -142,22 +155,27 @@ impl Applier {
         self.progress.subscribe()
     }
 
-    /// Returns when this node has applied the log up to this index.
+    /// Waits until this node has applied the log up to `index`.
     pub(crate) async fn reached(&self, index: u64) -> Result<(), Error> {
-        let reached = self.progress().wait_for(|now| now.index >= Some(index)).await;
-        reached.map_err(|_| Error::Stopping)
+        let result = self.progress().wait_for(|progress| progress.index >= Some(index)).await;
+        result.map_err(|_| Error::Stopping)
     }
 
-    /// Does something under the lock of the clients, and then wakes the connections that it has given something.
-    pub(crate) fn inform<R>(&self, act: impl FnOnce(&mut Subscribers) -> R) -> R {
-        let (done, ringing) = {
+    /// Runs `f` with the subscribers locked. After releasing the lock, wakes the connections that
+    /// `f` queued something for.
+    pub(crate) fn inform<R>(&self, f: impl FnOnce(&mut Subscribers) -> R) -> R {
+        let (result, wakeups) = {
             let mut subscribers = self.subscribers.lock();
-            (act(&mut subscribers), subscribers.channels.take_ringing())
+            (f(&mut subscribers), subscribers.channels.take_ringing())
         };
-        ringing.iter().for_each(|bell| bell.notify_one());
-        done
+
+        for waker in &wakeups {
+            waker.notify_one();
+        }
+        result
     }
 
+    /// Publishes `tree` as the new root, and then notifies subscribers of `changes`.
     fn publish(
         &self,
         subscribers: &mut Subscribers,
@@ -165,35 +183,52 @@ impl Applier {
         tree: &Tree,
         changes: Vec<AppliedTxn>,
     ) {
+        debug_assert!(
+            self.root.load().zxid() <= tree.zxid(),
+            "applying an entry never moves the published state backwards"
+        );
         self.root.store(Arc::new(tree.clone()));
-        let next_due_ms = subscribers.next_due_ms();
-        for news in changes {
-            subscribers.notify(now_ms, tree, news);
+
+        let previous_due_ms = subscribers.next_due_ms();
+        for change in changes {
+            subscribers.notify(now_ms, tree, change);
         }
+
         let Subscribers { channels, urgent, .. } = subscribers;
         channels.release_waiting(urgent);
         urgent.clear();
+
+        // Advance the hub to the tree's zxid even if the last transactions had no events.
         subscribers.hub.publish(Change::new(tree.zxid(), Vec::new()), &Timing::default());
-        let sooner =
-            subscribers.next_due_ms().filter(|due_ms| next_due_ms.is_none_or(|it| *due_ms < it));
-        if sooner.is_some() {
+
+        if let Some(due_ms) = subscribers.next_due_ms()
+            && previous_due_ms.is_none_or(|previous_ms| due_ms < previous_ms)
+        {
             self.due_sooner.notify_one();
         }
     }
 
+    /// Delivers the `results` of this node's own transactions, each with its sequence number, and
+    /// rewinds the outbox if the tree reported `gaps`.
     fn answer(
         &self,
         subscribers: &mut Subscribers,
-        answers: Vec<(u64, TxnResult)>,
+        results: Vec<(u64, TxnResult)>,
         gaps: Vec<u64>,
     ) {
-        if answers.is_empty() && gaps.is_empty() {
+        if results.is_empty() && gaps.is_empty() {
             return;
         }
+
         let mut outbox = self.outbox.lock();
-        for (seq, answer) in answers {
-            outbox.applied(seq, answer, &mut subscribers.channels);
+        for (seq, result) in results {
+            debug_assert!(
+                result.zxid <= self.root.load().zxid(),
+                "a transaction is published before its response is sent"
+            );
+            outbox.applied(seq, result, &mut subscribers.channels);
         }
+
         for seq in gaps {
             if outbox.gap(seq) {
                 self.outbox_rewound.notify_one();
@@ -201,7 +236,8 @@ impl Applier {
         }
     }
 
-    /// Keeps the expiry queue in step with the sessions of the tree, on every node, so that a new leader has it.
+    /// Keeps the expiry queue in sync with the tree's sessions. Every node does this, so that a new
+    /// leader has the queue ready.
     fn follow_session(
         &self,
         tree: &Tree,
@@ -211,7 +247,8 @@ impl Applier {
         now_ms: u64,
     ) {
         match (op, reply) {
-            // A repeated request gets the stored answer, even if the session has ended.
+            // A retried request gets the stored response, even if the session has been closed
+            // since.
             (_, Reply::Session { session, .. }) if tree.session(*session).is_none() => {}
             (
                 Op::OpenSession { .. } | Op::AttachSession { .. } | Op::Grant { .. },
@@ -233,27 +270,59 @@ impl Applier {
         }
     }
 
-    /// Does the same for the registry's notes: some sessions are no longer suspect, and the programs of others are gone.
+    /// Updates the expiry queue when a system znode shows that a session is no longer suspect, or
+    /// that its provider is dead.
     fn follow_notes(&self, tree: &Tree, events: &[Event], now_ms: u64) {
         for event in events {
             let path = event.path.as_str();
             if event.kind == EventKind::Deleted {
-                let note = Some(&event.path).filter(|path| path.parent_str() == Some(SUSPECTS));
-                if let Some(session) = note.and_then(Suspect::session_of) {
+                if event.path.parent_str() == Some(SUSPECTS)
+                    && let Some(session) = Suspect::session_of(&event.path)
+                {
                     self.expiry.lock().restore(session, now_ms);
                 }
             } else if is_health_note(path)
                 && let Some(finding) = event.data.as_deref().and_then(Finding::read)
                 && finding.health() == Health::Gone
             {
-                let owner = noted_at(path).and_then(|it| tree.get(it.as_str())?.ephemeral_owner());
-                owner.into_iter().for_each(|session| self.expiry.lock().set_gone(session, now_ms));
+                let owner = noted_at(path)
+                    .and_then(|instance| tree.get(instance.as_str())?.ephemeral_owner());
+                if let Some(session) = owner {
+                    self.expiry.lock().set_gone(session, now_ms);
+                }
+            }
+        }
+    }
+
+    /// Rebuilds the expiry queue from a snapshot. Every session gets at least its full timeout.
+    fn rebuild_expiry(&self, tree: &Tree) {
+        let now_ms = self.clock.now_ms();
+        let mut expiry = self.expiry.lock();
+        expiry.clear();
+        for (session, record) in tree.sessions() {
+            expiry.insert(session, record.timeout_ms(), now_ms);
+        }
+
+        // A session that removal protection holds stays until the hold ends.
+        for (_, session) in tree.suspects_after("") {
+            let until_ms = tree.suspect(session).map(|suspect| suspect.hold_until_cluster_ms);
+            let hold_ms = until_ms.unwrap_or(0).saturating_sub(tree.cluster_ms());
+            let timeout_ms =
+                tree.session(session).map_or(0, |record| u64::from(record.timeout_ms()));
+            expiry.postpone(session, now_ms.saturating_add(hold_ms.max(timeout_ms)));
+        }
+
+        for (path, _) in tree.gone() {
+            if let Some(session) = tree.get(path.as_str()).and_then(|znode| znode.ephemeral_owner())
+            {
+                expiry.set_gone(session, now_ms);
             }
         }
     }
 }
 
-/// Returns the part of a transaction that concerns sessions: the whole op, or the first one of a multi.
+/// Returns the op and reply that may affect a session: the first pair of a multi, or else the
+/// transaction itself.
 fn session_part<'a>(op: &'a Op, reply: &'a Reply) -> (&'a Op, &'a Reply) {
     match (op, reply) {
         (Op::Multi(ops), Reply::Multi(replies)) => {
@@ -267,21 +336,30 @@ impl ApplySink for Applier {
     fn applied(&self, index: u64, bytes: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>) {
         self.counters.log_bytes.fetch_add(bytes, Ordering::Relaxed);
         let now_ms = self.clock.now_ms();
-        // An entry without transactions has no time.
+        // An entry without transactions carries no timestamp.
         let has_time = !txns.is_empty();
+
+        // Collect the effects first, so that the subscriber lock is taken only once per entry.
         let mut changes = Vec::new();
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         let mut gaps = Vec::new();
-        let mut sessions = Vec::new();
+        let mut session_changes = Vec::new();
         for (txn, outcome) in txns {
             let is_own = txn.origin.node == self.node && txn.origin.incarnation == self.incarnation;
             let urgency = spread::urgency(&txn.op);
+
             match outcome {
                 Outcome::Applied(applied) => {
+                    debug_assert!(
+                        applied.zxid <= tree.zxid(),
+                        "the tree contains every transaction of the entry"
+                    );
                     self.journal.note(&AppliedChange::new(tree, &txn, &applied), || self.root());
+
                     if let Ok(reply) = &applied.result {
                         let (op, reply) = session_part(&txn.op, reply);
-                        // Few transactions concern sessions. The others need no lock.
+                        // Few transactions affect sessions. Avoid taking the expiry lock for the
+                        // others.
                         if matches!(
                             reply,
                             Reply::Session { .. } | Reply::Removed { .. } | Reply::Held { .. }
@@ -292,15 +370,17 @@ impl ApplySink for Applier {
                                 self.counters.expired_as_leader.fetch_add(1, Ordering::Relaxed);
                             }
                             self.follow_session(tree, &mut self.expiry.lock(), op, reply, now_ms);
-                            sessions.push((op.clone(), reply.clone()));
+                            session_changes.push((op.clone(), reply.clone()));
                         }
                     }
+
                     if !applied.events.is_empty() {
                         self.follow_notes(tree, &applied.events, now_ms);
                         changes.push((applied.zxid, applied.events, urgency));
                     }
+
                     if is_own {
-                        answers.push((
+                        results.push((
                             txn.origin.seq,
                             TxnResult { zxid: applied.zxid, result: applied.result },
                         ));
@@ -310,56 +390,52 @@ impl ApplySink for Applier {
                 Outcome::Gap { .. } | Outcome::Duplicate => {}
             }
         }
+
+        // Publish, notify and respond under one lock and in this order, so that a client with a
+        // response can read its write and has received all earlier notifications.
         self.inform(|subscribers| {
             if has_time {
                 subscribers.ahead.note(now_ms, tree.cluster_ms());
             }
+
             self.publish(subscribers, now_ms, tree, changes);
-            for (op, reply) in &sessions {
+            for (op, reply) in &session_changes {
                 subscribers.channels.follow(op, reply);
             }
-            self.answer(subscribers, answers, gaps);
+
+            self.answer(subscribers, results, gaps);
         });
+
+        // Wake waiting reads last, when the root that they will load is already published.
         self.progress.set(Progress { index: Some(index), zxid: tree.zxid() });
     }
 
     fn restored(&self, index: Option<u64>, tree: &Tree) {
         self.journal.restored(tree.zxid(), tree.wall_ms());
+
         self.inform(|subscribers| {
             self.root.store(Arc::new(tree.clone()));
+
+            // The changes that the snapshot skipped are unknown, so every subscriber starts over.
             subscribers.hub.reset_all(tree.zxid());
             subscribers.channels.end_all(CloseReason::Skipped);
-            // A drain may have ended and begun again meanwhile.
+            // A drain may have ended and started again in the meantime.
             subscribers.drains = Drains::default();
+
+            // Complete this node's own transactions that the snapshot already contains.
             if let Some((incarnation, seq)) = tree.origin_last(self.node)
                 && incarnation == self.incarnation
             {
-                let kept = |session, key: &str| {
+                let stored_result = |session, key: &str| {
                     let (zxid, result) = tree.kept_result(session, key)?;
                     Some(TxnResult { zxid, result: result.clone() })
                 };
-                self.outbox.lock().skipped_to(seq, kept, &mut subscribers.channels);
+                self.outbox.lock().skipped_to(seq, stored_result, &mut subscribers.channels);
                 self.outbox_rewound.notify_one();
             }
         });
-        {
-            let now_ms = self.clock.now_ms();
-            let mut expiry = self.expiry.lock();
-            expiry.clear();
-            for (session, record) in tree.sessions() {
-                expiry.insert(session, record.timeout_ms(), now_ms);
-            }
-            for (_, session) in tree.suspects_after("") {
-                let until_ms = tree.suspect(session).map(|it| it.hold_until_cluster_ms);
-                let for_ms = until_ms.unwrap_or(0).saturating_sub(tree.cluster_ms());
-                let timeout_ms = tree.session(session).map_or(0, |it| u64::from(it.timeout_ms()));
-                expiry.postpone(session, now_ms.saturating_add(for_ms.max(timeout_ms)));
-            }
-            for (path, _) in tree.gone() {
-                let owner = tree.get(path.as_str()).and_then(|it| it.ephemeral_owner());
-                owner.into_iter().for_each(|session| expiry.set_gone(session, now_ms));
-            }
-        }
+
+        self.rebuild_expiry(tree);
         self.progress.set(Progress { index, zxid: tree.zxid() });
     }
 }
@@ -369,14 +445,15 @@ mod tests {
     use super::Tasks;
 
     #[test]
-    fn sizes_are_the_last_the_smallest_and_the_largest() {
-        let mut tasks = Tasks::default();
+    fn records_last_min_and_max_size() {
+        let mut stats = Tasks::default();
         for (bytes, expected) in [(5, (5, 5, 5)), (9, (9, 5, 9)), (7, (7, 5, 9)), (1, (1, 1, 9))] {
-            tasks.size(bytes);
-            assert_eq!(tasks.bytes, Some(expected));
+            stats.size(bytes);
+            assert_eq!(stats.bytes, Some(expected));
         }
-        tasks.took(3);
-        tasks.took(4);
-        assert_eq!((tasks.count, tasks.us), (2, 7));
+
+        stats.took(3);
+        stats.took(4);
+        assert_eq!((stats.count, stats.us), (2, 7));
     }
 }

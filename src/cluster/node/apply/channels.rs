@@ -1,12 +1,14 @@
-//! All channels of a node, as apply sees them: the answers and watch notices that wait for each connection.
+//! The applier's side of the node's channels: the responses and watch notifications that are queued
+//! for each connection.
 //!
-//! The lock under which apply publishes a new root protects all of this. A connection that looks under that lock sees a root,
-//! and all notices and answers up to it. So nothing has to be put in order afterwards, and a watch that is set during a look
-//! misses nothing and does not fire for a change that was already seen.
+//! All of this is protected by the lock under which the applier publishes a new root. A connection
+//! that polls under that lock sees a root together with every notification and response up to it.
+//! Nothing needs reordering afterwards, and a watch that is set during a poll neither misses a
+//! change nor fires for one that the client has already seen.
 //!
-//! Notices can be delayed, so that a connection gets many at once. It is not woken for delayed notices. If it looks anyway, it
-//! takes them only if it is about to send something that could show the new state, because a notice must never arrive after
-//! that.
+//! Notifications can be delayed so that they are delivered in batches, and a connection is not
+//! woken for delayed ones. If it polls anyway, it takes them only when it is about to send
+//! something that could reveal the new state, because a notification must never arrive after that.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -27,50 +29,51 @@ use crate::watch::{
     Whose, turn_of,
 };
 
-/// Why a connection has to be closed.
+/// Why a connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
-    /// Its session was closed or has expired, and its ephemerals are gone.
+    /// The session was closed or has expired, and its ephemeral znodes have been deleted.
     Closed,
-    /// Its session belongs to another connection.
+    /// The session has moved to another connection.
     Moved,
-    /// It did not take its notices, and there were too many.
+    /// The client fell behind, and its notification queue overflowed.
     Overrun,
-    /// This node has installed a snapshot, so it does not know which watches have fired.
+    /// This node installed a snapshot, so it cannot tell which watches should have fired.
     Skipped,
-    /// This node has no leader, but the others may have one.
+    /// This node has no leader, but other nodes may have one.
     Leaderless,
-    /// Its client now has the permission for watches that were refused.
+    /// The client now has permission for watches that were rejected earlier, and must set them
+    /// again.
     Readmitted,
 }
 
 #[derive(Default)]
 pub(crate) struct ChannelState {
     session: SessionId,
-    /// Selects its wave if a policy spreads events over time.
+    /// Determines the channel's wave when a policy spreads events over time.
     turn: u64,
     owner: Option<Owner>,
     authority: Arc<[AclId]>,
-    /// In the order of the writes; `None` if the outcome is unknown.
+    /// Write results, in submission order. `None` means that the outcome is unknown.
     answers: VecDeque<Option<TxnResult>>,
     notices: VecDeque<Notice>,
     delay: Delay,
-    /// What its client may not see at present.
+    /// Notifications and watches that are withheld because the client lacks permission.
     withheld: Option<Box<Withheld>>,
     ended: Option<CloseReason>,
-    /// It was woken and has not looked since.
+    /// Whether the connection has been woken and has not polled since.
     is_rung: bool,
     bell: Arc<Notify>,
 }
 
-/// The result of a look. It is reused for the next one.
+/// What a connection receives when it polls its channel. The buffers are reused between polls.
 #[derive(Debug, Default)]
 pub struct Inbox {
-    /// The answers to its writes, in order; `None` if the outcome is unknown.
+    /// The results of its writes, in submission order. `None` means that the outcome is unknown.
     pub answers: VecDeque<Option<TxnResult>>,
-    /// The watches that fired, by zxid.
+    /// The watches that fired, in zxid order.
     pub notices: VecDeque<Notice>,
-    /// Why the connection has to be closed, after it has sent everything else.
+    /// If set, the connection must close after it has sent everything else.
     pub ended: Option<CloseReason>,
 }
 
@@ -83,14 +86,16 @@ enum FireScope {
     ListOf(WatcherId),
 }
 
+/// All channels of a node, and their watches.
 pub(crate) struct ChannelTable {
     pub(crate) watches: Watches,
     channels: BTreeMap<WatcherId, ChannelState>,
     by_session: HashMap<SessionId, WatcherId>,
-    /// The sum over all channels.
+    /// The number of queued notifications across all channels.
     notices: usize,
     delays: DelayQueue<WatcherId>,
-    /// Woken after the lock is released, so that a connection gets everything of an entry at once.
+    /// The connections to wake once the lock is released, so that each receives everything from one
+    /// entry together.
     ringing: Vec<Arc<Notify>>,
 }
 
@@ -106,41 +111,56 @@ impl ChannelTable {
         }
     }
 
+    /// Opens a channel that is woken through `waker`. Fails with `Busy` if the table is full.
     pub(crate) fn open(
         &mut self,
         owner: Owner,
         authority: Arc<[AclId]>,
-        bell: Arc<Notify>,
+        waker: Arc<Notify>,
     ) -> Result<WatcherId, Error> {
         let busy = Error::Busy { what: "the table of connections", retry_after_ms: 1_000 };
         let id = self.watches.enter().ok_or(busy)?;
-        let channel = ChannelState { owner: Some(owner), authority, bell, ..Default::default() };
+        debug_assert!(
+            !self.channels.contains_key(&id),
+            "the id of an open channel is never reused"
+        );
+
+        let channel =
+            ChannelState { owner: Some(owner), authority, bell: waker, ..Default::default() };
         self.channels.insert(id, channel);
         Ok(id)
     }
 
-    /// Removes a channel, but not its watches.
+    /// Removes a channel. The caller removes its watches separately.
     pub(crate) fn close(&mut self, id: WatcherId) {
         let Some(mut channel) = self.channels.remove(&id) else { return };
         self.delays.release(id, &mut channel.delay);
         self.notices -= channel.notices.len();
+        debug_assert!(
+            !self.channels.is_empty() || self.notices == 0,
+            "every counted notification belongs to an open channel"
+        );
+
         if self.by_session.get(&channel.session) == Some(&id) {
             self.by_session.remove(&channel.session);
         }
     }
 
-    /// Connects a session to a channel. The channel ends at once if the session has ended or moved.
+    /// Binds `session` to a channel. The channel is closed immediately if the session no longer
+    /// exists or has moved.
     pub(crate) fn bind(&mut self, id: WatcherId, session: SessionId, tree: &Tree) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         channel.session = session;
         channel.turn = turn_of(&session.0.to_le_bytes());
-        let owner = tree.session(session).map(|known| known.owner());
-        let is_its_own = owner == Some(channel.owner);
-        let before = self.by_session.insert(session, id);
-        if let Some(before) = before.filter(|before| *before != id) {
-            self.end(before, CloseReason::Moved);
+
+        let owner = tree.session(session).map(|record| record.owner());
+        let is_owner = owner == Some(channel.owner);
+        let previous = self.by_session.insert(session, id);
+        if let Some(previous) = previous.filter(|previous| *previous != id) {
+            self.end(previous, CloseReason::Moved);
         }
-        if !is_its_own {
+
+        if !is_owner {
             self.end(id, if owner.is_none() { CloseReason::Closed } else { CloseReason::Moved });
         }
     }
@@ -151,6 +171,8 @@ impl ChannelTable {
         }
     }
 
+    /// Moves the channel's responses and close reason into `inbox`, and allows the channel to be
+    /// woken again.
     pub(crate) fn look(&mut self, id: WatcherId, inbox: &mut Inbox) {
         let Some(channel) = self.channels.get_mut(&id) else { return };
         channel.is_rung = false;
@@ -158,58 +180,64 @@ impl ChannelTable {
         inbox.answers.append(&mut channel.answers);
     }
 
-    /// Moves the notices of a channel into its inbox. Delayed notices stay unless `shows` is set. Returns whether the inbox has
-    /// all of them.
+    /// Moves the channel's notifications into `inbox`. Delayed ones stay queued unless
+    /// `reveals_state` is set or the channel is closing. Returns whether `inbox` received all of
+    /// them.
     pub(crate) fn take(
         &mut self,
         id: WatcherId,
-        shows: bool,
-        at: impl FnOnce() -> Moment,
+        reveals_state: bool,
+        now: impl FnOnce() -> Moment,
         inbox: &mut Inbox,
     ) -> bool {
         let Some(channel) = self.channels.get_mut(&id) else { return true };
-        if channel.delay.is_on() && !shows && channel.ended.is_none() {
+        if channel.delay.is_on() && !reveals_state && channel.ended.is_none() {
             return false;
         }
+
         if !channel.notices.is_empty() {
-            self.delays.delivered(id, &mut channel.delay, at());
+            self.delays.delivered(id, &mut channel.delay, now());
             self.notices -= channel.notices.len();
             inbox.notices.append(&mut channel.notices);
         }
         true
     }
 
-    pub(crate) fn answer(&mut self, id: WatcherId, answer: Option<TxnResult>) {
+    /// Queues the result of a write, or `None` for an unknown outcome, and wakes the channel.
+    pub(crate) fn answer(&mut self, id: WatcherId, result: Option<TxnResult>) {
         if let Some(channel) = self.channels.get_mut(&id) {
-            channel.answers.push_back(answer);
+            channel.answers.push_back(result);
             ring(channel, &mut self.ringing);
         }
     }
 
-    /// Fires the watches of one applied transaction if their clients may read the change, and wakes the channels or delays them.
-    /// `shown` says where clients see an event. Returns the number of notices.
+    /// Fires the watches for one applied transaction, and wakes or delays the affected channels.
+    /// Clients are only notified of changes that they may read. `client_event` maps an event to the
+    /// way that clients see it. Returns the number of notifications queued.
     pub(crate) fn fire(
         &mut self,
         zxid: Zxid,
         events: &[Event],
         timing: &Timing<'_>,
         access: &Access,
-        shown: impl Fn(&Event) -> ClientEvent<'_>,
+        client_event: impl Fn(&Event) -> ClientEvent<'_>,
     ) -> usize {
         if self.watches.is_empty() {
             return 0;
         }
+
         let mut count = 0;
         let ChannelTable { watches, channels, by_session, notices, delays, ringing } = self;
         let mut fire = |index: usize,
                         event: &Event,
                         hidden_from: Option<&str>,
                         scope: FireScope| {
-            let tell = |id: WatcherId, kind: EventType, path: &ZnodePath, whose: Whose| {
+            let deliver = |id: WatcherId, kind: EventType, path: &ZnodePath, whose: Whose| {
                 let Some(channel) = channels.get_mut(&id).filter(|channel| channel.ended.is_none())
                 else {
                     return;
                 };
+
                 let acl = match whose {
                     Whose::Own => &event.acl,
                     Whose::Parents => &event.parent_acl,
@@ -217,35 +245,41 @@ impl ChannelTable {
                 if !permits(acl, &channel.authority, Perms::READ) {
                     return;
                 }
+
+                // Keep the notification, in case the client regains the permission.
                 if !access.may(&channel.authority, path.as_str(), Right::Follow) {
                     channel.withheld.get_or_insert_default().note(path, Some(kind));
                     return;
                 }
+
                 count += 1;
-                let is_let_go = !channel.notices.is_empty() && !channel.delay.is_on();
-                let has_room = leave(channel, notices, Notice { zxid, kind, path: path.clone() });
-                let due_ms = match has_room {
+
+                // Do not delay a queue that has already been released, or one that is filling up.
+                let is_released = !channel.notices.is_empty() && !channel.delay.is_on();
+                let has_capacity =
+                    leave(channel, notices, Notice { zxid, kind, path: path.clone() });
+                let due_ms = match has_capacity {
                     true => timing.due_ms(&channel.delay, channel.turn, index),
                     false => timing.at.now_ms,
                 };
-                if is_let_go || !delays.delay(id, &mut channel.delay, due_ms, timing.at.now_ms) {
+                if is_released || !delays.delay(id, &mut channel.delay, due_ms, timing.at.now_ms) {
                     ring(channel, ringing);
                 }
             };
 
             match scope {
                 FireScope::Znode(recipients) => {
-                    watches.fire_for(recipients, event, hidden_from, tell)
+                    watches.fire_for(recipients, event, hidden_from, deliver)
                 }
                 FireScope::ListOf(owner) => {
-                    watches.fire_listed_for(Recipients::Only(owner), event, hidden_from, tell)
+                    watches.fire_listed_for(Recipients::Only(owner), event, hidden_from, deliver)
                 }
             }
         };
 
         let owner_of = |event: &Event| by_session.get(&event.stat.ephemeral_owner).copied();
         for (index, event) in events.iter().enumerate() {
-            let ClientEvent { hidden_from, also, listed, is_owner_only } = shown(event);
+            let ClientEvent { hidden_from, also, listed, is_owner_only } = client_event(event);
 
             let recipients = if is_owner_only {
                 owner_of(event).map(Recipients::Only)
@@ -259,10 +293,10 @@ impl ChannelTable {
                 }
             }
 
-            // An instance was hidden or shown. Its owner can read it all the time, and sees only the
-            // change of the list.
+            // An instance was hidden or revealed. Its owner can read it either way, and so sees
+            // only the change to the list.
             let Some(listed) = listed else { continue };
-            let ClientEvent { hidden_from, also, .. } = shown(&listed);
+            let ClientEvent { hidden_from, also, .. } = client_event(&listed);
             let owner = owner_of(&listed);
             let others = FireScope::Znode(owner.map_or(Recipients::All, Recipients::Except));
 
@@ -276,40 +310,44 @@ impl ChannelTable {
         count
     }
 
-    /// Notes that a client may not watch a path. With a kind, it may have missed a change of this kind.
+    /// Records that a client may not watch `path`. If `kind` is given, the client may have missed a
+    /// change of that kind.
     pub(crate) fn withhold(&mut self, id: WatcherId, path: &ZnodePath, kind: Option<EventType>) {
         if let Some(channel) = self.channels.get_mut(&id) {
             channel.withheld.get_or_insert_default().note(path, kind);
         }
     }
 
-    /// Delivers the withheld changes that clients may see now, after a transaction has changed the permissions. Cost: O(channels +
-    /// withheld changes).
+    /// Delivers the withheld notifications that clients may see now that a transaction has changed
+    /// the permissions. Cost: O(channels + withheld notifications).
     pub(crate) fn readmit_all(&mut self, zxid: Zxid, access: &Access) {
-        let all: Vec<WatcherId> = self.channels.keys().copied().collect();
-        for id in all {
+        let ids: Vec<WatcherId> = self.channels.keys().copied().collect();
+        for id in ids {
             if self.readmit(id, zxid, access) {
                 self.end(id, CloseReason::Readmitted);
             }
         }
     }
 
-    /// Delivers the withheld changes that a client may see now. Returns whether it has to set watches again that were refused.
+    /// Delivers the withheld notifications that one client may see now. Returns whether the client
+    /// must set its rejected watches again.
     pub(crate) fn readmit(&mut self, id: WatcherId, zxid: Zxid, access: &Access) -> bool {
         let Some(channel) = self.channels.get_mut(&id) else { return false };
         let Some(withheld) = &mut channel.withheld else { return false };
-        let (notices, has_to_return) =
+        let (notices, must_reconnect) =
             withheld.take(|path| access.may(&channel.authority, path, Right::Follow));
         if withheld.is_empty() {
             channel.withheld = None;
         }
+
         for (path, kind) in notices {
             leave(channel, &mut self.notices, Notice { zxid, kind, path });
             ring(channel, &mut self.ringing);
         }
-        has_to_return
+        must_reconnect
     }
 
+    /// Wakes the channels whose delay ends at or before `until_ms`.
     pub(crate) fn release_until(&mut self, until_ms: u64) {
         for id in self.delays.due(until_ms) {
             let Some(channel) = self.channels.get_mut(&id) else { continue };
@@ -318,11 +356,13 @@ impl ChannelTable {
         }
     }
 
-    /// Wakes the delayed channels that have a notice of one of these paths. Cost: O(delayed notices), unless there are no paths.
+    /// Wakes the delayed channels that have a notification for one of `paths`. Cost: O(delayed
+    /// notifications), or O(1) if `paths` is empty.
     pub(crate) fn release_waiting(&mut self, paths: &HashSet<ZnodePath>) {
         if paths.is_empty() {
             return;
         }
+
         for id in self.delays.due(u64::MAX) {
             let Some(channel) = self.channels.get_mut(&id) else { continue };
             if channel.notices.iter().any(|notice| paths.contains(&notice.path)) {
@@ -332,44 +372,48 @@ impl ChannelTable {
         }
     }
 
-    /// Returns when [`ChannelTable::release_until`] has a channel to wake; `None` if no channel is delayed.
+    /// Returns when [`ChannelTable::release_until`] next has a channel to wake, or `None` if no
+    /// channel is delayed.
     pub(crate) fn next_due_ms(&self) -> Option<u64> {
         self.delays.next_ms()
     }
 
-    /// Returns the channels to which the latest transaction left a notice of a path that `is_meant`, or which have not taken an
-    /// earlier one of a path that it `has_touched`. Cost: O(channels + notices that wait).
+    /// Returns the channels that have a relevant notification queued: either one from the
+    /// transaction `zxid` whose path satisfies `matches_new`, or an earlier one whose path
+    /// satisfies `matches_earlier`. Cost: O(channels + queued notifications).
     pub(crate) fn noticed(
         &self,
         zxid: Zxid,
-        is_meant: impl Fn(&ZnodePath) -> bool,
-        has_touched: impl Fn(&ZnodePath) -> bool,
+        matches_new: impl Fn(&ZnodePath) -> bool,
+        matches_earlier: impl Fn(&ZnodePath) -> bool,
     ) -> HashSet<WatcherId> {
-        let left = |channel: &ChannelState| {
+        let has_match = |channel: &ChannelState| {
             channel.notices.iter().any(|notice| match notice.zxid == zxid {
-                true => is_meant(&notice.path),
-                false => has_touched(&notice.path),
+                true => matches_new(&notice.path),
+                false => matches_earlier(&notice.path),
             })
         };
-        self.channels.iter().filter(|(_, channel)| left(channel)).map(|(id, _)| *id).collect()
+        self.channels.iter().filter(|(_, channel)| has_match(channel)).map(|(id, _)| *id).collect()
     }
 
-    /// Returns whether a channel has taken its notices up to a transaction; `None` when it is closed or has to be.
+    /// Returns whether a channel has taken all of its notifications up to `zxid`, or `None` if it
+    /// is closed or closing.
     pub(crate) fn has_taken(&self, id: WatcherId, zxid: Zxid) -> Option<bool> {
         let channel = self.channels.get(&id).filter(|channel| channel.ended.is_none())?;
         Some(channel.notices.front().is_none_or(|notice| notice.zxid > zxid))
     }
 
-    /// Returns the sessions whose channels would be notified of a change ([`Watches::following`]), each with its oldest waiting notice.
-    pub(crate) fn following(&self, path: &str, what: WatchMode) -> Vec<(SessionId, Option<Zxid>)> {
-        let watchers = self.watches.following(path, what);
+    /// Returns the sessions that would be notified of a change (see [`Watches::following`]), each
+    /// with the zxid of its oldest queued notification.
+    pub(crate) fn following(&self, path: &str, mode: WatchMode) -> Vec<(SessionId, Option<Zxid>)> {
+        let watchers = self.watches.following(path, mode);
         let channels = watchers.into_iter().filter_map(|id| self.channels.get(&id));
         let live = channels.filter(|channel| channel.ended.is_none());
         live.map(|channel| (channel.session, channel.notices.front().map(|notice| notice.zxid)))
             .collect()
     }
 
-    /// Follows the sessions: ends the channel of one that was closed or has moved to another connection.
+    /// Closes the channel of a session that `op` has closed or moved to another connection.
     pub(crate) fn follow(&mut self, op: &Op, reply: &Reply) {
         let (session, owner) = match (op, reply) {
             (Op::AttachSession { session, owner, .. }, Reply::Session { .. }) => {
@@ -381,31 +425,34 @@ impl ChannelTable {
             ) => (*session, None),
             _ => return,
         };
+
         let Some(id) = self.by_session.get(&session).copied() else { return };
         match owner {
             None => self.end(id, CloseReason::Closed),
-            Some(owner) if self.channels.get(&id).is_some_and(|it| it.owner != owner) => {
+            Some(owner) if self.channels.get(&id).is_some_and(|channel| channel.owner != owner) => {
                 self.end(id, CloseReason::Moved);
             }
             Some(_) => {}
         }
     }
 
-    pub(crate) fn end_all(&mut self, why: CloseReason) {
-        let all: Vec<WatcherId> = self.channels.keys().copied().collect();
-        for id in all {
-            self.end(id, why);
+    pub(crate) fn end_all(&mut self, reason: CloseReason) {
+        let ids: Vec<WatcherId> = self.channels.keys().copied().collect();
+        for id in ids {
+            self.end(id, reason);
         }
     }
 
-    pub(crate) fn end(&mut self, id: WatcherId, why: CloseReason) {
+    /// Tells a channel's connection to close. If it was told before, the first reason is kept.
+    pub(crate) fn end(&mut self, id: WatcherId, reason: CloseReason) {
         if let Some(channel) = self.channels.get_mut(&id) {
-            channel.ended.get_or_insert(why);
+            channel.ended.get_or_insert(reason);
             self.delays.release(id, &mut channel.delay);
             ring(channel, &mut self.ringing);
         }
     }
 
+    /// Returns the connections that the caller must wake after releasing the lock.
     pub(crate) fn take_ringing(&mut self) -> Vec<Arc<Notify>> {
         std::mem::take(&mut self.ringing)
     }
@@ -420,36 +467,48 @@ impl ChannelTable {
         bound.map(|channel| (channel.session, channel.authority.clone()))
     }
 
-    /// Returns the number of channels, of notices that wait in them, and of channels that are held back.
+    /// Returns the number of channels, of queued notifications, and of delayed channels.
     pub(crate) fn counts(&self) -> (usize, usize, usize) {
         (self.channels.len(), self.notices, self.delays.count())
     }
 }
 
-fn ring(channel: &mut ChannelState, ringing: &mut Vec<Arc<Notify>>) {
+/// Schedules a wakeup for `channel`, unless one is already pending.
+fn ring(channel: &mut ChannelState, wakeups: &mut Vec<Arc<Notify>>) {
     if !channel.is_rung {
         channel.is_rung = true;
-        ringing.push(channel.bell.clone());
+        wakeups.push(channel.bell.clone());
     }
 }
 
-/// Adds a notice to a channel. If there are too many, the channel ends instead, and its client learns what it has missed when it
-/// connects again. Returns whether there is room for the same number again, so that they can be delayed.
-fn leave(channel: &mut ChannelState, notices: &mut usize, notice: Notice) -> bool {
-    let limit = if *notices < NOTICES_TOTAL_MAX { NOTICES_PER_LINE_MAX } else { NOTICES_KEPT_MIN };
+/// Queues a notification, and updates the total in `notice_count`.
+///
+/// If the queue is full, the channel is closed instead, and the client catches up when it
+/// reconnects. Returns whether the queue is at most half full, in which case delivery may be
+/// delayed.
+fn leave(channel: &mut ChannelState, notice_count: &mut usize, notice: Notice) -> bool {
+    debug_assert!(
+        channel.notices.len() <= *notice_count,
+        "the total includes the notifications of every channel"
+    );
+
+    let limit =
+        if *notice_count < NOTICES_TOTAL_MAX { NOTICES_PER_LINE_MAX } else { NOTICES_KEPT_MIN };
     if channel.notices.len() >= limit {
-        *notices -= channel.notices.len();
+        *notice_count -= channel.notices.len();
         channel.notices = VecDeque::new();
         channel.ended.get_or_insert(CloseReason::Overrun);
         return false;
     }
-    *notices += 1;
+
+    *notice_count += 1;
     channel.notices.push_back(notice);
     channel.notices.len() * 2 <= limit
 }
 
+/// Returns the session owner that identifies one connection of one incarnation of a node.
 pub(crate) fn owner(node: NodeId, incarnation: u64, connection: u64) -> Owner {
-    // An incarnation has room for 2^40 connections, which take centuries.
+    // This leaves 2^40 connections per incarnation, which would take centuries to use up.
     Owner { node, generation: incarnation << 40 | connection }
 }
 
@@ -458,10 +517,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_connections_of_a_node_have_one_owner_not_even_over_its_starts() {
-        let owners = [(1, 1), (1, 2), (2, 1), (2, 2)].map(|(start, at)| owner(3, start, at));
-        for (at, one) in owners.iter().enumerate() {
-            assert!(owners[at + 1..].iter().all(|other| other != one), "{one:?}");
+    fn owners_are_unique_across_connections_and_restarts() {
+        let owners = [(1, 1), (1, 2), (2, 1), (2, 2)]
+            .map(|(incarnation, connection)| owner(3, incarnation, connection));
+        for (index, one) in owners.iter().enumerate() {
+            assert!(owners[index + 1..].iter().all(|other| other != one), "{one:?}");
         }
     }
 }

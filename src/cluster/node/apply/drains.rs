@@ -1,3 +1,5 @@
+//! Tracks, for each drain, which of this node's consumers have not been notified of it yet.
+
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use super::channels::ChannelTable;
@@ -7,86 +9,115 @@ use crate::traffic::Drain;
 use crate::types::{Event, EventKind, ZnodePath, Zxid};
 use crate::watch::{Change, Hub, SubscriberId, WatcherId};
 
+/// The delivery progress of one drain.
 struct PendingConsumers {
+    /// The transaction that started the drain.
     zxid: Zxid,
+
+    /// How many consumers have received the change.
     notified: u64,
     streams: HashSet<SubscriberId>,
     channels: HashSet<WatcherId>,
 }
 
-/// Protected by the lock under which changes are delivered.
+/// The drains that this node tracks. Protected by the subscriber lock.
 #[derive(Default)]
 pub(crate) struct Drains {
+    /// Keyed by the path and creation zxid of the drained instance.
     waiting: HashMap<(ZnodePath, Zxid), PendingConsumers>,
-    /// Oldest first.
+    /// The keys of `waiting`, oldest first.
     order: VecDeque<(ZnodePath, Zxid)>,
 }
 
 impl Drains {
-    /// Notes the consumers that have to be notified of a transaction with drains. Channels already have their notices, but
-    /// subscribers do not. Cost without a drain: O(events).
+    /// Records which consumers must be notified of the drains that `change` starts, and forgets the
+    /// drains that it ends.
+    ///
+    /// Call this after the channels have received their notifications, but before the change is
+    /// published to `hub`. Cost without a drain: O(events).
     pub(crate) fn note(&mut self, change: &Change, hub: &Hub, channels: &ChannelTable) {
         let (zxid, events) = (change.zxid(), change.events());
+
         for event in events.iter().filter(|event| event.kind == EventKind::Deleted) {
-            // The drain is over. A later one of the same instance is another drain.
+            // The drain has ended, unless the same transaction renews it. A later drain of the same
+            // instance is tracked separately.
             let Some(path) = Drain::target_of(&event.path) else { continue };
-            let is_renewed = |it: &Event| it.kind == EventKind::Created && it.path == event.path;
+            let is_renewed =
+                |other: &Event| other.kind == EventKind::Created && other.path == event.path;
             if events.iter().any(is_renewed) {
                 continue;
             }
-            self.waiting.retain(|(of, _), _| *of != path);
-            self.order.retain(|(of, _)| *of != path);
+            self.waiting.retain(|(target, _), _| *target != path);
+            self.order.retain(|(target, _)| *target != path);
         }
+
         for event in events.iter().filter(|event| event.kind == EventKind::Created) {
             let Some(path) = Drain::target_of(&event.path) else { continue };
             let drain = event.data.as_deref().and_then(Drain::read);
             let Some(czxid) = drain.map(|drain| Zxid(drain.czxid)) else { continue };
             let key = (path, czxid);
             if self.waiting.contains_key(&key) {
-                // Only its deadline has changed.
+                // Only the drain's deadline has changed.
                 continue;
             }
+
             if self.order.len() == DRAINS_MAX
                 && let Some(oldest) = self.order.pop_front()
             {
                 self.waiting.remove(&oldest);
             }
-            // Streams of services get changes beside the data of an instance through its health note.
+
+            // Service streams learn about changes other than an instance's data through its health
+            // record.
             let streams = hub.subscribers_of(change, &|event| {
                 !is_own(&event.path) || is_health_note(event.path.as_str())
             });
-            // A one-time watch that has fired and whose notice is delayed does not fire again, but also informs the client.
-            let shown: HashSet<&str> = events
+
+            // A one-time watch does not fire again while its notification is delayed, but that
+            // pending notification will inform the client too.
+            let affected: HashSet<&str> = events
                 .iter()
                 .filter(|event| !is_own(&event.path))
                 .flat_map(|event| {
-                    // Consumers that use Curator watch the service itself.
+                    // Curator consumers watch the service itself.
                     let service = OwnPath::parse(event.path.as_str()).map(|own| own.service);
                     event.path.self_and_ancestors().take(2).chain(service)
                 })
                 .collect();
-            let channels =
-                channels.noticed(zxid, |path| !is_own(path), |path| shown.contains(path.as_str()));
+            let channels = channels.noticed(
+                zxid,
+                |path| !is_own(path),
+                |path| affected.contains(path.as_str()),
+            );
+
             self.order.push_back(key.clone());
             let streams = streams.into_iter().collect();
             self.waiting.insert(key, PendingConsumers { zxid, notified: 0, streams, channels });
         }
+
+        debug_assert_eq!(
+            self.order.len(),
+            self.waiting.len(),
+            "every tracked drain is in the eviction order exactly once"
+        );
     }
 
-    /// Counts a subscriber that leaves with everything up to `upto`, as a client does that polls, if it had to be notified. It has existed
-    /// since `joined`. Cost: O(later drains).
+    /// Handles the departure of a subscriber that subscribed at `joined` and has received
+    /// everything up to `upto`. It counts as notified of the drains in that range, which matters
+    /// for polling clients. Cost: O(drains since `joined`).
     pub(crate) fn left(&mut self, id: SubscriberId, joined: Zxid, upto: Zxid) {
         for key in self.order.iter().rev() {
             let Some(waiting) = self.waiting.get_mut(key) else { continue };
             if waiting.zxid <= joined {
                 return;
             }
-            let was_told = waiting.zxid <= upto && waiting.streams.remove(&id);
-            waiting.notified += u64::from(was_told);
+            let was_notified = waiting.zxid <= upto && waiting.streams.remove(&id);
+            waiting.notified += u64::from(was_notified);
         }
     }
 
-    /// Returns how many consumers are notified and how many are not. `None` if this node does not know the drain.
+    /// Returns how many consumers have been notified of a drain and how many have not, or `None` if
+    /// this node is not tracking it.
     pub(crate) fn progress(
         &mut self,
         path: &ZnodePath,
@@ -96,18 +127,22 @@ impl Drains {
     ) -> Option<(u64, u64)> {
         let waiting = self.waiting.get_mut(&(path.clone(), czxid))?;
         let zxid = waiting.zxid;
-        // A consumer that has left need not be notified.
-        let mut lags = |is_notified: Option<bool>| {
+
+        // A consumer that has disconnected no longer needs to be notified.
+        let mut is_pending = |is_notified: Option<bool>| {
             waiting.notified += u64::from(is_notified == Some(true));
             is_notified == Some(false)
         };
-        waiting.streams.retain(|id| lags(hub.subscriber(*id).map(|it| it.upto >= zxid)));
-        waiting.channels.retain(|id| lags(channels.has_taken(*id, zxid)));
+        waiting
+            .streams
+            .retain(|id| is_pending(hub.subscriber(*id).map(|subscriber| subscriber.upto >= zxid)));
+        waiting.channels.retain(|id| is_pending(channels.has_taken(*id, zxid)));
+
         Some((waiting.notified, (waiting.streams.len() + waiting.channels.len()) as u64))
     }
 }
 
-/// Returns whether a znode belongs to roost and not to its clients.
+/// Returns whether `path` is one of roost's system znodes.
 pub(crate) fn is_own(path: &ZnodePath) -> bool {
     path.as_str().starts_with("/roost/")
 }

@@ -1,13 +1,14 @@
-//! What happens when a log entry is applied: the new state, the notices to clients, and the answers, in this order.
+//! What happens when a log entry is applied: the node publishes the new state, notifies subscribers
+//! and then responds to clients, in that order.
 //!
 //! | file | task |
 //! |---|---|
-//! | `applier` | publishes the new state, and does everything else that follows from an entry |
-//! | `outbox` | keeps a transaction until this node has applied it |
-//! | `subscribers` | all clients that have to be informed of changes, and which services these concern |
-//! | `channels`, `withheld` | the connections of protocols that answer in order |
-//! | `spread` | delays events as policies want it |
-//! | `drains` | which clients have to be notified of each drain |
+//! | `applier` | publishes the new state, and drives all other effects of an entry |
+//! | `outbox` | holds each transaction until this node has applied it |
+//! | `subscribers` | all clients to notify of changes, and the services that the changes affect |
+//! | `channels`, `withheld` | connections of protocols that respond in request order |
+//! | `spread` | delays events as policies require |
+//! | `drains` | tracks which clients must be notified of each drain |
 
 pub(super) mod applier;
 pub(super) mod channels;

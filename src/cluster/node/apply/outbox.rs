@@ -1,7 +1,11 @@
-//! The transactions from this node's clients that are not applied here yet, in the order of their sequence numbers.
+//! The queue of transactions that this node's clients have submitted and that this node has not
+//! applied yet, in sequence order.
 //!
-//! Invariants: the sequence numbers in the queue are contiguous. `cursor`, the next one to send, is never before the front of the
-//! queue nor after its end. A slot leaves only from the front, when its transaction is applied.
+//! Invariants:
+//!
+//! - The sequence numbers in the queue are contiguous.
+//! - `cursor`, the next sequence number to send, lies between the front and the end of the queue.
+//! - Slots are removed only from the front, once their transaction has been applied.
 
 use std::collections::VecDeque;
 
@@ -20,32 +24,41 @@ struct Slot {
     waiter: Waiter,
 }
 
+/// The recipient of a transaction's result.
 pub(crate) enum Waiter {
+    /// A caller that waits for this one result.
     Once(oneshot::Sender<TxnResult>),
-    /// A connection that gets all of its answers in order.
+    /// A connection that receives all of its results in order.
     Channel(WatcherId),
 }
 
 impl Waiter {
-    /// Delivers the answer. `None` means that the outcome is unknown.
-    fn give(self, answer: Option<TxnResult>, channels: &mut ChannelTable) {
-        match (self, answer) {
-            // The client may have left. The write is done nevertheless.
-            (Waiter::Once(waiter), Some(answer)) => drop(waiter.send(answer)),
-            // Dropping the sender says the same.
+    /// Delivers `result`. `None` means that the outcome is unknown.
+    fn give(self, result: Option<TxnResult>, channels: &mut ChannelTable) {
+        match (self, result) {
+            // The client may have disconnected. The write has taken effect regardless.
+            (Waiter::Once(waiter), Some(result)) => drop(waiter.send(result)),
+            // Dropping the sender signals the unknown outcome.
             (Waiter::Once(_), None) => {}
-            (Waiter::Channel(channel), answer) => channels.answer(channel, answer),
+            (Waiter::Channel(channel), result) => channels.answer(channel, result),
         }
     }
 }
 
-/// The queue. Its owner protects it with a mutex.
+/// The queue of pending transactions. The applier keeps it behind a mutex.
 pub(crate) struct Outbox {
     slots: VecDeque<Slot>,
+
+    /// The sequence number of the first slot.
     front_seq: u64,
+
+    /// The sequence number of the next transaction to send.
     cursor: u64,
-    /// Smaller sequence numbers were sent before the last [`Outbox::rewind`]. Later reports about their gaps are outdated.
+    /// Lower sequence numbers were sent before the last [`Outbox::rewind`], so gap reports about
+    /// them are stale.
     sent_before_rewind: u64,
+
+    /// The total size of the encoded transactions.
     bytes: usize,
 }
 
@@ -54,21 +67,26 @@ impl Outbox {
         Outbox { slots: VecDeque::new(), front_seq: 1, cursor: 1, sent_before_rewind: 0, bytes: 0 }
     }
 
-    /// Adds an encoded transaction with any sequence number, replaces that by the next one, and keeps the receiver of its answer.
-    /// Error: `Busy` if the queue is full.
+    /// Appends an encoded transaction, overwriting its sequence number with the next one. Its
+    /// result will go to `waiter`. Fails with `Busy` if the queue is full.
     pub(crate) fn push(&mut self, mut encoded: Vec<u8>, waiter: Waiter) -> Result<(), Error> {
         if self.slots.len() >= OUTBOX_TXNS_MAX || self.bytes + encoded.len() > OUTBOX_BYTES_MAX {
             return Err(Error::Busy { what: "the node's queue of writes", retry_after_ms: 100 });
         }
+
         batch::set_seq(&mut encoded, self.front_seq + self.slots.len() as u64);
         self.bytes += encoded.len();
         self.slots.push_back(Slot { encoded: encoded.into(), waiter });
         Ok(())
     }
 
-    /// Returns the next unsent transactions, up to a number and a size but at least one, and advances the cursor.
+    /// Returns the next unsent transactions and advances the cursor past them. Takes at most
+    /// `txns_max` and `bytes_max`, except that the first transaction is taken whatever its size.
     pub(crate) fn take_unsent(&mut self, txns_max: usize, bytes_max: usize) -> Vec<Bytes> {
+        debug_assert!(self.cursor >= self.front_seq, "the cursor is never before the front");
         let from = (self.cursor - self.front_seq) as usize;
+        debug_assert!(from <= self.slots.len(), "the cursor is never past the end");
+
         let mut bytes = 0;
         let unsent = self.slots.range(from..).take(txns_max).take_while(|slot| {
             let fits = bytes == 0 || bytes + slot.encoded.len() <= bytes_max;
@@ -76,51 +94,57 @@ impl Outbox {
             fits
         });
         let taken: Vec<Bytes> = unsent.map(|slot| slot.encoded.clone()).collect();
+
         self.cursor += taken.len() as u64;
         taken
     }
 
-    /// Everything that is not applied will be sent again.
+    /// Moves the cursor back to the front, so that every unapplied transaction is sent again.
     pub(crate) fn rewind(&mut self) {
         self.sent_before_rewind = self.cursor;
         self.cursor = self.front_seq;
     }
 
-    /// Handles the report that the tree met this sequence number before an earlier one. Rewinds the queue and returns true,
-    /// unless the report is from before the last rewind.
+    /// Handles a report that transaction `seq` reached the tree ahead of an earlier one. Rewinds
+    /// the queue and returns `true`, unless the report predates the last rewind.
     pub(crate) fn gap(&mut self, seq: u64) -> bool {
-        let is_news = seq >= self.sent_before_rewind;
-        if is_news {
+        let is_current = seq >= self.sent_before_rewind;
+        if is_current {
             self.rewind();
         }
-        is_news
+        is_current
     }
 
-    pub(crate) fn applied(&mut self, seq: u64, answer: TxnResult, channels: &mut ChannelTable) {
+    /// Removes the applied transaction `seq` from the front, and delivers its `result`.
+    pub(crate) fn applied(&mut self, seq: u64, result: TxnResult, channels: &mut ChannelTable) {
         if seq < self.front_seq {
-            // The queue was emptied because the node stops, but its transactions are still applied.
+            // The queue was cleared for shutdown, but its transactions can still be applied.
             return;
         }
+
         assert_eq!(seq, self.front_seq, "the tree applies an origin's transactions in order");
         if let Some(slot) = self.pop() {
-            slot.waiter.give(Some(answer), channels);
+            slot.waiter.give(Some(result), channels);
         }
     }
 
-    /// Handles a snapshot that contains everything up to `last_seq`. The answers are lost. Clients with an idempotency key get
-    /// the stored result, and the others learn that the outcome is unknown. Later transactions are sent again.
+    /// Handles the installation of a snapshot that contains every transaction up to `last_seq`.
+    ///
+    /// Their results are lost. A transaction with an idempotency key gets its `stored_result`, and
+    /// the others complete with an unknown outcome. Later transactions are sent again.
     pub(crate) fn skipped_to(
         &mut self,
         last_seq: u64,
-        kept: impl Fn(SessionId, &str) -> Option<TxnResult>,
+        stored_result: impl Fn(SessionId, &str) -> Option<TxnResult>,
         channels: &mut ChannelTable,
     ) {
         while self.front_seq <= last_seq {
             let Some(slot) = self.pop() else { break };
             let txn = batch::decode_txn(&slot.encoded).ok();
-            let answer = txn.and_then(|txn| kept(txn.session, &txn.idempotency_key?));
-            slot.waiter.give(answer, channels);
+            let result = txn.and_then(|txn| stored_result(txn.session, &txn.idempotency_key?));
+            slot.waiter.give(result, channels);
         }
+
         self.rewind();
     }
 
@@ -129,6 +153,12 @@ impl Outbox {
         self.bytes -= slot.encoded.len();
         self.front_seq += 1;
         self.cursor = self.cursor.max(self.front_seq);
+
+        debug_assert_eq!(
+            self.slots.is_empty(),
+            self.bytes == 0,
+            "the byte count covers exactly the queued transactions"
+        );
         Some(slot)
     }
 
@@ -136,6 +166,7 @@ impl Outbox {
         self.slots.len()
     }
 
+    /// Empties the queue, completing every transaction with an unknown outcome.
     pub(crate) fn clear(&mut self, channels: &mut ChannelTable) {
         while let Some(slot) = self.pop() {
             slot.waiter.give(None, channels);
@@ -143,22 +174,24 @@ impl Outbox {
     }
 }
 
-/// Encodes a transaction for the queue. Refuses one that no node could decode, because it would stop all nodes if it were in the
-/// log.
+/// Encodes a transaction for the queue. Rejects one that could not be decoded, because it would
+/// halt every node once it reached the log.
 pub(crate) fn encode(txn: &Txn) -> Result<Vec<u8>, Error> {
     let is_multi = |op: &Op| matches!(op, Op::Multi(_));
     if let Op::Multi(ops) = &txn.op
-        && let Some(at) = ops.iter().position(is_multi)
+        && let Some(index) = ops.iter().position(is_multi)
     {
-        let why = "a multi cannot contain another multi".to_owned();
-        return Err(Error::Invalid { why, multi_index: Some(at as u32) });
+        let reason = "a multi cannot contain another multi".to_owned();
+        return Err(Error::Invalid { why: reason, multi_index: Some(index as u32) });
     }
+
     if let Op::Keys(keys) = &txn.op
-        && let Err(wrong) = keys.check()
+        && let Err(err) = keys.check()
     {
-        let why = format!("the transaction of keys is invalid: {wrong:?}");
-        return Err(Error::Invalid { why, multi_index: None });
+        let reason = format!("the transaction of keys is invalid: {err:?}");
+        return Err(Error::Invalid { why: reason, multi_index: None });
     }
+
     let encoded = batch::encode_txn(txn);
     if encoded.len() > crate::limits::TXN_BYTES_MAX {
         return Err(Error::TooLarge {
@@ -175,10 +208,10 @@ mod tests {
     use crate::types::{Origin, Reply, ZnodePath, Zxid};
     use crate::watch::Bounds;
 
-    /// Adds a transaction and returns the receiver of its answer.
+    /// Queues a transaction and returns the receiver for its result.
     fn push(outbox: &mut Outbox) -> Result<oneshot::Receiver<TxnResult>, Error> {
-        let (waiter, answer) = oneshot::channel();
-        outbox.push(encoded(), Waiter::Once(waiter)).map(|()| answer)
+        let (waiter, receiver) = oneshot::channel();
+        outbox.push(encoded(), Waiter::Once(waiter)).map(|()| receiver)
     }
 
     fn txn(op: Op) -> Txn {
@@ -197,12 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_could_decode_is_refused_before_the_queue() {
+    fn undecodable_transactions_are_rejected() {
         let multi = Op::Multi(vec![check(), check()]);
         assert!(batch::decode_txn(&encode(&txn(multi.clone())).unwrap()).is_ok());
+
         let nested = txn(Op::Multi(vec![check(), multi]));
         assert!(batch::decode_txn(&batch::encode_txn(&nested)).is_err());
         assert!(matches!(encode(&nested), Err(Error::Invalid { multi_index: Some(1), .. })));
+
         let data = Some(crate::types::Data::new(&vec![0; crate::limits::TXN_BYTES_MAX]));
         let large = Op::SetData { path: ZnodePath::root(), data, version: None };
         assert!(matches!(encode(&txn(large)), Err(Error::TooLarge { .. })));
@@ -219,7 +254,8 @@ mod tests {
     #[test]
     fn numbers_are_contiguous_and_sent_once_in_order() {
         let mut outbox = Outbox::new();
-        let _answers: Vec<_> = (0..5).map(|_| push(&mut outbox).unwrap()).collect();
+        let _receivers: Vec<_> = (0..5).map(|_| push(&mut outbox).unwrap()).collect();
+
         assert_eq!(seqs(&outbox.take_unsent(2, usize::MAX)), [1, 2]);
         assert_eq!(
             seqs(&outbox.take_unsent(9, 1)),
@@ -231,64 +267,71 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_after_the_queue_was_cleared_has_no_client_any_more() {
+    fn results_after_clear_are_dropped() {
         let mut outbox = Outbox::new();
         let mut channels = ChannelTable::new(Bounds::default());
-        let mut answers: Vec<_> = (0..2).map(|_| push(&mut outbox).unwrap()).collect();
+        let mut receivers: Vec<_> = (0..2).map(|_| push(&mut outbox).unwrap()).collect();
+
         outbox.clear(&mut channels);
         outbox.applied(1, answer(10), &mut channels);
         outbox.applied(2, answer(11), &mut channels);
-        assert!(answers.iter_mut().all(|answer| answer.try_recv().is_err()));
+        assert!(receivers.iter_mut().all(|receiver| receiver.try_recv().is_err()));
     }
 
     #[test]
-    fn a_rewind_resends_all_that_is_not_applied() {
+    fn rewind_resends_unapplied_transactions() {
         let mut outbox = Outbox::new();
-        let mut answers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
+        let mut receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
         outbox.take_unsent(9, usize::MAX);
+
         outbox.applied(1, answer(10), &mut ChannelTable::new(Bounds::default()));
         outbox.rewind();
+
         assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [2, 3, 4]);
-        assert_eq!(answers[0].try_recv().unwrap().zxid, Zxid(10));
-        assert!(answers[1].try_recv().is_err());
+        assert_eq!(receivers[0].try_recv().unwrap().zxid, Zxid(10));
+        assert!(receivers[1].try_recv().is_err());
     }
 
     #[test]
     fn each_gap_is_acted_on_once() {
         let mut outbox = Outbox::new();
-        let _answers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
+        let _receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
         outbox.take_unsent(9, usize::MAX);
         assert!(outbox.gap(3));
+
         outbox.take_unsent(9, usize::MAX);
         assert!(!outbox.gap(4), "4 was sent before the rewind that 3 caused");
+
         let _later = push(&mut outbox).unwrap();
         outbox.take_unsent(9, usize::MAX);
         assert!(outbox.gap(5));
     }
 
     #[test]
-    fn a_skipped_answer_is_the_kept_one_or_an_unknown_outcome_and_the_rest_is_sent_again() {
+    fn snapshot_completes_skipped_transactions_and_resends_the_rest() {
         let mut outbox = Outbox::new();
         let (waiter, mut keyed) = oneshot::channel();
         let with_key = Txn { idempotency_key: Some("k".into()), ..txn(check()) };
         outbox.push(encode(&with_key).unwrap(), Waiter::Once(waiter)).unwrap();
-        let mut without = push(&mut outbox).unwrap();
-        let mut behind = push(&mut outbox).unwrap();
+        let mut unkeyed = push(&mut outbox).unwrap();
+        let mut later = push(&mut outbox).unwrap();
         outbox.take_unsent(9, usize::MAX);
-        let kept =
+
+        let stored_result =
             |session: SessionId, key: &str| (session.is_none() && key == "k").then(|| answer(7));
-        outbox.skipped_to(2, kept, &mut ChannelTable::new(Bounds::default()));
+        outbox.skipped_to(2, stored_result, &mut ChannelTable::new(Bounds::default()));
+
         assert_eq!(keyed.try_recv().unwrap().zxid, Zxid(7));
-        assert!(matches!(without.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
-        assert!(matches!(behind.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
+        assert!(matches!(unkeyed.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
+        assert!(matches!(later.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
         assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [3]);
     }
 
     #[test]
-    fn a_full_queue_refuses_and_keeps_what_it_has() {
+    fn full_queue_rejects_writes_and_keeps_its_contents() {
         let mut outbox = Outbox::new();
-        let answers: Vec<_> = (0..OUTBOX_TXNS_MAX).map(|_| push(&mut outbox).unwrap()).collect();
+        let receivers: Vec<_> = (0..OUTBOX_TXNS_MAX).map(|_| push(&mut outbox).unwrap()).collect();
         assert!(matches!(push(&mut outbox), Err(Error::Busy { .. })));
-        assert_eq!(outbox.len(), answers.len());
+        assert_eq!(outbox.len(), receivers.len());
     }
 }

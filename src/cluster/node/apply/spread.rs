@@ -1,4 +1,5 @@
-//! How policies spread the events of a transaction over time: in which waves clients get each event.
+//! Applies notification policies, which spread a transaction's events over time by delivering them
+//! to clients in waves.
 
 use crate::node::apply::subscribers::Subscribers;
 use crate::policy::{Kind, Mode, Notify, Policies, Terms, Urgency};
@@ -7,7 +8,8 @@ use crate::tree::{Tree, noted_at};
 use crate::types::{Event, Op, ZnodePath};
 use crate::watch::{SubscriberId, Wait, WatchKind, Watched, Waves};
 
-/// Returns the policies from which a transaction is exempt. Overrides and drains record their effects in the same transaction.
+/// Returns whether `op` is a drain or an override, which policies can exempt from spreading. Both
+/// are recognized by the record that they write in the same transaction.
 pub(crate) fn urgency(op: &Op) -> Urgency {
     let is_below = |root: &str| {
         op.parts().iter().any(|op| match op {
@@ -21,7 +23,8 @@ pub(crate) fn urgency(op: &Op) -> Urgency {
     Urgency { is_drain: is_below(DRAINS), is_override }
 }
 
-/// Returns the waves of each event at this rate of events. Empty if no policy spreads any of them.
+/// Returns the waves for each event at the current event rate, with `None` for an event that is not
+/// spread. The result is empty if there are no notification policies.
 pub(crate) fn waves(
     policies: &Policies,
     events: &[Event],
@@ -31,17 +34,19 @@ pub(crate) fn waves(
     if policies.has_none(Kind::Notify) {
         return Vec::new();
     }
-    let one = |event: &Event| {
-        // The health of an instance is delivered like its data.
-        let noted = noted_at(event.path.as_str());
-        let path = noted.as_ref().unwrap_or(&event.path);
+
+    let waves_of = |event: &Event| {
+        // An instance's health record is delivered under the same policy as its data.
+        let instance = noted_at(event.path.as_str());
+        let path = instance.as_ref().unwrap_or(&event.path);
         let paths = [Some(path.as_str()), path.parent_str()];
         let notify = paths.into_iter().flatten().find_map(|path| prevailing(policies, path))?;
         notify.spreads(urgency, events_per_s).then_some(of(notify))
     };
-    events.iter().map(one).collect()
+    events.iter().map(waves_of).collect()
 }
 
+/// Returns the notification policy that is enforced at `path`.
 fn prevailing<'a>(policies: &'a Policies, path: &str) -> Option<&'a Notify> {
     match policies.enforced(Kind::Notify, path)? {
         Terms::Notify(notify) => Some(notify),
@@ -53,6 +58,7 @@ fn of(notify: &Notify) -> Waves {
     Waves { count: notify.waves, interval_ms: notify.interval_ms }
 }
 
+/// Returns the number of notification policies that are active at the given event rate.
 pub(crate) fn active(policies: &Policies, events_per_s: u64) -> usize {
     let is_on = |policy: &crate::policy::Policy| match &policy.terms {
         Terms::Notify(notify) => policy.mode == Mode::Enforce && notify.is_on(events_per_s),
@@ -69,7 +75,8 @@ pub(crate) fn paths_of(watched: &[Watched]) -> impl Iterator<Item = &ZnodePath> 
 }
 
 impl Subscribers {
-    /// Returns how long a subscriber with this turn waits for what happens first at these paths. `None` if nothing is spread.
+    /// Returns the shortest delay that a subscriber with the given `turn` has for a change at any
+    /// of `paths`, or `None` if none of them is spread.
     pub(crate) fn wait<'a>(
         &mut self,
         tree: &Tree,
@@ -80,13 +87,15 @@ impl Subscribers {
         if tree.policies().has_none(Kind::Notify) {
             return None;
         }
+
         let waits = self.waits(tree, paths, turn, now_ms).into_iter().flatten();
-        waits.reduce(|one, other| Wait {
-            turn_ms: one.turn_ms.min(other.turn_ms),
-            round_ms: one.round_ms.min(other.round_ms),
+        waits.reduce(|first, second| Wait {
+            turn_ms: first.turn_ms.min(second.turn_ms),
+            round_ms: first.round_ms.min(second.round_ms),
         })
     }
 
+    /// Returns the delay for each of `paths`, with `None` for a path that is not spread.
     fn waits<'a>(
         &mut self,
         tree: &Tree,
@@ -96,38 +105,43 @@ impl Subscribers {
     ) -> Vec<Option<Wait>> {
         let events_per_s = self.events.note(now_ms, 0);
         let cluster_ms = self.ahead.moment(now_ms).cluster_ms;
+
         let wait = |path: &ZnodePath| {
-            let noted = noted_at(path.as_str());
-            let path = noted.as_ref().unwrap_or(path);
+            let instance = noted_at(path.as_str());
+            let path = instance.as_ref().unwrap_or(path);
             let notify = prevailing(tree.policies(), path.as_str())?;
             notify.is_on(events_per_s).then(|| of(notify).wait(cluster_ms, turn))
         };
         paths.map(wait).collect()
     }
 
-    /// Returns whether the current state is smaller than the messages that wait for a subscriber of spread changes. Then it gets
-    /// the state instead. Cost: O(filters).
+    /// Returns whether a subscriber whose changes are spread has more messages queued than its
+    /// watched state has znodes. If so, it is sent the state instead. Cost: O(filters).
     pub(crate) fn is_state_less(&mut self, tree: &Tree, id: SubscriberId, now_ms: u64) -> bool {
         let Some(subscriber) = self.hub.subscriber(id) else { return false };
         let pending = subscriber.pending();
         if pending == 0 || tree.policies().has_none(Kind::Notify) {
             return false;
         }
+
         let watched = subscriber.watched.clone();
-        let znodes = |watched: &Watched| {
-            let Watched::Znodes(filter) = watched else { return None };
-            match filter.kind {
-                WatchKind::Data => Some(1),
-                WatchKind::Children | WatchKind::ChildrenData => {
-                    Some(1 + tree.get(filter.path.as_str()).map_or(0, |znode| znode.num_children()))
-                }
-                // Counting them would cost as much as sending them.
-                WatchKind::Subtree => None,
-            }
-        };
-        let state = watched.iter().map(znodes).sum::<Option<usize>>();
-        state.is_some_and(|znodes| znodes < pending)
+        let state_size =
+            watched.iter().map(|entry| znode_count(tree, entry)).sum::<Option<usize>>();
+        state_size.is_some_and(|znodes| znodes < pending)
             && self.waits(tree, paths_of(&watched), 0, now_ms).iter().all(Option::is_some)
+    }
+}
+
+/// Returns how many znodes `watched` covers, or `None` if that cannot be determined cheaply.
+fn znode_count(tree: &Tree, watched: &Watched) -> Option<usize> {
+    let Watched::Znodes(filter) = watched else { return None };
+    match filter.kind {
+        WatchKind::Data => Some(1),
+        WatchKind::Children | WatchKind::ChildrenData => {
+            Some(1 + tree.get(filter.path.as_str()).map_or(0, |znode| znode.num_children()))
+        }
+        // Counting a subtree would cost as much as sending it.
+        WatchKind::Subtree => None,
     }
 }
 
@@ -162,20 +176,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_a_list_is_spread_with_the_list_and_nothing_else() {
-        let noted = "/roost/health/%2Fservices%2Fa%2Fproviders/x";
-        let events = ["/services/a/providers", noted, "/services/a", "/b"];
+    fn only_a_list_and_its_entries_are_spread() {
+        let health_record = "/roost/health/%2Fservices%2Fa%2Fproviders/x";
+        let events = ["/services/a/providers", health_record, "/services/a", "/b"];
         let events = events.map(event);
         let spread = |terms, urgency, rate| {
             let waves = waves(&policies(terms), &events, urgency, rate);
             waves.iter().map(Option::is_some).collect::<Vec<bool>>()
         };
+
         let none = Urgency::default();
         assert_eq!(spread("", none, 0), [true, true, false, false]);
         assert_eq!(spread(r#","mode":"off""#, none, 0), [false; 4]);
         assert_eq!(spread(r#","auto_events_per_s":9"#, none, 9), [false; 4]);
         assert_eq!(spread("", Urgency { is_drain: true, ..none }, 0), [false; 4]);
         assert!(waves(&Policies::default(), &events, none, 0).is_empty());
+
         let on = |terms, rate| active(&policies(terms), rate);
         assert_eq!((on("", 0), on(r#","mode":"off""#, 0)), (1, 0));
         assert_eq!(
@@ -185,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_overrides_and_drains_do_is_known_by_its_note() {
+    fn overrides_and_drains_are_recognized_by_their_records() {
         let path = |text| ZnodePath::parse(text).unwrap();
         let create = |parent| Op::Create {
             parent: path(parent),
@@ -194,12 +210,14 @@ mod tests {
             acl: Vec::new(),
             mode: CreateMode::Persistent,
         };
-        let set = |at| Op::SetData { path: path(at), data: None, version: None };
+        let set = |target| Op::SetData { path: path(target), data: None, version: None };
         let is_override = |op| urgency(&op) == Urgency { is_override: true, is_drain: false };
+
         assert!(is_override(Op::Multi(vec![set("/a"), create(EFFECTS)])));
         assert!(is_override(Op::Multi(vec![set("/roost/effects/x"), set("/a")])));
         assert!(is_override(Op::Delete { path: path("/roost/effects/x"), version: None }));
         assert!(urgency(&create(DRAINS)).is_drain);
+
         for op in [create("/roost"), set(EFFECTS), set("/roost/effectsx/y"), set("/a")] {
             assert_eq!(urgency(&op), Urgency::default(), "{op:?}");
         }

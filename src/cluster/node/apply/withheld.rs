@@ -1,5 +1,5 @@
-//! Changes that a client misses while it lacks a permission. Most watches fire only once, so the client would never be notified after it
-//! gets the permission back.
+//! Remembers the notifications that a client misses while it lacks a permission. Most watches fire
+//! only once, so without this the client would never be notified after regaining the permission.
 
 use std::collections::HashSet;
 
@@ -8,53 +8,66 @@ use crate::types::{EventType, ZnodePath};
 
 #[derive(Default)]
 pub(crate) struct Withheld {
-    /// Watches that fired.
+    /// Watches that fired but were not delivered.
     notices: HashSet<(ZnodePath, EventType)>,
-    /// Paths that the client wanted to watch. It can choose them freely, so there are fewer than of the others.
+    /// Paths that the client was not allowed to watch. The client chooses them freely, so their
+    /// limit is lower than that of `notices`.
     refused: HashSet<ZnodePath>,
+
+    /// The total length of the stored paths.
     bytes: usize,
-    /// There were too many to store.
+    /// Whether an entry was dropped because a limit was reached.
     has_more: bool,
 }
 
 impl Withheld {
-    /// Adds a watch that has fired, or a refused watch if there is no kind.
+    /// Records a watch that fired with `kind`, or a rejected watch if `kind` is `None`.
     pub(crate) fn note(&mut self, path: &ZnodePath, kind: Option<EventType>) {
         let length = path.as_str().len();
+        if self.bytes + length > WITHHELD_BYTES_MAX {
+            self.has_more = true;
+            return;
+        }
+
         let is_new = match kind {
-            _ if self.bytes + length > WITHHELD_BYTES_MAX => None,
             Some(kind) if self.notices.len() < NOTICES_PER_LINE_MAX => {
-                Some(self.notices.insert((path.clone(), kind)))
+                self.notices.insert((path.clone(), kind))
             }
-            None if self.refused.len() < NOTICES_KEPT_MIN => {
-                Some(self.refused.insert(path.clone()))
+            None if self.refused.len() < NOTICES_KEPT_MIN => self.refused.insert(path.clone()),
+            _ => {
+                self.has_more = true;
+                return;
             }
-            _ => None,
         };
-        self.has_more |= is_new.is_none();
-        self.bytes += if is_new == Some(true) { length } else { 0 };
+        if is_new {
+            self.bytes += length;
+        }
     }
 
-    /// Removes and returns what the client may see now, and whether its connection has to be closed, so that it sets its watches again.
+    /// Removes and returns the notifications that the client may see now. Also returns whether its
+    /// connection must be closed, so that it sets its watches again.
     pub(crate) fn take(
         &mut self,
-        may_follow: impl Fn(&str) -> bool,
+        may_watch: impl Fn(&str) -> bool,
     ) -> (Vec<(ZnodePath, EventType)>, bool) {
         let mut notices = Vec::new();
         self.notices.retain(|notice| {
-            let is_kept = !may_follow(notice.0.as_str());
+            let is_kept = !may_watch(notice.0.as_str());
             if !is_kept {
                 notices.push(notice.clone());
             }
             is_kept
         });
         notices.sort_unstable();
-        let before = self.refused.len();
-        self.refused.retain(|path| !may_follow(path.as_str()));
+
+        let rejected_before = self.refused.len();
+        self.refused.retain(|path| !may_watch(path.as_str()));
         let paths = self.notices.iter().map(|(path, _)| path).chain(&self.refused);
         self.bytes = paths.map(|path| path.as_str().len()).sum();
-        // Nobody knows whether the client may follow what was not stored.
-        (notices, self.refused.len() < before || self.has_more)
+
+        // After an overflow, the dropped paths are unknown, so assume that the client may watch one
+        // of them.
+        (notices, self.refused.len() < rejected_before || self.has_more)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -67,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_is_told_once_of_what_it_may_follow_again() {
+    fn withheld_notifications_are_delivered_once_when_permitted() {
         let path = |text: &str| ZnodePath::parse(text).unwrap();
         let mut withheld = Withheld::default();
         for _ in 0..2 {
@@ -75,12 +88,14 @@ mod tests {
         }
         withheld.note(&path("/b"), Some(EventType::NodeDeleted));
         withheld.note(&path("/c"), None);
+
         assert_eq!(withheld.take(|_| false), (Vec::new(), false));
         let notices = vec![(path("/a"), EventType::NodeChildrenChanged)];
         assert_eq!(withheld.take(|path| path == "/a"), (notices, false));
         assert!(withheld.take(|path| path == "/c").1, "it has no watch there");
         assert_eq!(withheld.take(|_| true).0.len(), 1);
         assert!(withheld.is_empty());
+
         for number in 0..=NOTICES_KEPT_MIN {
             assert!(!withheld.take(|_| false).1, "{number}");
             withheld.note(&path(&format!("/{number}")), None);

@@ -1,16 +1,16 @@
-//! Which nodes belong to the cluster, and whether this node is one of them.
+//! Cluster membership: which nodes belong to the cluster, and whether this node is one of them.
 //!
 //! | file | task |
 //! |---|---|
-//! | `members` | creates a cluster, perhaps with a backup, adds and removes members, and describes them to clients |
-//! | `own` | what this node stores about its own membership and the starts of the others, and when the leader last changed |
-//! | `change` | lets the leader carry out a change that any node has accepted |
-//! | `addresses` | tests the addresses of members |
-//! | `identity` | the record in the store that says which cluster this node belongs to, and which starts it had |
-//! | `participation` | asks the others whether this node is still a member and has all that it has acknowledged |
-//! | `claim` | tells the process of a node from the process of a copied data directory |
-//! | `level` | raises the feature level when all members support it |
-//! | `isolation` | sends clients away when this node has had no leader for too long |
+//! | `members` | creates a cluster (optionally from a backup), adds and removes members, and describes them to clients |
+//! | `own` | this node's stored membership, the known starts of the other members, and the time of the last leader change |
+//! | `change` | has the leader carry out a membership change that any node accepted |
+//! | `addresses` | verifies the addresses of members |
+//! | `identity` | the stored record of this node's cluster and of its starts |
+//! | `participation` | asks the other members whether this node is still a member and still has everything that it acknowledged |
+//! | `claim` | distinguishes a node's real process from one that runs on a copy of its data directory |
+//! | `level` | raises the feature level once all members support it |
+//! | `isolation` | disconnects clients when this node has had no leader for too long |
 
 pub(crate) mod addresses;
 pub(crate) mod change;
@@ -36,21 +36,25 @@ use crate::ordered_watch;
 use crate::probe::NodeFinder;
 use crate::types::NodeId;
 
-/// The beginning of the answer of a node without a cluster, in all versions.
+/// The prefix of the error that a node without a cluster returns. It is the same in all versions.
 pub(super) const BELONGS_NOWHERE: &str = "this node belongs to no cluster";
 
 pub(super) struct ClusterState {
     pub(super) membership: Arc<own::Membership>,
     pub(super) participation: participation::ParticipationState,
-    /// By node, the last process with a copy of its data directory that was refused, and how many there were since the start.
+    /// For each node, the last rejected process that ran on a copy of its data directory, with the
+    /// number of such rejections since this node started.
     pub(super) copies: Mutex<BTreeMap<NodeId, RefusedClient>>,
     programs: level::Programs,
-    /// The result of the last checks by `isolation`.
+    /// The latest verdict of the `isolation` task.
     is_isolated: ordered_watch::Sender<bool>,
-    /// Held while this node begins a cluster with a backup. True if that was tried before.
+    /// Held while this node initializes a cluster from a backup. `true` once that has been
+    /// attempted.
     restoring: tokio::sync::Mutex<bool>,
-    /// Tests the addresses of new members.
+    /// Verifies the addresses of new members.
     servers: Option<Arc<dyn NodeFinder>>,
+
+    /// Limits the number of concurrent membership changes.
     changes: Arc<Semaphore>,
 }
 
@@ -74,17 +78,23 @@ impl ClusterState {
 }
 
 impl NodeCluster<'_> {
-    /// Returns when the other members have confirmed that this node is one of them, or could not be asked. Error: why it must not take part.
+    /// Starts the membership tasks. Returns once the other members have confirmed this node's
+    /// membership, or could not be reached. Fails with the reason if this node must not
+    /// participate.
     pub(super) async fn start(self, tick: Duration) -> Result<(), String> {
         let node = self.node;
         let finishing = node.consensus().clone().finish_changes();
         node.spawn_essential("the task that finishes membership changes", finishing);
+
         let membership = node.inner.cluster.membership.clone();
         node.spawn_essential("the task that follows the leader", membership.follow(node.clone()));
+
         let raising = level::run(node.clone(), tick / 2);
         node.spawn_essential("the task for the feature level", raising);
+
         let isolating = isolation::run(node.clone());
         node.spawn_essential("the task that sends clients away from an isolated node", isolating);
+
         participation::begin(node).await?;
         let participating = participation::run(node.clone());
         node.spawn_essential("the task that checks the membership of this node", participating);

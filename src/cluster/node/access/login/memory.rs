@@ -1,4 +1,4 @@
-//! What a node remembers about logins: correct and wrong passwords, and the number of wrong guesses.
+//! A node's cache of password verification results, and its count of failed attempts.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
@@ -12,9 +12,11 @@ use super::Guesser;
 use crate::limits::{LOGIN_PATIENCE_MS_MAX, LOGINS_GUESSED_MAX, LOGINS_KNOWN_MAX};
 use crate::types::Zxid;
 
-/// The delay of the second wrong guess, ms. It doubles with each further one.
+/// The base of the exponential backoff, in milliseconds. The delay doubles with each failed
+/// attempt.
 const GUESS_PAUSE_MS: u64 = 100;
 
+/// A map that evicts its oldest key when it exceeds `max` entries.
 struct BoundedMap<K, V> {
     entries: HashMap<K, V>,
     order: VecDeque<K>,
@@ -42,29 +44,32 @@ impl<K: Eq + Hash + Clone, V> BoundedMap<K, V> {
 #[derive(Clone, Copy, Default)]
 struct Guesses {
     count: u32,
-    /// When the next guess is checked, ms of the node's monotonic clock.
+    /// The earliest time at which the next attempt is checked, in milliseconds on the node's
+    /// monotonic clock.
     next_ms: u64,
 }
 
-/// A fact about a login, with the texts that identify it.
+/// The kind of a cached fact. Each variant lists the strings that identify it.
 #[derive(Clone, Copy)]
 pub(super) enum LoginFact {
-    /// Whether a user has a password: name, password, and how many passwords work.
+    /// Whether a password is valid for a user: name, password, and the number of former passwords
+    /// that are still valid.
     Password,
-    /// The same for a login from an address, which comes first.
+    /// Like `Password`, but for one client address, which precedes the other strings.
     PasswordFrom,
-    /// A user has logged in from an address with a password that this node has not seen: address, name.
+    /// That a user has authenticated from an address without this node seeing the password:
+    /// address, name.
     UserFrom,
     /// Whether a password matches a slow hash: hash, password.
     MatchesHash,
 }
 
-/// The hash of some texts, with a key that only this process knows.
+/// An HMAC of the strings that identify a fact, keyed with a secret that only this process knows.
 pub(super) type Print = [u8; 32];
 
 pub(super) struct Memory {
     key: [u8; 32],
-    /// The transaction that last changed the user, and whether the password was correct.
+    /// For each fact, the zxid of the user's last change and whether the password was correct.
     known: Mutex<BoundedMap<Print, (Zxid, bool)>>,
     guesses: Mutex<BoundedMap<Guesser, Guesses>>,
     #[cfg(test)]
@@ -86,48 +91,56 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// Returns the key of a fact about these texts.
-    pub(super) fn print(&self, about: LoginFact, texts: &[&str]) -> Print {
+    /// Returns the cache key for `fact` about `parts`.
+    pub(super) fn print(&self, fact: LoginFact, parts: &[&str]) -> Print {
         let mut hash =
             <Hmac<Sha256> as Mac>::new_from_slice(&self.key).expect("any length is fine");
-        hash.update(&[about as u8]);
-        for text in texts {
-            hash.update(&(text.len() as u64).to_le_bytes());
-            hash.update(text.as_bytes());
+        hash.update(&[fact as u8]);
+        for part in parts {
+            hash.update(&(part.len() as u64).to_le_bytes());
+            hash.update(part.as_bytes());
         }
         hash.finalize().into_bytes().into()
     }
 
-    /// Returns whether something was correct, if that is known since this change of the user.
-    pub(super) fn known(&self, print: &Print, changed: Zxid) -> Option<bool> {
+    /// Returns the cached result for `key`, unless the user has changed since it was cached.
+    pub(super) fn known(&self, key: &Print, user_zxid: Zxid) -> Option<bool> {
         let known = self.known.lock();
-        known.entries.get(print).filter(|(at, _)| *at == changed).map(|(_, is_right)| *is_right)
+        known.entries.get(key).filter(|(zxid, _)| *zxid == user_zxid).map(|(_, is_valid)| *is_valid)
     }
 
-    pub(super) fn learn(&self, print: Print, changed: Zxid, is_right: bool) {
-        self.known.lock().set(print, (changed, is_right));
+    pub(super) fn learn(&self, key: Print, user_zxid: Zxid, is_valid: bool) {
+        self.known.lock().set(key, (user_zxid, is_valid));
     }
 
-    pub(super) fn pause_ms(&self, who: &Guesser, now_ms: u64) -> u64 {
+    /// Returns how long the next attempt from `source` has to wait, in milliseconds.
+    pub(super) fn pause_ms(&self, source: &Guesser, now_ms: u64) -> u64 {
         let guesses = self.guesses.lock();
-        let pause_ms = guesses.entries.get(who).map_or(0, |one| one.next_ms.saturating_sub(now_ms));
+        let pause_ms = guesses
+            .entries
+            .get(source)
+            .map_or(0, |attempts| attempts.next_ms.saturating_sub(now_ms));
         pause_ms.min(LOGIN_PATIENCE_MS_MAX)
     }
 
-    /// Notes a guess that is answered at this time. A wrong one doubles the delay of the next.
-    pub(super) fn guessed(&self, who: Guesser, is_right: bool, at_ms: u64) {
+    /// Records an attempt whose response is sent at `at_ms`. A failure doubles the backoff, and a
+    /// success resets it.
+    pub(super) fn guessed(&self, source: Guesser, is_valid: bool, at_ms: u64) {
         #[cfg(test)]
         self.checked.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+
         let mut guesses = self.guesses.lock();
-        if is_right {
-            if let Some(guesses) = guesses.entries.get_mut(&who) {
+        if is_valid {
+            if let Some(guesses) = guesses.entries.get_mut(&source) {
                 *guesses = Guesses::default();
             }
             return;
         }
-        let count = guesses.entries.get(&who).map_or(0, |guesses| guesses.count).saturating_add(1);
+
+        let count =
+            guesses.entries.get(&source).map_or(0, |guesses| guesses.count).saturating_add(1);
         let pause_ms = (GUESS_PAUSE_MS << count.min(10)).min(LOGIN_PATIENCE_MS_MAX);
-        guesses.set(who, Guesses { count, next_ms: at_ms.saturating_add(pause_ms) });
+        guesses.set(source, Guesses { count, next_ms: at_ms.saturating_add(pause_ms) });
     }
 
     #[cfg(test)]

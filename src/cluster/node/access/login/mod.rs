@@ -1,15 +1,17 @@
 //! Verifies passwords and tokens.
 //!
-//! A password has a slow hash, so that a stolen one is of little use. If thousands of clients return at once, the node must not
-//! compute thousands of them:
+//! Passwords are stored as slow hashes, so that a stolen hash is of little use. A node must not
+//! compute thousands of those during a reconnect storm, so:
 //!
-//! - The node remembers which passwords it has verified, as a fast hash with a key that only this process knows, until the user
-//!   changes. Clients with the same user and password cost one slow hash.
-//! - One slow hash is computed at a time, so that consensus always has the other processors. Addresses take turns (`queue`).
-//! - Each wrong guess doubles the time until the next one for the same address and user. Passwords that are known to be wrong, or
-//!   that were right from this address before, are answered at once, so that one client with an old password does not lock out
-//!   others behind the same address.
-//! - Tokens are random, so a fast hash is enough for them.
+//! - The node caches verified passwords until the user changes, as a fast hash keyed with a secret
+//!   that only this process knows. Clients that share a user and password cost one slow hash.
+//! - Only one slow hash runs at a time, which leaves the other CPUs to consensus. Addresses take
+//!   turns (see `queue`).
+//! - Each failed attempt doubles the delay before the next attempt for the same address and user. A
+//!   password that is known to be wrong, or that has already succeeded from this address, gets an
+//!   immediate response. One client with an outdated password therefore cannot lock out others
+//!   behind the same address.
+//! - Tokens are random, so a fast hash is sufficient for them.
 
 mod fingerprint;
 mod memory;
@@ -37,16 +39,16 @@ use crate::types::{AclId, Error, SessionId, Zxid};
 use memory::{LoginFact, Memory};
 use queue::Queue;
 
-/// The prefix of a token, by which people and scanners for leaked secrets recognise it.
+/// The prefix of every token, which lets people and secret scanners recognize one.
 const TOKEN_PREFIX: &str = "roost_";
-/// Memory, rounds and threads of the slow hash, as OWASP recommends for Argon2id.
+/// The memory, iterations and parallelism of Argon2id, as recommended by OWASP.
 const MEMORY_KIB: u32 = 19_456;
 const ROUNDS: u32 = 2;
 const THREADS: u32 = 1;
 const BUSY: Error =
     Error::Busy { what: "the number of logins that wait", retry_after_ms: LOGIN_PATIENCE_MS_MAX };
 
-/// The client for which wrong guesses are counted.
+/// The client network and user name for which failed attempts are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Guesser {
     address: String,
@@ -59,6 +61,7 @@ impl Guesser {
     }
 }
 
+/// The node's authentication state: the credential cache, the hashing queue and a failure counter.
 #[derive(Default)]
 pub(crate) struct Logins {
     memory: Arc<Memory>,
@@ -67,6 +70,7 @@ pub(crate) struct Logins {
 }
 
 impl Logins {
+    /// Returns the number of failed authentication attempts since the node started.
     pub(crate) fn failed(&self) -> u64 {
         self.failed.load(Relaxed)
     }
@@ -77,7 +81,8 @@ fn slow_hash() -> Argon2<'static> {
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
 
-/// Returns whether a password has this slow hash. It takes the same time without one, so that nobody learns which users exist.
+/// Returns whether `password` matches `hash`. Takes just as long without a hash, so that timing
+/// does not reveal which users exist.
 fn verify(password: &str, hash: Option<&str>) -> bool {
     match hash.and_then(|hash| PasswordHash::new(hash).ok()) {
         Some(hash) => slow_hash().verify_password(password.as_bytes(), &hash).is_ok(),
@@ -101,6 +106,7 @@ fn split_token(token: &str) -> Option<(&str, &str)> {
     token.strip_prefix(TOKEN_PREFIX)?.split_once('_')
 }
 
+/// Hashes `password` with a random salt. This is slow by design.
 pub(super) fn hash_password(password: &str) -> String {
     let mut salt = [0; 16];
     rand::rng().fill_bytes(&mut salt);
@@ -109,7 +115,7 @@ pub(super) fn hash_password(password: &str) -> String {
     hash.expect("the parameters are valid").to_string()
 }
 
-/// Returns a random text of 20 letters and digits, which is about 100 bits.
+/// Returns a random string of 20 letters and digits, which has about 100 bits of entropy.
 pub fn new_secret() -> String {
     const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
     let mut bytes = [0; 20];
@@ -117,43 +123,44 @@ pub fn new_secret() -> String {
     bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte % 32)])).collect()
 }
 
-/// The realm of SASL DIGEST-MD5 in ZooKeeper's servers.
+/// The SASL DIGEST-MD5 realm that ZooKeeper servers use.
 pub const SASL_REALM: &str = "zk-sasl-md5";
 
-/// Returns what SASL DIGEST-MD5 needs to verify a password: the MD5 of name, realm and password, in hex (RFC 2831).
+/// Returns the value that SASL DIGEST-MD5 needs to verify a password: the hex-encoded MD5 of the
+/// name, realm and password (RFC 2831).
 pub fn sasl_hash(name: &str, password: &str) -> String {
-    // Texts in ISO 8859-1 are hashed in that encoding.
-    let bytes = |text: &str| {
-        let short: Result<Vec<u8>, _> = text.chars().map(|c| u8::try_from(u32::from(c))).collect();
-        short.unwrap_or_else(|_| text.as_bytes().to_vec())
+    // A string that fits ISO 8859-1 is hashed in that encoding, and any other in UTF-8.
+    let encode = |text: &str| {
+        let latin1: Result<Vec<u8>, _> = text.chars().map(|c| u8::try_from(u32::from(c))).collect();
+        latin1.unwrap_or_else(|_| text.as_bytes().to_vec())
     };
-    let parts = [bytes(name), SASL_REALM.as_bytes().to_vec(), bytes(password)];
+    let parts = [encode(name), SASL_REALM.as_bytes().to_vec(), encode(password)];
     md5(&parts.join(&b':'))
 }
 
-/// Returns the MD5 of some bytes, in hex.
+/// Returns the hex-encoded MD5 digest of `bytes`.
 pub fn md5(bytes: &[u8]) -> String {
     hex(&Md5::digest(bytes))
 }
 
-/// What a credential from the data directory of a node permits. The directory has one for each purpose, so that a copy of one serves
-/// nothing else.
+/// What a credential from a node's data directory permits. The directory holds a separate
+/// credential for each purpose, so a copy of one is useless for anything else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Reading everything except secrets.
     Read,
-    /// Making backups, which contain secrets, and beginning a cluster with one.
+    /// Taking backups, which contain secrets, and initializing a cluster from a backup.
     Backup,
     /// Reading metrics.
     Metrics,
 }
 
 impl Purpose {
-    /// All of them.
+    /// Every purpose.
     pub const ALL: [Purpose; 3] = [Purpose::Read, Purpose::Backup, Purpose::Metrics];
 
-    /// Returns the text from which its code is computed, and the prefix of the code. That looks like the id of a token, but no token has
-    /// such an id.
+    /// Returns the string from which the credential's code is derived, and the prefix of that code.
+    /// The prefix takes the place of a token id, but is never a valid one.
     fn marks(self) -> (&'static str, &'static str) {
         match self {
             Purpose::Read => ("owner of the data", "owner_"),
@@ -163,93 +170,114 @@ impl Purpose {
     }
 }
 
-/// A new token.
+/// A newly generated token.
 pub struct NewToken {
-    /// Its id, which is not secret.
+    /// The token's id, which is not secret.
     pub id: String,
-    /// What the client sends.
+    /// The full token, which the client sends.
     pub token: String,
-    /// What is stored.
+    /// The hash of the token's secret, which the cluster stores.
     pub hash: String,
 }
 
 impl<'a> NodeAccess<'a> {
-    /// Returns whether a user exists and has this password. Waits if there were wrong guesses from this address. Error: `Busy`.
+    /// Returns whether the user `name` exists and has the given `password`. The response is delayed
+    /// after failed attempts from `peer`. Fails with `Busy` if too many attempts are waiting.
     pub async fn log_in(self, peer: &str, name: &str, password: &str) -> Result<bool, Error> {
-        let is_right = self.has_password(Guesser::new(peer, name), password).await?;
-        if !is_right {
-            let why = format!("the password of {name:?} is wrong, or there is no such user");
-            self.login_failed(peer, &why);
+        let is_valid = self.has_password(Guesser::new(peer, name), password).await?;
+        if !is_valid {
+            let reason = format!("the password of {name:?} is wrong, or there is no such user");
+            self.login_failed(peer, &reason);
         }
-        Ok(is_right)
+        Ok(is_valid)
     }
 
-    async fn has_password(self, who: Guesser, password: &str) -> Result<bool, Error> {
+    /// Verifies a password, using the cache where possible and the rate-limited slow hash
+    /// otherwise.
+    async fn has_password(self, source: Guesser, password: &str) -> Result<bool, Error> {
         let Logins { memory, queue, .. } = &self.node.inner.access.logins;
-        let changed =
-            || self.node.local().access().user(&who.name).map_or(Zxid(0), |user| user.changed);
-        // A former password is forgotten when its time is over.
+        let user_zxid =
+            || self.node.local().access().user(&source.name).map_or(Zxid(0), |user| user.changed);
+
+        // The cache keys include the number of former passwords that are still valid, so a cached
+        // result is dropped when one of them expires.
         let now_ms = self.node.cluster_ms();
-        let valid =
-            self.node.local().access().user(&who.name).map_or(0, |user| {
+        let former_count =
+            self.node.local().access().user(&source.name).map_or(0, |user| {
                 user.former.iter().filter(|former| former.until_ms > now_ms).count()
             });
-        let valid = valid.to_string();
-        let texts: [&str; 4] = [&who.address, &who.name, password, &valid];
-        let here = memory.print(LoginFact::PasswordFrom, &texts);
-        if memory.known(&here, changed()) == Some(true) {
+        let former_count = former_count.to_string();
+
+        let parts: [&str; 4] = [&source.address, &source.name, password, &former_count];
+        let address_key = memory.print(LoginFact::PasswordFrom, &parts);
+        if memory.known(&address_key, user_zxid()) == Some(true) {
             return Ok(true);
         }
-        let anywhere = memory.print(LoginFact::Password, &texts[1..]);
-        // A correct password from another address waits like a guess. Otherwise a quick answer would distinguish it from wrong
-        // ones.
-        let quick_answer = || match memory.known(&here, changed()) {
+
+        let password_key = memory.print(LoginFact::Password, &parts[1..]);
+        // A correct password that was only seen from another address is delayed like a guess.
+        // Otherwise the fast response would distinguish it from wrong ones.
+        let cached_result = || match memory.known(&address_key, user_zxid()) {
             Some(true) => Some(true),
-            _ => memory.known(&anywhere, changed()).filter(|is_right| !is_right),
+            _ => memory.known(&password_key, user_zxid()).filter(|is_valid| !is_valid),
         };
-        if let Some(is_right) = quick_answer() {
-            return Ok(is_right);
+        if let Some(is_valid) = cached_result() {
+            return Ok(is_valid);
         }
-        let place = queue.enter(&who, anywhere).ok_or(BUSY)?;
-        let first = place.first().await;
-        if let Some(is_right) = quick_answer() {
-            return Ok(is_right);
+
+        // Wait behind other clients with the same credentials, whose result may settle this attempt
+        // too.
+        let slot = queue.enter(&source, password_key).ok_or(BUSY)?;
+        let slot_guard = slot.first().await;
+        if let Some(is_valid) = cached_result() {
+            return Ok(is_valid);
         }
+
+        // Wait out the backoff, and then for the turn to compute a hash.
         let turn = loop {
-            self.pause_after_guesses(&who).await;
-            let known = || memory.known(&anywhere, changed());
-            let turn = if known().is_none() { Some(place.turn().await) } else { None };
-            // Another client may have sent the same password before.
-            if let Some(is_right) = known() {
-                if is_right {
-                    memory.learn(here, changed(), true);
+            self.pause_after_guesses(&source).await;
+            let known = || memory.known(&password_key, user_zxid());
+            let turn = if known().is_none() { Some(slot.turn().await) } else { None };
+
+            // Another client may have had the same password verified in the meantime.
+            if let Some(is_valid) = known() {
+                if is_valid {
+                    memory.learn(address_key, user_zxid(), true);
                 }
-                return Ok(is_right);
+                return Ok(is_valid);
             }
-            // There may have been wrong guesses meanwhile.
-            if memory.pause_ms(&who, self.node.now_ms()) == 0 {
+
+            // Further failed attempts may have extended the backoff in the meantime.
+            if memory.pause_ms(&source, self.node.now_ms()) == 0 {
                 break turn;
             }
         };
-        // In this order, so that what is learned never outlives a change.
-        let (changed, stored) = (changed(), self.passwords_of(&who.name));
+
+        // Read the user's zxid before its passwords, so that a cached result never outlives a
+        // change to the user.
+        let (user_zxid, stored) = (user_zxid(), self.passwords_of(&source.name));
         let (password, memory) = (password.to_owned(), memory.clone());
         let clock = self.node.inner.applier.clock.clone();
-        // Completed even if the client leaves. Otherwise it could cause many concurrent hashes.
+
+        // The closure owns the guards and runs to completion even if the client disconnects.
+        // Otherwise a client could start many concurrent hashes.
         let verified = blocking::run(move || {
-            let is_right = stored.iter().any(|one| verify(&password, one.password.as_deref()));
-            memory.learn(anywhere, changed, is_right);
-            if is_right {
-                memory.learn(here, changed, true);
+            let is_valid =
+                stored.iter().any(|candidate| verify(&password, candidate.password.as_deref()));
+            memory.learn(password_key, user_zxid, is_valid);
+            if is_valid {
+                memory.learn(address_key, user_zxid, true);
             }
-            memory.guessed(who, is_right, clock.now_ms());
-            drop((turn, first, place));
-            is_right
+            memory.guessed(source, is_valid, clock.now_ms());
+            drop((turn, slot_guard, slot));
+            is_valid
         });
         verified.await.map_err(|_| Error::Stopping)
     }
 
-    /// Returns the passwords with which a user can log in now. For an unknown user, it is one that nobody has.
+    /// Returns the passwords that are currently valid for the user `name`. For an unknown user,
+    /// returns one entry that matches nothing, or the configured administrator's hash during
+    /// bootstrap.
     pub fn passwords_of(self, name: &str) -> Vec<StoredPassword> {
         let root = self.node.local();
         let Some(user) = root.access().user(name) else {
@@ -259,52 +287,62 @@ impl<'a> NodeAccess<'a> {
         user.passwords(self.node.cluster_ms()).collect()
     }
 
-    /// Waits as the latest wrong guess for this user and address requires.
-    async fn pause_after_guesses(self, who: &Guesser) {
-        let pause_ms = self.node.inner.access.logins.memory.pause_ms(who, self.node.now_ms());
+    /// Waits out the backoff caused by failed attempts for this user and address.
+    async fn pause_after_guesses(self, source: &Guesser) {
+        let pause_ms = self.node.inner.access.logins.memory.pause_ms(source, self.node.now_ms());
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     }
 
-    /// Like [`Self::log_in`], for a login whose result is already known: waits if there were wrong guesses from this address, and
-    /// counts a wrong one. A correct one is not delayed if the user has logged in from there before. Error: `Busy`.
-    pub async fn slow_down(self, peer: &str, name: &str, is_right: bool) -> Result<(), Error> {
+    /// Applies the backoff of [`Self::log_in`] to an attempt whose result is already known.
+    ///
+    /// Waits if there have been failed attempts from `peer`, and counts this attempt if it failed.
+    /// A successful attempt is not delayed if the user has authenticated from that address before.
+    /// Fails with `Busy` if too many attempts are waiting.
+    pub async fn slow_down(self, peer: &str, name: &str, is_valid: bool) -> Result<(), Error> {
         let Logins { memory, queue, .. } = &self.node.inner.access.logins;
-        let who = Guesser::new(peer, name);
+        let source = Guesser::new(peer, name);
         let created = self.node.local().access().user(name).map_or(Zxid(0), |user| user.created);
-        let here = memory.print(LoginFact::UserFrom, &[&who.address, name]);
-        if is_right && memory.known(&here, created) == Some(true) {
+        let address_key = memory.print(LoginFact::UserFrom, &[&source.address, name]);
+        if is_valid && memory.known(&address_key, created) == Some(true) {
             return Ok(());
         }
+
         let now_ms = self.node.now_ms();
-        let pause_ms = memory.pause_ms(&who, now_ms);
-        let _place = match pause_ms {
+        let pause_ms = memory.pause_ms(&source, now_ms);
+        let _slot = match pause_ms {
             0 => None,
-            _ => Some(queue.enter(&who, rand::random()).ok_or(BUSY)?),
+            _ => Some(queue.enter(&source, rand::random()).ok_or(BUSY)?),
         };
-        if !is_right {
-            // Now, so that concurrent guesses count as well.
-            memory.guessed(who, false, now_ms + pause_ms);
+        if !is_valid {
+            // Count the failure before sleeping, so that concurrent attempts are delayed by it too.
+            memory.guessed(source, false, now_ms + pause_ms);
         }
+
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        if is_right {
-            memory.learn(here, created, true);
+        if is_valid {
+            memory.learn(address_key, created, true);
         }
         Ok(())
     }
 
-    /// Waits before a correct password of the superuser is accepted. A quick answer would distinguish it from wrong ones.
+    /// Applies the backoff before a correct superuser password is accepted. A fast response would
+    /// distinguish it from wrong ones.
     pub async fn pause_superuser(self, peer: &str, name: &str) {
         if self.slow_down(peer, name, true).await.is_err() {
             self.pause_after_guesses(&Guesser::new(peer, name)).await;
         }
     }
 
-    /// Returns the user of a valid token. Before it refuses one, it brings this node up to date. Error: that is impossible.
+    /// Returns the user that `token` belongs to, or `None` if the token is invalid. The token may
+    /// be newer than this node's state, so the node catches up before rejecting it, and fails if it
+    /// cannot.
     pub async fn log_in_by_token(self, peer: &str, token: &str) -> Result<Option<String>, Error> {
         if let Some(user) = self.user_of_token(token) {
             return Ok(Some(user));
         }
-        // Some programs send tokens of other services. They need no request to the leader.
+
+        // Some clients send tokens that are meant for other services. Those are not worth a round
+        // trip to the leader.
         if token.starts_with(TOKEN_PREFIX) {
             self.node.read(Consistency::Linearizable, Zxid(0)).await?;
         }
@@ -315,64 +353,70 @@ impl<'a> NodeAccess<'a> {
         Ok(user)
     }
 
-    /// Returns the user of a token that is valid in this node's state.
+    /// Returns the user that `token` belongs to, if the token is valid in the local state.
     pub fn user_of_token(self, token: &str) -> Option<String> {
         let root = self.node.local();
         let (id, secret) = split_token(token)?;
         let token = root.access().token(id).filter(|_| check_token_id(id))?;
-        let is_right = bool::from(token_hash(secret).as_bytes().ct_eq(token.hash.as_bytes()));
-        is_right.then(|| token.user.clone())
+
+        let is_valid = bool::from(token_hash(secret).as_bytes().ct_eq(token.hash.as_bytes()));
+        if !is_valid {
+            return None;
+        }
+        Some(token.user.clone())
     }
 
-    /// Returns the id of a token that is valid in this node's state.
+    /// Returns the id of `token`, if the token is valid in the local state.
     pub fn id_of_token(self, token: &str) -> Option<&str> {
         self.user_of_token(token)?;
         split_token(token).map(|(id, _)| id)
     }
 
-    /// Returns the credential for a purpose, which looks like a token. All nodes of the cluster accept it. `None` if the cluster's secret
-    /// can be guessed, and so the credential.
+    /// Returns the credential for `purpose`. It has the form of a token, and every node of the
+    /// cluster accepts it. Returns `None` if the cluster secret is guessable, because the
+    /// credential would be too.
     pub fn credential_for(self, purpose: Purpose) -> Option<String> {
-        let (text, id) = purpose.marks();
-        let code = self.node.inner.cluster.membership.secret().code(text)?;
-        Some(format!("{TOKEN_PREFIX}{id}{code}"))
+        let (label, prefix) = purpose.marks();
+        let code = self.node.inner.cluster.membership.secret().code(label)?;
+        Some(format!("{TOKEN_PREFIX}{prefix}{code}"))
     }
 
-    /// Returns what a credential permits, if it comes from the data directory of one of the nodes.
+    /// Returns the purpose of `credential`, if it comes from a node's data directory.
     pub fn purpose_of(self, credential: &str) -> Option<Purpose> {
         let rest = credential.strip_prefix(TOKEN_PREFIX)?;
         Purpose::ALL.into_iter().find(|purpose| {
-            let (text, id) = purpose.marks();
-            let code = rest.strip_prefix(id);
+            let (label, prefix) = purpose.marks();
+            let code = rest.strip_prefix(prefix);
             code.is_some_and(|code| {
-                self.node.inner.cluster.membership.secret().has_code(text, code)
+                self.node.inner.cluster.membership.secret().has_code(label, code)
             })
         })
     }
 
-    /// Counts a failed login and records it in the audit.
-    pub fn login_failed(self, peer: &str, why: &str) {
+    /// Counts a failed authentication attempt and records it in the audit log.
+    pub fn login_failed(self, peer: &str, reason: &str) {
         self.node.inner.access.logins.failed.fetch_add(1, Relaxed);
-        self.refuse_login(peer, why);
+        self.refuse_login(peer, reason);
     }
 
-    /// Returns the function that records a client that was refused before it could send a request. It does not keep the node alive.
+    /// Returns a callback that records clients rejected before they could send a request. The
+    /// callback does not keep the node alive.
     pub fn handshake_refusals(self) -> impl Fn(IpAddr, &'static str) + Send + Sync + use<> {
         let inner = Arc::downgrade(&self.node.inner);
-        move |peer, why| {
+        move |peer, reason| {
             if let Some(inner) = inner.upgrade() {
                 let at_ms = inner.applier.clock.wall_ms();
-                inner.access.refusals.note(&peer.to_string(), why, at_ms);
+                inner.access.refusals.note(&peer.to_string(), reason, at_ms);
             }
         }
     }
 
-    /// Records that a client is refused because of its login, or because it has none.
-    pub fn refuse_login(self, peer: &str, why: &str) {
-        self.note_refusal((SessionId::NONE, &[AclId::new("ip", peer)]), ("login", "/"), why);
+    /// Records that a client was rejected because its credentials are invalid or missing.
+    pub fn refuse_login(self, peer: &str, reason: &str) {
+        self.note_refusal((SessionId::NONE, &[AclId::new("ip", peer)]), ("login", "/"), reason);
     }
 
-    /// Returns the slow hash of a new password. Error: the node is stopping.
+    /// Computes the slow hash of a new password. Fails if the node is stopping.
     pub async fn hash_password(self, password: String) -> Result<String, Error> {
         let turn = self.node.inner.access.logins.queue.turn().await;
         let hashing = blocking::run(move || {
@@ -383,7 +427,7 @@ impl<'a> NodeAccess<'a> {
         hashing.await.map_err(|_| Error::Stopping)
     }
 
-    /// Returns a new token.
+    /// Generates a random token.
     pub fn new_token(self) -> NewToken {
         let mut id = [0; 8];
         rand::rng().fill_bytes(&mut id);
@@ -392,7 +436,7 @@ impl<'a> NodeAccess<'a> {
         NewToken { token, hash: token_hash(&secret), id }
     }
 
-    /// Returns the digest of the name and password that make a client `super`, if configured.
+    /// Returns the digest of the credentials that authenticate a client as `super`, if configured.
     pub fn super_digest(self) -> Option<&'a SuperDigest> {
         self.node.inner.access.super_digest.as_ref()
     }

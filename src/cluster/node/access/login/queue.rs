@@ -1,12 +1,14 @@
-//! Decides whose password is verified next. The node computes one slow hash at a time, and the addresses take turns:
+//! Schedules password verification. The node computes one slow hash at a time, and client addresses
+//! take turns:
 //!
 //! ```text
-//! place: one for each address, user and password ─▶ one login of each address ─▶ one login of the node
+//! slot: one per address, user and password ─▶ one attempt per address ─▶ one attempt per node
 //! ```
 //!
-//! Each arrow is a lock that is passed on in order of arrival. So a login waits for at most one hash of each other address,
-//! however many logins those have. Clients that send the same name and password from one address share a place: the first one
-//! gets the hash computed, and the others its result.
+//! Each arrow is a FIFO lock. An attempt therefore waits for at most one hash per other address, no
+//! matter how many attempts those addresses have queued. Clients that send the same name and
+//! password from one address share a slot: the first one computes the hash, and the others reuse
+//! its result.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +27,7 @@ type Key = (Guesser, Print);
 
 #[derive(Default)]
 pub(super) struct Queue {
+    /// Held while a slow hash is being computed.
     node: Arc<Line<()>>,
     waiting: Mutex<Waiting>,
 }
@@ -35,55 +38,60 @@ struct Waiting {
     addresses: BTreeMap<String, AddressLine>,
 }
 
+/// The lock and the reference counts of one slot or one address.
 #[derive(Default)]
 struct AddressLine {
     line: Arc<Line<()>>,
     clients: usize,
-    /// For an address: the number of its places.
+    /// For an address, the number of slots that it occupies.
     places: usize,
 }
 
-/// A place in the queue, until it is dropped.
+/// A slot in the queue, which is released on drop.
 pub(super) struct QueueSlot {
     queue: Arc<Queue>,
     key: Key,
-    /// The lock of the logins with the same address, user and password.
+    /// The lock shared by attempts with the same address, user and password.
     same: Arc<Line<()>>,
-    /// The lock of all logins from this address.
+    /// The lock shared by all attempts from this address.
     address: Arc<Line<()>>,
 }
 
-/// The right to compute a slow hash, until this is dropped.
+/// A permit to compute a slow hash, which is released on drop.
 pub(super) struct Turn {
     _node: OwnedMutexGuard<()>,
     _address: Option<OwnedMutexGuard<()>>,
 }
 
 impl Queue {
-    /// Returns a place for a password, or `None` if too many others wait.
-    pub(super) fn enter(self: &Arc<Queue>, who: &Guesser, password: Print) -> Option<QueueSlot> {
-        let key = (who.clone(), password);
+    /// Reserves a slot for verifying `password`, or returns `None` if too many attempts are
+    /// waiting.
+    pub(super) fn enter(self: &Arc<Queue>, source: &Guesser, password: Print) -> Option<QueueSlot> {
+        let key = (source.clone(), password);
         let mut waiting = self.waiting.lock();
-        let Waiting { places, addresses } = &mut *waiting;
-        let (address, is_new) = (addresses.get(&who.address), !places.contains_key(&key));
+        let Waiting { places: slots, addresses } = &mut *waiting;
+
+        let (address, is_new) = (addresses.get(&source.address), !slots.contains_key(&key));
         if address.is_some_and(|address| address.clients >= LOGINS_CLIENTS_PER_ADDRESS_MAX) {
             return None;
         }
         if is_new {
-            let of_user = places.range((who.clone(), [0; 32])..=(who.clone(), [u8::MAX; 32]));
-            if of_user.count() >= LOGINS_WAITING_PER_USER_MAX
+            let user_slots =
+                slots.range((source.clone(), [0; 32])..=(source.clone(), [u8::MAX; 32]));
+            if user_slots.count() >= LOGINS_WAITING_PER_USER_MAX
                 || address.map_or(0, |address| address.places) >= LOGINS_WAITING_PER_ADDRESS_MAX
-                || places.len() >= LOGINS_WAITING_MAX
+                || slots.len() >= LOGINS_WAITING_MAX
             {
                 return None;
             }
         }
-        let address = addresses.entry(who.address.clone()).or_default();
+
+        let address = addresses.entry(source.address.clone()).or_default();
         address.clients += 1;
         address.places += usize::from(is_new);
-        let place = places.entry(key.clone()).or_default();
-        place.clients += 1;
-        let (same, address) = (place.line.clone(), address.line.clone());
+        let slot = slots.entry(key.clone()).or_default();
+        slot.clients += 1;
+        let (same, address) = (slot.line.clone(), address.line.clone());
         Some(QueueSlot { queue: self.clone(), key, same, address })
     }
 
@@ -92,18 +100,19 @@ impl Queue {
         self.waiting.lock().places.len()
     }
 
-    /// Waits for a turn for something other than a login.
+    /// Waits for a turn to compute a hash outside of an authentication attempt.
     pub(super) async fn turn(&self) -> Turn {
         Turn { _node: self.node.clone().lock_owned().await, _address: None }
     }
 }
 
 impl QueueSlot {
-    /// Waits for the earlier clients that share this place.
+    /// Waits until the earlier clients that share this slot have finished.
     pub(super) async fn first(&self) -> OwnedMutexGuard<()> {
         self.same.clone().lock_owned().await
     }
 
+    /// Waits for the address's turn, and then for the node's.
     pub(super) async fn turn(&self) -> Turn {
         let address = self.address.clone().lock_owned().await;
         Turn { _node: self.queue.node.clone().lock_owned().await, _address: Some(address) }
@@ -113,23 +122,24 @@ impl QueueSlot {
 impl Drop for QueueSlot {
     fn drop(&mut self) {
         let mut waiting = self.queue.waiting.lock();
-        let Waiting { places, addresses } = &mut *waiting;
-        let is_given_up = leave(places, &self.key);
+        let Waiting { places: slots, addresses } = &mut *waiting;
+        let is_slot_freed = leave(slots, &self.key);
         let address = &self.key.0.address;
         if let Some(address) = addresses.get_mut(address) {
-            address.places -= usize::from(is_given_up);
+            address.places -= usize::from(is_slot_freed);
         }
         leave(addresses, address);
     }
 }
 
-/// Removes one client. Returns whether it was the last one.
-fn leave<K: Ord>(all: &mut BTreeMap<K, AddressLine>, key: &K) -> bool {
-    let Some(shared) = all.get_mut(key) else { return false };
-    shared.clients -= 1;
-    let is_last = shared.clients == 0;
+/// Removes one client from the line at `key`, and drops the line once it is empty. Returns whether
+/// that was the last client.
+fn leave<K: Ord>(lines: &mut BTreeMap<K, AddressLine>, key: &K) -> bool {
+    let Some(line) = lines.get_mut(key) else { return false };
+    line.clients -= 1;
+    let is_last = line.clients == 0;
     if is_last {
-        all.remove(key);
+        lines.remove(key);
     }
     is_last
 }
