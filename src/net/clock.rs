@@ -1,7 +1,8 @@
-//! The only place that asks what time it is.
+//! The only module that reads the system clocks.
 //!
-//! Monotonic time decides everything (expiry, deadlines, TTLs); the wall clock is read only to be shown in `ctime` and
-//! `mtime`. Both come from tokio's clock underneath, so a test that pauses tokio's time controls the whole node.
+//! All decisions (expiry, deadlines, TTLs) use monotonic time. The wall clock is only for display,
+//! in `ctime` and `mtime`. Monotonic time and simulated wall time both come from tokio's clock, so
+//! a test that pauses tokio's time controls the whole node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,23 +14,25 @@ use tokio::time::Instant;
 #[derive(Clone, Debug)]
 pub struct Clock {
     origin: Instant,
-    /// The wall time at `origin`, ms since 1970, if it is simulated: then it advances with the monotonic clock.
+    /// For a simulated clock, the wall time at `origin`, in ms since the Unix epoch. Simulated wall
+    /// time advances with the monotonic clock.
     simulated_ms: Option<Arc<AtomicU64>>,
 }
 
 impl Clock {
-    /// Returns the machine's clock.
+    /// Returns a clock that reads the system time.
     #[allow(clippy::disallowed_methods)]
     pub fn system() -> Clock {
         Clock { origin: Instant::now(), simulated_ms: None }
     }
 
-    /// Returns a clock whose wall time starts at `wall_ms` and advances with tokio's clock alone.
+    /// Returns a clock whose wall time starts at `wall_ms` and advances only with tokio's clock.
     pub fn simulated(wall_ms: u64) -> Clock {
         Clock { simulated_ms: Some(Arc::new(AtomicU64::new(wall_ms))), ..Clock::system() }
     }
 
-    /// Makes the wall clock of a simulated clock and of its clones jump by this time, ms. A real clock does not change.
+    /// Shifts the wall time of a simulated clock and all its clones by `ms`. Has no effect on a
+    /// system clock.
     pub fn jump_wall(&self, ms: i64) {
         if let Some(at_origin) = &self.simulated_ms {
             let jumped = at_origin.load(Ordering::Relaxed).saturating_add_signed(ms);
@@ -37,24 +40,25 @@ impl Clock {
         }
     }
 
-    /// Returns the monotonic time in ms since this clock was made.
+    /// Returns the monotonic time since this clock was created, in ms.
     pub fn now_ms(&self) -> u64 {
         self.elapsed().as_millis() as u64
     }
 
-    /// Returns the monotonic time in µs since this clock was made.
+    /// Returns the monotonic time since this clock was created, in µs.
     pub fn now_micros(&self) -> u64 {
         self.elapsed().as_micros() as u64
     }
 
-    /// Returns the wall clock, ms since 1970. It may jump; nothing may be decided by it.
+    /// Returns the wall time in ms since the Unix epoch. It can jump, so never base a decision on
+    /// it.
     #[allow(clippy::disallowed_methods)]
     pub fn wall_ms(&self) -> u64 {
         if let Some(at_origin) = &self.simulated_ms {
             return at_origin.load(Ordering::Relaxed) + self.now_ms();
         }
-        let since = SystemTime::now().duration_since(UNIX_EPOCH);
-        since.map_or(0, |since| since.as_millis() as u64)
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
+        since_epoch.map_or(0, |since_epoch| since_epoch.as_millis() as u64)
     }
 
     #[allow(clippy::disallowed_methods)]

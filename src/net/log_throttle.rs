@@ -1,30 +1,35 @@
-//! Says a thing that may happen thousands of times a second once in a while.
+//! Rate-limits log lines for events that can occur thousands of times per second.
 
 use parking_lot::Mutex;
 
-/// Time between two lines of one kind, ms.
+/// Minimum interval between two log lines for the same kind of event.
 const INTERVAL_MS: u64 = 10_000;
 
-/// Decides when it is time for the next line of one kind.
+/// A rate limiter for the log lines about one kind of event.
 #[derive(Debug, Default)]
 pub struct LogThrottle(Mutex<Pause>);
 
 #[derive(Debug, Default)]
 struct Pause {
+    /// The earliest time at which the next line may be logged.
     next_ms: u64,
+
+    /// The number of events since the last line.
     unsaid: u64,
 }
 
 impl LogThrottle {
-    /// Notes that it has happened. Returns how often it has since the last line, this time included, if it is time for another.
+    /// Records an event. If a log line is due, returns the number of events since the last line,
+    /// including this one.
     pub fn note(&self, now_ms: u64) -> Option<u64> {
-        let mut pause = self.0.lock();
-        pause.unsaid += 1;
-        if now_ms < pause.next_ms {
+        let mut state = self.0.lock();
+        state.unsaid += 1;
+        if now_ms < state.next_ms {
             return None;
         }
-        pause.next_ms = now_ms + INTERVAL_MS;
-        Some(std::mem::take(&mut pause.unsaid))
+
+        state.next_ms = now_ms + INTERVAL_MS;
+        Some(std::mem::take(&mut state.unsaid))
     }
 }
 
@@ -33,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_time_is_said_at_once_and_the_next_line_counts_the_others() {
+    fn first_event_is_logged_immediately_and_next_line_counts_suppressed_events() {
         let throttle = LogThrottle::default();
         assert_eq!(throttle.note(5), Some(1));
         assert!((6..1_006).all(|now_ms| throttle.note(now_ms).is_none()));

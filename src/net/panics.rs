@@ -1,9 +1,10 @@
-//! What a panic means to a node: the end of one client's connection, or of the process.
+//! Panic handling: a panic terminates either one client connection or the whole process.
 //!
-//! Without this module, a panic would end only its task or thread. If that was the writer of the log, a thread of the store or a task
-//! of consensus, the node would continue to answer without doing its work, and no other node would take over. So a panic ends the
-//! process, and a supervisor restarts it. The exception is work for a single client: otherwise a client with a request that causes a
-//! panic could stop one node after the other.
+//! By default, a panic only kills its own task or thread. If that were the log writer, a storage
+//! thread or a consensus task, the node would keep responding without making progress, and no other
+//! node would take over. A panic therefore exits the process, so that a supervisor can restart it.
+//! Work on behalf of a single client is exempt. Otherwise, one request that triggers a panic could
+//! take down every node in turn.
 
 use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -11,36 +12,43 @@ use std::panic;
 use std::thread;
 
 tokio::task_local! {
-    /// Set where a panic ends a client's connection only.
+    /// Set in tasks where a panic should only close one client's connection.
     static ONE_CLIENT: ();
 }
 
-/// Runs work for a single client. A panic in it ends only the connection of this client.
+/// Runs `work` on behalf of a single client. A panic in `work` only closes that client's
+/// connection.
 pub fn for_one_client<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
     ONE_CLIENT.scope((), work)
 }
 
-/// From now on a panic ends this process with a line that says why, except in [`for_one_client`].
+/// Installs a panic hook that prints the cause and exits the process, except for panics inside
+/// [`for_one_client`].
 pub fn end_the_process() {
-    let usual = panic::take_hook();
+    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         if ONE_CLIENT.try_with(|()| ()).is_ok() {
-            return usual(panic);
+            return default_hook(panic);
         }
-        let place = panic.location().map(|at| format!(" at {at}")).unwrap_or_default();
+
+        let place = panic.location().map(|location| format!(" at {location}")).unwrap_or_default();
         let thread = thread::current();
         let name = thread.name().unwrap_or("without a name");
-        let why = message(panic.payload());
-        eprintln!("roost: the node cannot go on: thread {name} panicked{place}: {why}");
+        let reason = message(panic.payload());
+        eprintln!("roost: the node cannot go on: thread {name} panicked{place}: {reason}");
+
         let trace = Backtrace::capture();
         if trace.status() == BacktraceStatus::Captured {
             eprintln!("{trace}");
         }
-        // Not in good order: whatever that would wait for may be what has just ended. The disk is as after a crash.
+
+        // Skip the graceful shutdown, which might wait for the very task that panicked. The disk is
+        // left in the same state as after a crash.
         std::process::exit(1);
     }));
 }
 
+/// Extracts the panic message from `payload`, as a single line.
 fn message(payload: &dyn Any) -> String {
     let text = payload.downcast_ref::<&str>().copied();
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));

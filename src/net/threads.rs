@@ -1,4 +1,4 @@
-//! Tasks, and threads for one kind of work, so that other work cannot delay it.
+//! Task helpers and dedicated thread pools, which keep one kind of work from delaying another.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -6,18 +6,20 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
-/// How long an idle thread for blocking work stays. When it ends, its freed memory returns to the system.
+/// How long an idle blocking thread is kept alive. When it exits, the memory that it has freed is
+/// returned to the system.
 const BLOCKING_THREADS_IDLE: Duration = Duration::from_secs(1);
 
-/// A task without a result. It is boxed, because tokio's code for tasks is compiled again for each type of them.
+/// A task with no output. Boxing avoids monomorphizing tokio's task machinery for every future
+/// type.
 pub type BoxedTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Returns a task in this form, for functions of tokio that start tasks.
+/// Boxes `task` so that it can be passed to tokio's spawn functions as a `BoxedTask`.
 pub fn boxed(task: impl Future<Output = ()> + Send + 'static) -> BoxedTask {
     Box::pin(task)
 }
 
-/// Starts a task on the present threads.
+/// Spawns `task` on the current runtime.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn_boxed(boxed(task))
 }
@@ -26,12 +28,14 @@ fn spawn_boxed(task: BoxedTask) -> JoinHandle<()> {
     tokio::spawn(task)
 }
 
-/// Threads that run tasks. They end when this is dropped, at the latest when their blocking work is done.
+/// A dedicated thread pool that runs tasks. Dropping it stops the threads as soon as their blocking
+/// work has finished.
 #[derive(Debug)]
 pub struct Threads(Option<Runtime>);
 
 impl Threads {
-    /// Starts this many threads. Error: the system refuses them.
+    /// Starts `count` worker threads called `name`. Fails if the operating system cannot create
+    /// them.
     pub fn start(name: &'static str, count: usize) -> Result<Threads, String> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(count)
@@ -44,7 +48,7 @@ impl Threads {
             .map_err(|err| format!("cannot start the threads \"{name}\": {err}"))
     }
 
-    /// Starts a task. Tasks that it starts run here, too.
+    /// Spawns `task` on this pool. Any tasks that it spawns also run on this pool.
     pub fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -55,7 +59,8 @@ impl Threads {
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        // Dropping the runtime would wait for its threads, which no task may do.
+        // Dropping the runtime would block until its threads exit, which is not allowed inside a
+        // task.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }

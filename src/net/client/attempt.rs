@@ -1,41 +1,46 @@
-//! What an attempt at one endpoint means for the whole call: whether another one may be made, and which error says most.
+//! The retry policy: decides whether a failed attempt may be retried, and which error to report for
+//! the call.
 
 use hyper::StatusCode;
 
 use super::call::Repeat;
 use super::error::{Error, Refusal};
 
-/// Rounds of all endpoints when none even accepts a connection.
+/// The number of rounds after which a call gives up if no endpoint accepts a connection.
 const ROUNDS_UNCONNECTED_MAX: u32 = 4;
 
+/// The outcome of an unsuccessful attempt at one endpoint.
 pub(super) struct FailedAttempt {
     pub(super) error: Error,
-    /// Whether another attempt may be better, and is safe.
+    /// Whether a retry is safe and could succeed.
     pub(super) can_repeat: bool,
 }
 
-/// What the attempts of one round have in common.
+/// The combined outcome of one pass through all endpoints.
 #[derive(Default)]
 pub(super) struct Round {
-    /// The one that says most.
+    /// The most informative error so far.
     error: Option<Error>,
-    /// In this round or an earlier one, the write may have been done. `error` says so.
+    /// Whether the write may have been applied, in this round or an earlier one. If so, `error` is
+    /// the error that reports the unknown outcome.
     is_unknown: bool,
-    /// How long the endpoints advise to wait.
+    /// The longest retry delay that an endpoint has requested.
     pub(super) after_ms: u64,
-    /// Whether an endpoint belongs to no cluster.
+    /// Whether some endpoint is not part of a cluster yet.
     is_uninitialized: bool,
-    /// Whether another endpoint has accepted a connection.
+    /// Whether any endpoint, other than an uninitialized one, has accepted a connection.
     is_connected: bool,
 }
 
 impl Round {
-    /// Returns the next round. If a request may have been carried out, later answers do not change that.
+    /// Starts the next round. An unknown outcome carries over, because later errors cannot prove
+    /// that the write was not applied.
     pub(super) fn next(self) -> Round {
         let Round { error, is_unknown, .. } = self;
         Round { error: error.filter(|_| is_unknown), is_unknown, ..Round::default() }
     }
 
+    /// Records the error of a failed attempt.
     pub(super) fn note(&mut self, repeat: Repeat, error: Error) {
         self.after_ms = self.after_ms.max(error.retry_after_ms());
         if error.is("not_initialized") {
@@ -43,22 +48,27 @@ impl Round {
         } else if !matches!(error, Error::Unreachable(_)) {
             self.is_connected = true;
         }
-        let is_late = matches!(error, Error::Timeout(_));
-        let is_unknown = repeat == Repeat::KeyedWrite && (is_late || error.is("outcome_unknown"));
-        // A node's reason says more than silence, and silence more than a refused connection.
+
+        let is_timeout = matches!(error, Error::Timeout(_));
+        let is_unknown =
+            repeat == Repeat::KeyedWrite && (is_timeout || error.is("outcome_unknown"));
+
+        // An error from a node is more informative than a timeout, and a timeout is more
+        // informative than a refused connection.
         let weight = |error: &Error| match error {
             Error::Unreachable(_) => 0,
             Error::Timeout(_) => 1,
             _ => 2,
         };
-        let says_more = self.error.as_ref().is_none_or(|known| weight(&error) >= weight(known));
-        if is_unknown || says_more && !self.is_unknown {
+        let is_more_informative =
+            self.error.as_ref().is_none_or(|known| weight(&error) >= weight(known));
+        if is_unknown || is_more_informative && !self.is_unknown {
             self.error = Some(error);
         }
         self.is_unknown |= is_unknown;
     }
 
-    /// Whether waiting would not change the answer.
+    /// Returns whether retrying is pointless after `round` rounds.
     pub(super) fn is_hopeless(&self, round: u32) -> bool {
         !self.is_connected && (self.is_uninitialized || round >= ROUNDS_UNCONNECTED_MAX)
     }
@@ -68,6 +78,7 @@ impl Round {
     }
 }
 
+/// Classifies an error response as retryable or not.
 pub(super) fn refused(
     endpoint: &str,
     repeat: Repeat,
@@ -84,6 +95,7 @@ pub(super) fn refused(
     FailedAttempt { error, can_repeat }
 }
 
+/// Converts an error response into an `Error`.
 pub(super) fn refusal(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
     match serde_json::from_slice::<Refusal>(body) {
         Ok(refusal) => Error::Refused(Refusal { status: status.as_u16(), ..refusal }),

@@ -7,7 +7,7 @@ use super::model::RecordBackup;
 use super::request::Client;
 use super::transport::next;
 
-/// A backup of a cluster while it arrives.
+/// A cluster backup that is being downloaded.
 #[derive(Debug)]
 pub struct Backup {
     endpoint: String,
@@ -15,19 +15,20 @@ pub struct Backup {
 }
 
 impl Client {
-    /// Asks for a backup of the whole state. The client needs the superuser's name and password. The first node that begins to send
-    /// one sends all of it. The timeout applies until then.
+    /// Starts downloading a backup of the whole state. Requires the superuser's credentials. The
+    /// first node that starts sending serves the entire backup, and the timeout only applies until
+    /// then.
     pub async fn backup(&self) -> Result<Backup, Error> {
         self.begin_backup(None).await
     }
 
-    /// Asks for the same without passwords of sessions, users, and hashes in access control lists.
+    /// Starts downloading a backup that omits session passwords, all users, and the hashes in ACLs.
     pub async fn backup_without_secrets(&self) -> Result<Backup, Error> {
         self.begin_backup(Some(true)).await
     }
 
-    /// Records a backup that is complete and stored, so that the cluster knows when its last backup was made. Nodes of earlier
-    /// versions refuse it.
+    /// Records that a backup is complete and stored, so that the cluster can report the time of its
+    /// last backup. Nodes running older versions reject this request.
     pub async fn record_backup(&self, backup: &RecordBackup) -> Result<(), Error> {
         let call = Call::write(Method::POST, "/v1/cluster/backup");
         self.send_for_bytes(&call.json(backup)).await.map(drop)
@@ -41,10 +42,11 @@ impl Client {
 }
 
 impl Backup {
-    /// Returns the next bytes of the file, or `None` after the last. Whether the file is complete, only its content tells.
+    /// Returns the next chunk of the file, or `None` at the end of the response. Only the contents
+    /// show whether the file is complete.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
-        let chunk = next(&mut self.body).await.map_err(|why| {
-            Error::Unreachable(format!("{} broke the backup off: {why}", self.endpoint))
+        let chunk = next(&mut self.body).await.map_err(|reason| {
+            Error::Unreachable(format!("{} broke the backup off: {reason}", self.endpoint))
         })?;
         Ok(chunk.map(Vec::from))
     }

@@ -5,32 +5,32 @@ use hyper::body::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 
-/// An attempt is not cut shorter than this in favour of another endpoint.
+/// The minimum time an attempt gets before the client fails over to another endpoint.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// Whether a request that may have been carried out can be sent again.
+/// Whether a request may be retried when it is unknown if it was executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// It changes nothing.
+    /// Safe to retry, because it changes nothing.
     Read,
-    /// It carries an idempotency key.
+    /// Safe to retry, because it has an idempotency key.
     KeyedWrite,
-    /// It must not be.
+    /// Must not be retried.
     Never,
 }
 
-/// One request, independent of the endpoint.
+/// A request that is not yet bound to an endpoint.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) method: Method,
-    /// Encoded, with the leading `/v1`.
+    /// The percent-encoded path, including the leading `/v1`.
     pub(super) path: String,
-    /// Encoded, with the leading question mark if there is any.
+    /// The percent-encoded query string, including the leading `?`. May be empty.
     pub(super) query: String,
     pub(super) headers: Vec<(&'static str, String)>,
     pub(super) body: Bytes,
     pub(super) repeat: Repeat,
-    /// How long the cluster waits, as it is asked to, before it answers.
+    /// How long the request asks the cluster to block before responding.
     pub(super) wait: Duration,
 }
 
@@ -51,19 +51,19 @@ impl Call {
         call.header("Idempotency-Key", key)
     }
 
-    /// Adds a header when there is a value.
+    /// Adds the header `name` if `value` is set.
     pub(super) fn header(mut self, name: &'static str, value: Option<impl ToString>) -> Call {
         self.headers.extend(value.map(|value| (name, value.to_string())));
         self
     }
 
-    /// Refuses the request unless this is the version of the znode.
+    /// Makes the request conditional on the znode having `version`.
     pub(super) fn if_match(self, version: Option<i32>) -> Call {
         self.header("If-Match", version.map(|version| format!("\"{version}\"")))
     }
 
-    /// Returns how much of the remaining time one endpoint may take if there are others: the wait that the request asks for, and half of
-    /// the rest.
+    /// Returns how much of the remaining time, `left`, one attempt may use when there are other
+    /// endpoints to try: the requested blocking time plus half of the rest.
     pub(super) fn share_of(&self, left: Duration) -> Duration {
         let spare = left.saturating_sub(self.wait);
         left.min(self.wait + ATTEMPT_TIMEOUT_MIN.max(spare / 2))
@@ -74,11 +74,11 @@ impl Call {
         Call { body: body.into(), ..self.header("Content-Type", Some("application/json")) }
     }
 
-    /// Adds a query parameter when there is a value.
+    /// Adds the query parameter `name` if `value` is set.
     pub(super) fn param(mut self, name: &str, value: Option<impl ToString>) -> Call {
         if let Some(value) = value {
-            let mark = if self.query.is_empty() { '?' } else { '&' };
-            self.query += &format!("{mark}{name}={}", encode_path(&value.to_string()));
+            let separator = if self.query.is_empty() { '?' } else { '&' };
+            self.query += &format!("{separator}{name}={}", encode_path(&value.to_string()));
         }
         self
     }
@@ -87,12 +87,12 @@ impl Call {
 const ENCODED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// Percent-encodes a path for use in a URL: everything but letters, digits, `-._~` and `/`.
+/// Percent-encodes a path for use in a URL. Letters, digits, `-._~` and `/` are left as they are.
 pub fn encode_path(path: &str) -> String {
     utf8_percent_encode(path, ENCODED).to_string()
 }
 
-/// Encodes a name that is one element of a path: a slash in it does not begin another.
+/// Percent-encodes `name` as a single path segment, so slashes are encoded too.
 pub fn encode_element(name: &str) -> String {
     encode_path(name).replace('/', "%2F")
 }

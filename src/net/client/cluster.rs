@@ -7,43 +7,47 @@ use super::model::{Cluster, DigestAnswer, Member, NewAddresses, NodeStatus};
 use super::request::Client;
 
 impl Client {
-    /// Returns the cluster as one node sees it, with the leader's knowledge of the members' progress.
+    /// Returns one node's view of the cluster, including each member's replication progress as
+    /// reported by the leader.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
         self.ask("/v1/cluster", &[]).await
     }
 
-    /// Returns zxid and digest of the answering node's own state.
+    /// Returns the zxid and digest of the responding node's local state.
     pub async fn digest(&self) -> Result<DigestAnswer, Error> {
         self.ask("/v1/digest", &[]).await
     }
 
-    /// Returns what the answering node says of itself: its state, and whether it runs as it should.
+    /// Returns the responding node's own status: its state and its health.
     pub async fn node_status(&self) -> Result<NodeStatus, Error> {
         self.ask("/v1/digest", &[]).await
     }
 
-    /// Returns without error when the answering node knows a leader and has caught up. This needs no login.
+    /// Succeeds if the responding node knows a leader and has caught up. Requires no
+    /// authentication.
     pub async fn ready(&self) -> Result<(), Error> {
         self.send_for_bytes(&Call::read("/readyz")).await.map(drop)
     }
 
-    /// Bootstraps a new cluster of these voters; the node that is asked must be one of them. Returns the
-    /// answer's JSON. Error: `refused` when there is a cluster already.
+    /// Bootstraps a new cluster with `members` as voters, and returns the JSON response. The node
+    /// that receives the request must be one of the members. Fails with `refused` if a cluster
+    /// already exists.
     pub async fn init_cluster(&self, members: &[Member]) -> Result<Value, Error> {
         self.cluster_post("init", &json!({ "members": members })).await
     }
 
-    /// Adds a learner and returns when it has caught up, which may take longer than the usual timeout.
+    /// Adds a learner and waits for it to catch up, which may take longer than the default timeout.
     pub async fn add_learner(&self, member: &Member) -> Result<Value, Error> {
         self.cluster_post("learners", &json!(member)).await
     }
 
-    /// Changes the given addresses of a member. An empty `zk_addr` removes it.
+    /// Updates a member's addresses. Only the given addresses change, and an empty `zk_addr`
+    /// removes that address.
     pub async fn set_addresses(&self, addresses: &NewAddresses) -> Result<Value, Error> {
         self.cluster_post("addresses", &json!(addresses)).await
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     pub async fn promote(&self, node: u64) -> Result<Value, Error> {
         self.cluster_post("promote", &json!({ "node": node })).await
     }
@@ -53,15 +57,15 @@ impl Client {
         self.cluster_post("remove", &json!({ "node": node })).await
     }
 
-    /// Hands leadership to this node.
+    /// Transfers leadership to `node`.
     pub async fn transfer_leader(&self, node: u64) -> Result<Value, Error> {
         self.cluster_post("transfer", &json!({ "node": node })).await
     }
 
-    async fn cluster_post(&self, what: &str, body: &Value) -> Result<Value, Error> {
-        let call = Call::new(Method::POST, format!("/v1/cluster/{what}"), Repeat::Never);
+    async fn cluster_post(&self, action: &str, body: &Value) -> Result<Value, Error> {
+        let call = Call::new(Method::POST, format!("/v1/cluster/{action}"), Repeat::Never);
         let bytes = self.send_for_bytes(&call.json(body)).await?;
-        // The caller needs only the success, and the body may be empty.
+        // The body may be empty, and the caller only needs to know that the request succeeded.
         Ok(serde_json::from_slice(&bytes).unwrap_or_else(|_| json!({})))
     }
 }

@@ -13,29 +13,30 @@ use crate::text;
 
 const TOKEN_PREFIX: &str = "roost_";
 
-/// How a client logs in.
+/// The credentials with which a client authenticates.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Credentials {
-    /// With a name and a password. They also are the identity that `addauth digest name:password` gives ZooKeeper's clients.
+    /// A user name and password. They give the same identity that ZooKeeper clients get from
+    /// `addauth digest name:password`.
     Password {
-        /// The name.
+        /// The user name.
         name: String,
         /// The password.
         password: String,
     },
-    /// With a token.
+    /// An API token.
     Token(String),
 }
 
-/// Credentials, and the file that contains them, if there is one. It can be replaced while the program runs.
+/// Credentials, optionally backed by a file that can be replaced at runtime.
 #[derive(Debug)]
 pub(super) struct CredentialSource {
     file: Option<PathBuf>,
-    /// The credentials, and when the file was read.
+    /// The current credentials, and when the file was last read.
     present: Mutex<(Credentials, Instant)>,
 }
 
-/// Interval after which the file is read again.
+/// How often the credentials file is reloaded.
 const FILE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl CredentialSource {
@@ -59,23 +60,27 @@ impl CredentialSource {
         }
     }
 
+    /// Returns the value of the `Authorization` header, first reloading the file if a reload is
+    /// due.
     pub(super) fn authorization(&self) -> String {
-        let is_old = self.present.lock().1.elapsed() >= FILE_INTERVAL;
-        if is_old {
+        let is_stale = self.present.lock().1.elapsed() >= FILE_INTERVAL;
+        if is_stale {
             self.read_again();
         }
         self.present.lock().0.authorization()
     }
 
-    /// Reads the file again, if there is one. Returns whether the credentials have changed. A file that is being replaced changes nothing.
+    /// Reloads the file, if there is one, and returns whether the credentials changed. Errors are
+    /// ignored, because the file may be in the middle of being replaced.
     pub(super) fn read_again(&self) -> bool {
         let Some(file) = &self.file else { return false };
-        let found = Credentials::from_file(file);
-        let mut present = self.present.lock();
-        present.1 = Instant::now();
-        match found {
-            Ok(found) if found != present.0 => {
-                present.0 = found;
+        let loaded = Credentials::from_file(file);
+
+        let mut current = self.present.lock();
+        current.1 = Instant::now();
+        match loaded {
+            Ok(loaded) if loaded != current.0 => {
+                current.0 = loaded;
                 true
             }
             _ => false,
@@ -84,17 +89,18 @@ impl CredentialSource {
 }
 
 impl Credentials {
-    /// The environment variable with `NAME:PASSWORD` or a token.
+    /// The environment variable that holds `NAME:PASSWORD` or a token.
     pub const AUTH: &str = "ROOST_AUTH";
-    /// The environment variable with the path of a file that contains them.
+    /// The environment variable that holds the path of a credentials file.
     pub const AUTH_FILE: &str = "ROOST_AUTH_FILE";
 
-    /// Returns the credentials that the environment names, if any. Error: they are malformed, or their file cannot be read.
+    /// Returns the credentials configured in the environment, if any. Fails if they are malformed
+    /// or their file cannot be read.
     pub fn from_env() -> Result<Option<Credentials>, Error> {
-        Ok(CredentialSource::from_env()?.map(|login| login.present.into_inner().0))
+        Ok(CredentialSource::from_env()?.map(|source| source.present.into_inner().0))
     }
 
-    /// Returns the value of the header `Authorization`.
+    /// Returns the value of the `Authorization` header.
     pub fn authorization(&self) -> String {
         match self {
             Credentials::Password { name, password } => {
@@ -104,7 +110,7 @@ impl Credentials {
         }
     }
 
-    /// Reads the credentials from a file. Error: it cannot be read, or contains something else.
+    /// Reads credentials from a file. Fails if the file cannot be read or is malformed.
     pub fn from_file(path: &std::path::Path) -> Result<Credentials, Error> {
         let name = path.display().to_string();
         let text = text::read(path);
@@ -113,28 +119,29 @@ impl Credentials {
     }
 }
 
-fn parse(text: &str, place: &str) -> Result<Credentials, Error> {
-    text.parse().map_err(|why| Error::Invalid(format!("{place}: {why}")))
+/// Parses credentials. `source` names the file or variable in the error message.
+fn parse(text: &str, source: &str) -> Result<Credentials, Error> {
+    text.parse().map_err(|reason| Error::Invalid(format!("{source}: {reason}")))
 }
 
 impl FromStr for Credentials {
     type Err = String;
 
-    /// Reads `NAME:PASSWORD`, where the password may contain colons, or a token.
+    /// Parses `NAME:PASSWORD` or a token. The password may contain colons.
     fn from_str(text: &str) -> Result<Credentials, String> {
         match text.split_once(':') {
             Some((name, password)) => {
                 Ok(Credentials::Password { name: name.to_owned(), password: password.to_owned() })
             }
             None if text.starts_with(TOKEN_PREFIX) => Ok(Credentials::Token(text.to_owned())),
-            // The text itself may be a secret.
+            // Do not echo the input, which may be a secret.
             None => Err("expected NAME:PASSWORD, or a token that begins with roost_".to_owned()),
         }
     }
 }
 
 impl fmt::Debug for Credentials {
-    /// Shows no secret.
+    /// Omits the password or token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Credentials::Password { name, .. } => write!(f, "Password of {name:?}"),
@@ -148,34 +155,40 @@ mod tests {
     use super::{CredentialSource, Credentials};
 
     #[test]
-    fn a_file_is_read_again_and_a_missing_one_changes_nothing() {
+    fn file_is_reloaded_and_missing_file_keeps_credentials() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("auth");
         assert!(CredentialSource::of_file(&path).unwrap_err().to_string().contains("cannot read"));
+
         std::fs::write(&path, "ann:old\n").unwrap();
-        let login = CredentialSource::of_file(&path).unwrap();
-        let before = login.authorization();
-        assert!(!login.read_again());
+        let source = CredentialSource::of_file(&path).unwrap();
+        let before = source.authorization();
+        assert!(!source.read_again());
+
         std::fs::write(&path, "ann:new\n").unwrap();
-        assert!(login.read_again());
-        let after = login.authorization();
+        assert!(source.read_again());
+        let after = source.authorization();
         assert_ne!(after, before);
+
         std::fs::remove_file(&path).unwrap();
-        assert!(!login.read_again());
-        assert_eq!(login.authorization(), after);
+        assert!(!source.read_again());
+        assert_eq!(source.authorization(), after);
     }
 
     #[test]
-    fn credentials_are_a_name_and_password_or_a_token_and_never_shown() {
+    fn parses_password_or_token_and_never_prints_secrets() {
         let password: Credentials = "ann:se:cret".parse().unwrap();
         let expected =
             Credentials::Password { name: "ann".to_owned(), password: "se:cret".to_owned() };
         assert_eq!(password, expected);
+
         let token: Credentials = "roost_0123_abc".parse().unwrap();
         assert_eq!(token, Credentials::Token("roost_0123_abc".to_owned()));
+
         assert!(!format!("{password:?}{token:?}").contains("se:cret"));
         assert!(!format!("{token:?}").contains("abc"));
-        let refused = "hunter2".parse::<Credentials>().unwrap_err();
-        assert!(refused.contains("NAME:PASSWORD") && !refused.contains("hunter2"), "{refused}");
+
+        let err = "hunter2".parse::<Credentials>().unwrap_err();
+        assert!(err.contains("NAME:PASSWORD") && !err.contains("hunter2"), "{err}");
     }
 }

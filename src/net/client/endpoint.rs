@@ -7,41 +7,49 @@ use super::call::Call;
 use super::request::Client;
 use crate::probe::Body;
 
-/// How long an endpoint may take to answer before the next one is asked as well.
+/// How long to wait for an endpoint before also trying the next one.
 const PATIENCE: Duration = Duration::from_millis(250);
 
 impl Client {
-    /// Makes calls begin with an endpoint whose node is ready, otherwise with one that answers; if none does, nothing changes.
+    /// Selects the endpoint that subsequent calls try first. Prefers a ready node, then any node
+    /// that responds. If none responds, the selection is unchanged.
     ///
-    /// Without this, a node that hangs uses up the whole timeout of a call that cannot be repeated, such as a change of the
-    /// members, and an empty node, which is going to replace another, answers for the cluster.
+    /// Without this, a hung node could use up the whole timeout of a call that cannot be retried,
+    /// such as a membership change. An empty node that is about to replace a member could also
+    /// respond on behalf of the cluster.
     pub async fn prefer_ready_endpoint(&self) {
         let count = self.endpoints().len();
         if count < 2 {
             return;
         }
+
         let first = self.endpoint_index();
-        let mut asked = JoinSet::new();
-        let mut answering = None;
-        for at in (first..first + count).map(|at| at % count) {
-            let (http, request) = (self.http.clone(), self.prepare(at, &Call::read("/readyz")));
-            asked.spawn(async move { (at, http.send(request, Body::default()).await) });
+        let mut requests = JoinSet::new();
+        let mut responsive = None;
+        for index in (first..first + count).map(|index| index % count) {
+            let (http, request) = (self.http.clone(), self.prepare(index, &Call::read("/readyz")));
+            requests.spawn(async move { (index, http.send(request, Body::default()).await) });
+
+            // Wait briefly for any outstanding request to report a ready node.
             let ready = async {
-                while let Some(answer) = asked.join_next().await {
-                    match answer {
-                        Ok((at, Ok(answer))) if answer.status().is_success() => return Some(at),
-                        Ok((at, Ok(_))) => answering = answering.or(Some(at)),
+                while let Some(response) = requests.join_next().await {
+                    match response {
+                        Ok((index, Ok(response))) if response.status().is_success() => {
+                            return Some(index);
+                        }
+                        Ok((index, Ok(_))) => responsive = responsive.or(Some(index)),
                         _ => {}
                     }
                 }
                 None
             };
-            if let Ok(Some(at)) = timeout(PATIENCE, ready).await {
-                return self.set_endpoint_index(at);
+            if let Ok(Some(index)) = timeout(PATIENCE, ready).await {
+                return self.set_endpoint_index(index);
             }
         }
-        if let Some(at) = answering {
-            self.set_endpoint_index(at);
+
+        if let Some(index) = responsive {
+            self.set_endpoint_index(index);
         }
     }
 }

@@ -2,46 +2,46 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The answer of a cluster that refused: the JSON of the HTTP interface and its status.
+/// An error response from the cluster: the HTTP status and the JSON body.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// The HTTP status; not part of the JSON.
+    /// The HTTP status. It is not part of the JSON body.
     #[serde(skip)]
     pub status: u16,
-    /// The stable name of the reason, snake_case.
+    /// A stable, machine-readable error code in snake_case.
     pub code: String,
-    /// The reason for a person.
+    /// A human-readable description of the error.
     pub message: String,
-    /// ZooKeeper's number of the code.
+    /// The equivalent ZooKeeper error number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zk_code: Option<i32>,
-    /// When to try again, ms.
+    /// How long to wait before retrying, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_after_ms: Option<u64>,
-    /// Which op of a multi, from 0.
+    /// The zero-based index of the op that failed in a multi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub multi_index: Option<u32>,
 }
 
-/// Why a call of the client did not give an answer.
+/// An error returned by a client call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    /// The cluster answered, and refused.
+    /// The cluster rejected the request.
     Refused(Refusal),
-    /// No endpoint took the request within the time allowed; nothing was done. The text names the last
-    /// endpoint.
+    /// No endpoint accepted the request in time, so it had no effect. The message names the last
+    /// endpoint tried.
     Unreachable(String),
-    /// The request was sent but no answer came within the time allowed; a write may have been done.
+    /// The request was sent, but no response arrived in time. A write may have been applied.
     Timeout(String),
-    /// Something answered that does not speak this API.
+    /// The response did not come from a server that implements this API.
     BadAnswer(String),
-    /// The call cannot be made as it stands: an endpoint or an argument has no meaning.
+    /// The call was not attempted, because an endpoint or an argument is invalid.
     Invalid(String),
 }
 
 impl Error {
-    /// Returns the stable name of the reason: the cluster's own, or `unreachable`, `client_timeout`,
-    /// `bad_answer`, `invalid`.
+    /// Returns a stable error code: either the cluster's code, or one of `unreachable`,
+    /// `client_timeout`, `bad_answer` and `invalid`.
     pub fn code(&self) -> &str {
         match self {
             Error::Refused(refusal) => &refusal.code,
@@ -52,7 +52,7 @@ impl Error {
         }
     }
 
-    /// Returns the HTTP status of a refusal.
+    /// Returns the HTTP status, if the cluster rejected the request.
     pub fn status(&self) -> Option<u16> {
         match self {
             Error::Refused(refusal) => Some(refusal.status),
@@ -60,7 +60,7 @@ impl Error {
         }
     }
 
-    /// Returns how long the cluster advises to wait before another attempt, ms; 0 when it does not.
+    /// Returns the retry delay that the cluster requested, in ms, or 0 if there is none.
     pub fn retry_after_ms(&self) -> u64 {
         match self {
             Error::Refused(refusal) => refusal.retry_after_ms.unwrap_or(0),
@@ -68,7 +68,7 @@ impl Error {
         }
     }
 
-    /// Returns the reason for a person, without the code.
+    /// Returns the human-readable description, without the code.
     pub fn message(&self) -> &str {
         match self {
             Error::Refused(refusal) => &refusal.message,
@@ -79,7 +79,7 @@ impl Error {
         }
     }
 
-    /// Returns whether the cluster refused with this code.
+    /// Returns whether the cluster rejected the request with `code`.
     pub fn is(&self, code: &str) -> bool {
         matches!(self, Error::Refused(refusal) if refusal.code == code)
     }

@@ -1,19 +1,25 @@
-//! The Rust client of the HTTP interface: typed calls, safe retries, and watch streams that resume. There is no cache, and nothing runs in
-//! the background; [`sdk`](crate::sdk) has both.
+//! The Rust client for the HTTP API: typed calls, safe retries and resumable watch streams. It has
+//! no cache and runs nothing in the background. For those, use the [`sdk`](crate::sdk).
 //!
-//! A [`Client`] uses one of its endpoints until that fails, and then the next. `attempt` decides when to repeat a request:
+//! A [`Client`] sticks to one endpoint until it fails, then moves to the next. The `attempt` module
+//! decides when a request is retried:
 //!
-//! - An endpoint that refuses the connection, or answers 503 or 429 `busy`, has done nothing, so the client tries the next one. After each
-//!   round of all endpoints it waits, twice as long each time and with jitter, so that many clients do not return at the same moment.
-//! - If a request was sent but not answered, the cluster may have performed it. The client repeats reads, and also writes: each has an
-//!   `Idempotency-Key`, and the cluster remembers its first answer. Calls about the cluster itself have no key and are not repeated.
-//! - Every call ends within the client's timeout, and sooner if all endpoints refuse connections: waiting would hide a mistyped address.
+//! - If an endpoint refuses the connection, or responds with 503 or 429 `busy`, the request had no
+//!   effect and the client tries the next endpoint. After each round through all endpoints, it
+//!   backs off exponentially, with jitter to avoid a thundering herd.
+//! - If a request was sent but no response arrived, the cluster may have executed it. The client
+//!   retries both reads and writes: every write has an `Idempotency-Key`, for which the cluster
+//!   remembers the first result. Cluster administration calls have no key and are not retried.
+//! - Every call finishes within the client's timeout. It fails earlier if all endpoints refuse
+//!   connections, because waiting would hide a mistyped address.
 //!
-//! A stream never skips a change silently. After a broken connection it resumes after the last zxid that it has returned. If the node no
-//! longer knows the changes since then, it returns a `Reset` and a snapshot.
+//! A stream never skips a change silently. After a disconnect, it resumes from the last zxid that
+//! it returned. If the node no longer has the changes since then, the stream returns a `Reset`
+//! followed by a snapshot.
 //!
-//! Unlike ZooKeeper's clients, this one needs no session to read, write or watch. A session is a token that any node accepts, so nothing
-//! is attached again after a failover. The caller renews it.
+//! Unlike a ZooKeeper client, this client needs no session to read, write or watch. A session is a
+//! token that every node accepts, so there is nothing to reattach after a failover. The caller is
+//! responsible for renewing it.
 
 mod attempt;
 mod backup;

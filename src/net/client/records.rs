@@ -1,4 +1,4 @@
-//! Users, tokens, grants and policies: records with a name, which operators set and remove.
+//! Calls for the named records that operators manage: users, tokens, grants and policies.
 
 use hyper::Method;
 use serde::Serialize;
@@ -19,16 +19,16 @@ impl Client {
         self.send(&self.read("/v1/access")).await
     }
 
-    /// Returns the clients that hold a session and have not logged in. `without` names a grant: `at_risk` then says who would lose
-    /// something if it were revoked.
+    /// Returns the unauthenticated clients that hold a session. If `without` names a grant,
+    /// `at_risk` reports the clients that would lose access if it were revoked.
     pub async fn access_clients(&self, without: Option<&str>) -> Result<AccessClients, Error> {
         self.ask("/v1/access/clients", &[("without", without)]).await
     }
 
-    /// Creates or changes a user. Error: `bad_arguments`, which names the field.
+    /// Creates or updates a user. Fails with `bad_arguments`, naming the invalid field.
     pub async fn set_user(&self, name: &str, user: &SetUser) -> Result<UserSet, Error> {
         let path = format!("/v1/access/users/{}", encode_element(name));
-        // A random password is shown only once, so such a request must not be repeated.
+        // A generated password is returned only once, so that request must not be retried.
         let call = match &user.password {
             Some(_) => Call::write(Method::PUT, path),
             None => Call::new(Method::PUT, path, Repeat::Never),
@@ -36,54 +36,56 @@ impl Client {
         self.send(&call.json(user)).await
     }
 
-    /// Removes a user. Error: `no_node`.
+    /// Removes a user. Fails with `no_node` if the user does not exist.
     pub async fn remove_user(&self, name: &str, reason: Option<&str>) -> Result<Done, Error> {
         self.remove(format!("/v1/access/users/{}", encode_element(name)), reason).await
     }
 
-    /// Creates a token. Error: `no_node` without the user.
+    /// Creates a token. Fails with `no_node` if the user does not exist.
     pub async fn create_token(&self, token: &CreateToken) -> Result<TokenCreated, Error> {
-        // Not safe to repeat: a second attempt would create a second token.
+        // A retry would create a second token.
         let call = Call::new(Method::POST, "/v1/access/tokens", Repeat::Never);
         self.send(&call.json(token)).await
     }
 
-    /// Revokes a token. Error: `no_node`.
+    /// Revokes a token. Fails with `no_node` if the token does not exist.
     pub async fn revoke_token(&self, id: &str, reason: Option<&str>) -> Result<Done, Error> {
         self.remove(format!("/v1/access/tokens/{}", encode_element(id)), reason).await
     }
 
-    /// Grants a permission. Error: `bad_arguments`, which names the field.
+    /// Grants a permission. Fails with `bad_arguments`, naming the invalid field.
     pub async fn set_grant(&self, name: &str, grant: &SetGrant) -> Result<Done, Error> {
         self.put_record(format!("/v1/access/grants/{}", encode_element(name)), grant).await
     }
 
-    /// Revokes a grant. Error: `no_node`.
+    /// Revokes a grant. Fails with `no_node` if the grant does not exist.
     pub async fn remove_grant(&self, name: &str, reason: Option<&str>) -> Result<Done, Error> {
         self.remove(format!("/v1/access/grants/{}", encode_element(name)), reason).await
     }
 
-    /// Requires logins, or opens the cluster. Error: `refused` if the caller would lock itself out.
+    /// Turns mandatory authentication on or off. Fails with `refused` if the caller would lock
+    /// itself out.
     pub async fn set_logins(&self, logins: &SetLogins) -> Result<Done, Error> {
         self.put_record("/v1/access/logins", logins).await
     }
 
-    /// Asks whether somebody may do something.
-    pub async fn test_access(&self, question: &TestAccess) -> Result<AccessTested, Error> {
-        self.send(&Call::new(Method::POST, "/v1/access/test", Repeat::Read).json(question)).await
+    /// Checks whether an identity is allowed to perform an action.
+    pub async fn test_access(&self, request: &TestAccess) -> Result<AccessTested, Error> {
+        self.send(&Call::new(Method::POST, "/v1/access/test", Repeat::Read).json(request)).await
     }
 
-    /// Returns all policies, or the policies of one kind, as JSON of the HTTP interface.
+    /// Returns all policies, or only those of `kind`, as raw JSON.
     pub async fn policies(&self, kind: Option<&str>) -> Result<Value, Error> {
         self.send(&self.read("/v1/policies").param("kind", kind)).await
     }
 
-    /// Returns one policy as JSON of the HTTP interface. Error: `no_node`.
+    /// Returns one policy as raw JSON. Fails with `no_node` if it does not exist.
     pub async fn policy(&self, kind: &str, name: &str) -> Result<Value, Error> {
         self.send(&self.read(policy_path(kind, name))).await
     }
 
-    /// Sets a policy. Error: `bad_arguments`, which names the field and what is wrong with it.
+    /// Creates or replaces a policy. Fails with `bad_arguments`, naming the invalid field and the
+    /// problem.
     pub async fn set_policy(
         &self,
         kind: &str,
@@ -93,7 +95,8 @@ impl Client {
         self.put_record(policy_path(kind, name), policy).await
     }
 
-    /// Removes a policy; the audit records the reason. Errors: `no_node`; `refused` for a built-in policy.
+    /// Removes a policy and records `reason` in the audit log. Fails with `no_node` if the policy
+    /// does not exist, or with `refused` if it is built in.
     pub async fn remove_policy(
         &self,
         kind: &str,
@@ -103,10 +106,11 @@ impl Client {
         self.remove(policy_path(kind, name), reason).await
     }
 
-    /// Checks a policy, or asks the policies about a write, without changing anything; see docs/HTTP.md.
-    pub async fn test_policy(&self, wanted: &Value) -> Result<Value, Error> {
+    /// Validates a policy, or evaluates the policies against a write, without changing anything.
+    /// See `docs/HTTP.md`.
+    pub async fn test_policy(&self, request: &Value) -> Result<Value, Error> {
         let call = Call::write(Method::POST, "/v1/policies/test");
-        self.send(&call.json(wanted)).await
+        self.send(&call.json(request)).await
     }
 
     async fn put_record<T: DeserializeOwned>(
@@ -117,7 +121,7 @@ impl Client {
         self.send(&Call::write(Method::PUT, path).json(record)).await
     }
 
-    /// The audit records the reason.
+    /// Deletes the record at `path`. `reason` goes into the audit log.
     async fn remove(&self, path: String, reason: Option<&str>) -> Result<Done, Error> {
         self.send(&Call::write(Method::DELETE, path).param("reason", reason)).await
     }

@@ -25,52 +25,58 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const BACKOFF_MS_FIRST: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 1_000;
 
-/// A handle to a cluster. A clone is cheap and shares the connections; it may differ in timeout and session.
+/// A handle to a cluster. Clones are cheap and share connections, but each can have its own timeout
+/// and session.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(super) http: Transport,
     endpoints: Arc<Endpoints>,
     timeout: Duration,
+
+    /// The session token, if requests belong to a session.
     token: Option<Arc<str>>,
     login: Option<Arc<CredentialSource>>,
-    /// The credential from the data directory of a node on this machine.
+    /// Owner credentials, read from the data directories of nodes on this machine.
     owner: Arc<[String]>,
-    /// Whose services its calls mean; empty for the default one.
+    /// The namespace for service calls. Empty for the default namespace.
     namespace: Arc<str>,
     reads: ReadOptions,
-    /// Each endpoint is tried once and nothing is waited for.
+    /// Whether to fail fast: try each endpoint once, without backing off and retrying.
     is_impatient: bool,
 }
 
 #[derive(Debug)]
 struct Endpoints {
-    /// As the program has named them.
+    /// The URLs as given by the application.
     urls: Vec<String>,
-    /// The same for requests and messages: in ASCII, and without their logins.
+    /// The URLs for use in requests and messages: converted to ASCII, with credentials removed.
     addresses: Vec<String>,
-    /// The value of `Authorization` for each endpoint, if its URL has a login.
+    /// The `Authorization` header value for each endpoint whose URL contains credentials.
     logins: Vec<Option<String>>,
-    /// Index of the one that answered last.
+    /// The index of the endpoint to try first, normally the last one that responded.
     current: AtomicUsize,
 }
 
 impl Endpoints {
-    /// Returns these endpoints, each once. If an endpoint has no scheme or no login, it gets these.
+    /// Parses and deduplicates `endpoints`. `scheme` and `authorization` are the defaults for URLs
+    /// that have no scheme or no credentials.
     fn new(
-        given: &[String],
+        endpoints: &[String],
         scheme: &str,
-        login: Option<&String>,
+        authorization: Option<&String>,
     ) -> Result<Arc<Endpoints>, Error> {
         let (mut urls, mut addresses, mut logins) = (Vec::new(), Vec::new(), Vec::new());
-        // A list may end with a comma.
-        for endpoint in given.iter().filter(|text| !text.trim().is_empty()) {
+
+        // Skip empty entries, which come from lists with a trailing comma.
+        for endpoint in endpoints.iter().filter(|text| !text.trim().is_empty()) {
             let (url, address) = normalize(endpoint, scheme)?;
             if !urls.contains(&url) {
-                logins.push(login_in(&url).or(login.cloned()));
+                logins.push(login_in(&url).or(authorization.cloned()));
                 urls.push(url);
                 addresses.push(address);
             }
         }
+
         if urls.is_empty() {
             return Err(Error::Invalid("no endpoint is given".to_owned()));
         }
@@ -79,10 +85,13 @@ impl Endpoints {
 }
 
 impl Client {
-    /// Returns a client of the cluster behind these endpoints (`host:port`, `http://host:port` or
-    /// `https://host:port`), with a timeout of 10 s for each call. For `https` it uses the files that the environment
-    /// variables of [`TlsFiles`] name. Connects to nothing yet. Error: an empty list, or an endpoint that is no http
-    /// address.
+    /// Creates a client for the cluster at `endpoints`, each of which is `host:port`,
+    /// `http://host:port` or `https://host:port`. No connection is opened yet.
+    ///
+    /// Each call has a timeout of 10 s. For `https`, the client uses the files named by the
+    /// environment variables described in [`TlsFiles`].
+    ///
+    /// Fails if the list is empty or an endpoint is not an HTTP address.
     pub fn new(endpoints: Vec<String>) -> Result<Client, Error> {
         Ok(Client {
             http: Transport::new(TlsFiles::from_env()),
@@ -97,100 +106,109 @@ impl Client {
         })
     }
 
-    /// Returns a client whose calls end within this time, retries included.
+    /// Returns a client whose calls finish within `timeout`, including retries.
     pub fn with_timeout(&self, timeout: Duration) -> Client {
         Client { timeout, ..self.clone() }
     }
 
-    /// Returns a client whose requests carry this session's token: it may create ephemerals, and each of its
-    /// requests renews the session.
+    /// Returns a client that sends the session token `token`. It can create ephemeral znodes, and
+    /// every request renews the session.
     pub fn with_session(&self, token: &str) -> Client {
         Client { token: Some(Arc::from(token)), ..self.clone() }
     }
 
-    /// Returns a client that uses these files for `https` endpoints, whatever the environment says. They are read when a call
-    /// needs them, and again when they change.
+    /// Returns a client that uses `files` for `https` endpoints, overriding the environment. The
+    /// files are loaded on first use and reloaded when they change.
     pub fn with_tls(&self, files: TlsFiles) -> Client {
         Client { http: self.http.with_files(files), ..self.clone() }
     }
 
-    /// Returns a client whose requests prove that it knows this name and password, as `addauth digest
-    /// name:password` does in ZooKeeper's clients. Anybody on the way can read them unless the endpoints use `https`.
+    /// Returns a client that authenticates with `name` and `password`, like
+    /// `addauth digest name:password` in ZooKeeper clients. They are sent in cleartext unless the
+    /// endpoints use `https`.
     pub fn with_credentials(&self, name: &str, password: &str) -> Client {
         let (name, password) = (name.to_owned(), password.to_owned());
         self.with_login(Credentials::Password { name, password })
     }
 
-    /// Returns a client that logs in with these credentials. Anybody on the way can read them unless the endpoints use `https`.
+    /// Returns a client that authenticates with `credentials`. They are sent in cleartext unless
+    /// the endpoints use `https`.
     pub fn with_login(&self, credentials: Credentials) -> Client {
         Client { login: Some(Arc::new(CredentialSource::new(credentials, None))), ..self.clone() }
     }
 
-    /// Returns a client that logs in with the credentials in a file. It reads the file again while it runs, so that a password can be
-    /// replaced. Error: the file cannot be read, or contains something else.
+    /// Returns a client that authenticates with the credentials in the file at `path`. The file is
+    /// reloaded periodically, so that passwords can be rotated. Fails if the file cannot be read or
+    /// is malformed.
     pub fn with_login_file(&self, path: &Path) -> Result<Client, Error> {
         Ok(Client { login: Some(Arc::new(CredentialSource::of_file(path)?)), ..self.clone() })
     }
 
-    /// Returns a client that logs in with the credentials that the environment names, if any: [`Credentials::AUTH`], or the file
-    /// [`Credentials::AUTH_FILE`]. Error: they are malformed, or the file cannot be read.
+    /// Returns a client that authenticates with the credentials from the environment, if there are
+    /// any: [`Credentials::AUTH`], or the file named by [`Credentials::AUTH_FILE`]. Fails if they
+    /// are malformed or the file cannot be read.
     pub fn with_login_from_env(&self) -> Result<Client, Error> {
         let login = CredentialSource::from_env()?.map(Arc::new).or(self.login.clone());
         Ok(Client { login, ..self.clone() })
     }
 
-    /// Returns a client that may read everything and make backups, because its user may read the data directory of a node. These
-    /// credentials are sent only to this machine, or encrypted.
+    /// Returns a client that sends owner credentials, which prove that its user can read a node's
+    /// data directory. They allow reading everything and taking backups, and are only sent over
+    /// loopback or TLS.
     #[cfg(feature = "server")]
     pub fn with_owner(&self, credentials: &[String]) -> Client {
         Client { owner: Arc::from(credentials), ..self.clone() }
     }
 
-    /// Reads the credentials again after a refusal. Returns whether another attempt makes sense.
+    /// Reloads the credentials after an authentication failure. Returns whether they changed, in
+    /// which case a retry may succeed.
     pub(super) fn has_new_login(&self) -> bool {
         self.login.as_ref().is_some_and(|login| login.read_again())
     }
 
-    /// Returns a client whose calls about services mean those of this namespace; the empty name is the default one. Calls
-    /// about znodes and sessions stay what they are: their paths are whole.
+    /// Returns a client whose service calls apply to `namespace`. The empty string is the default
+    /// namespace. Znode and session calls are not affected, because they use absolute paths.
     pub fn in_namespace(&self, namespace: &str) -> Client {
         Client { namespace: Arc::from(namespace), ..self.clone() }
     }
 
-    /// Returns the namespace whose services its calls mean; empty for the default one.
+    /// Returns the namespace for service calls. Empty for the default namespace.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// Returns a client whose reads of the replicated state are as current as this, unless a call has its own [`ReadOptions`].
+    /// Returns a client that reads replicated state with the consistency `reads`, unless a call has
+    /// its own [`ReadOptions`].
     pub fn with_reads(&self, reads: ReadOptions) -> Client {
         Client { reads, ..self.clone() }
     }
 
-    /// Returns how current its reads are, unless a call has its own [`ReadOptions`].
+    /// Returns the read consistency for calls that do not have their own [`ReadOptions`].
     pub fn reads(&self) -> ReadOptions {
         self.reads
     }
 
-    /// Returns the call that reads something of the replicated state.
+    /// Builds a call that reads replicated state with the client's read consistency.
     pub(super) fn read(&self, path: impl Into<String>) -> Call {
         self.reads.apply(Call::read(path))
     }
 
-    /// Returns a client that tries each endpoint once and does not wait for any to come back, for callers that repeat their calls
-    /// anyway.
+    /// Returns a client that fails fast: it tries each endpoint once and does not wait for any to
+    /// recover. Useful for callers that have their own retry loop.
     pub fn impatient(&self) -> Client {
         Client { is_impatient: true, ..self.clone() }
     }
 
-    /// Returns a client that waits for its endpoints to come back, as clients do by default.
+    /// Returns a client that waits for its endpoints to recover, which is the default.
     pub(crate) fn patient(&self) -> Client {
         Client { is_impatient: false, ..self.clone() }
     }
 
-    /// Returns a client of other endpoints which shares the connections, beginning with the first. Error: as
-    /// [`new`](Client::new). An endpoint that is named twice counts once. One without a scheme uses TLS if the present endpoint does,
-    /// and one without a login gets the login in the URL of the present endpoint.
+    /// Returns a client for `endpoints` that shares this client's connections and starts with the
+    /// first endpoint. Fails for the same reasons as [`new`](Client::new).
+    ///
+    /// Duplicates are ignored. An endpoint without a scheme uses TLS if the current endpoint does,
+    /// and an endpoint without credentials inherits those in the current endpoint's URL.
     pub fn with_endpoints(&self, endpoints: Vec<String>) -> Result<Client, Error> {
         let scheme = if self.address().starts_with("https:") { "https" } else { "http" };
         let login = self.endpoints.logins[self.endpoint_index()].as_ref();
@@ -198,28 +216,28 @@ impl Client {
         Ok(Client { endpoints, ..self.clone() })
     }
 
-    /// Returns the time within which every call ends.
+    /// Returns the timeout for each call, including retries.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Returns the URLs of all endpoints, in the order given. They can contain logins.
+    /// Returns the URLs of all endpoints, in the order given. They may contain credentials.
     pub fn endpoints(&self) -> &[String] {
         &self.endpoints.urls
     }
 
-    /// Returns the URL of the endpoint that the next call tries first. It can contain a login.
+    /// Returns the URL of the endpoint that the next call tries first. It may contain credentials.
     pub fn endpoint(&self) -> &str {
         &self.endpoints.urls[self.endpoint_index()]
     }
 
-    /// Returns the same URL without the login, for messages.
+    /// Returns the URL of the current endpoint without credentials, for use in messages.
     pub fn address(&self) -> &str {
         self.address_at(self.endpoint_index())
     }
 
-    pub(super) fn address_at(&self, at: usize) -> &str {
-        &self.endpoints.addresses[at]
+    pub(super) fn address_at(&self, index: usize) -> &str {
+        &self.endpoints.addresses[index]
     }
 
     pub(super) fn is_impatient(&self) -> bool {
@@ -230,36 +248,39 @@ impl Client {
         self.endpoints.current.load(Ordering::Relaxed)
     }
 
-    /// Makes calls begin with the endpoint after this one, which failed, unless another call has moved on
-    /// already.
+    /// Fails over from the endpoint at index `failed` to the next one, unless a concurrent call has
+    /// already done so.
     pub(super) fn leave_endpoint(&self, failed: usize) {
         let next = (failed + 1) % self.endpoints.urls.len();
         let current = &self.endpoints.current;
         let _ = current.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    pub(super) fn set_endpoint_index(&self, at: usize) {
-        self.endpoints.current.store(at, Ordering::Relaxed);
+    pub(super) fn set_endpoint_index(&self, index: usize) {
+        self.endpoints.current.store(index, Ordering::Relaxed);
     }
 
-    /// Returns the request of a call at one endpoint, with the session's token and the login, but without its body.
-    pub(super) fn prepare(&self, at: usize, call: &Call) -> Builder {
-        let endpoint = self.address_at(at);
+    /// Builds the request for `call` to the endpoint at `index`, including the session token and
+    /// credentials but not the body.
+    pub(super) fn prepare(&self, index: usize, call: &Call) -> Builder {
+        let endpoint = self.address_at(index);
         let url = format!("{endpoint}{}{}", call.path, call.query);
+
         let login = self.login.as_ref().map(|login| login.authorization());
-        let login = login.or_else(|| self.endpoints.logins[at].clone());
+        let login = login.or_else(|| self.endpoints.logins[index].clone());
         let token = self.token.as_ref().map(|token| ("Roost-Session", token.to_string()));
         let login = login.map(|login| ("Authorization", login));
-        // Earlier versions read only the first.
+        // Older versions only read the first `Roost-Owner` header.
         let owner = self.owner.iter().filter(|_| is_private(endpoint));
         let owner = owner.map(|credential| ("Roost-Owner", credential.clone()));
+
         let headers = call.headers.iter().cloned().chain(token).chain(login).chain(owner);
         let request = Request::builder().method(&call.method).uri(url);
         headers.fold(request, |request, (name, value)| request.header(name, value))
     }
 
-    /// Returns the answer to a GET of this path with these parameters, for requests that have no method here. `roost manual REQUESTS`
-    /// explains them all.
+    /// Sends a GET request for `path` with the query `parameters`, and parses the JSON response.
+    /// Use it for routes that have no dedicated method. `roost manual REQUESTS` lists all routes.
     pub async fn ask<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -270,7 +291,7 @@ impl Client {
             .await
     }
 
-    /// Carries a call out and reads its answer's JSON.
+    /// Executes `call` and parses the JSON response.
     pub(super) async fn send<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
         let bytes = self.send_for_bytes(call).await?;
         serde_json::from_slice(&bytes).map_err(|err| {
@@ -285,39 +306,46 @@ impl Client {
         self.carry_out(call, read).await
     }
 
-    /// Carries a call out, at as many endpoints and as often as it takes within the timeout. Returns what `read` makes of a success.
+    /// Executes `call`, retrying and failing over until the timeout. A successful response is
+    /// passed to `read`, whose result is returned.
     pub(super) async fn carry_out<T, F: Future<Output = Result<T, Error>>>(
         &self,
         call: &Call,
         read: impl Fn(Response<Incoming>) -> F,
     ) -> Result<T, Error> {
-        // In a URL these would be resolved, and the call would concern something else.
+        // URL normalization would resolve `.` and `..`, so the call would target a different
+        // resource.
         if let Some(name) = call.path.split('/').find(|name| [".", ".."].contains(name)) {
-            let why = format!("\"{name}\" is not a name: write the path without it");
-            return Err(Error::Invalid(why));
+            let reason = format!("\"{name}\" is not a name: write the path without it");
+            return Err(Error::Invalid(reason));
         }
+
         let deadline = Instant::now() + self.timeout;
         let mut round = 0;
         let mut attempts = Round::default();
         loop {
             attempts = attempts.next();
             for _ in 0..self.endpoints.urls.len() {
-                let at = self.endpoint_index();
-                let attempt = self.attempt(at, call, deadline, &read).await;
+                let index = self.endpoint_index();
+                let attempt = self.attempt(index, call, deadline, &read).await;
                 let FailedAttempt { error, can_repeat } = match attempt {
-                    Ok(answer) => return Ok(answer),
-                    Err(failed) => failed,
+                    Ok(response) => return Ok(response),
+                    Err(failure) => failure,
                 };
+
+                // A 401 is worth retrying if the credentials file has changed.
                 let can_repeat = can_repeat || error.status() == Some(401) && self.has_new_login();
                 if !can_repeat {
                     return Err(error);
                 }
+
                 attempts.note(call.repeat, error);
-                self.leave_endpoint(at);
+                self.leave_endpoint(index);
                 if Instant::now() >= deadline {
                     return Err(attempts.into_error());
                 }
             }
+
             round += 1;
             let wait = wait_after(round, attempts.after_ms);
             if self.is_impatient || attempts.is_hopeless(round) || Instant::now() + wait >= deadline
@@ -328,44 +356,51 @@ impl Client {
         }
     }
 
+    /// Sends `call` once to the endpoint at `index`.
     async fn attempt<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        at: usize,
+        index: usize,
         call: &Call,
         deadline: Instant,
         read_success: impl Fn(Response<Incoming>) -> F,
     ) -> Result<T, FailedAttempt> {
+        // Leave time for the other endpoints, unless the call cannot be retried.
         let left = deadline.saturating_duration_since(Instant::now());
-        let share = if self.endpoints.urls.len() > 1 && call.repeat != Repeat::Never {
+        let attempt_timeout = if self.endpoints.urls.len() > 1 && call.repeat != Repeat::Never {
             call.share_of(left)
         } else {
             left
         };
-        let endpoint = self.address_at(at);
-        let asking = async {
-            let response = self.http.send(self.prepare(at, call), whole(call.body.clone())).await?;
+
+        let endpoint = self.address_at(index);
+        let exchange = async {
+            let response =
+                self.http.send(self.prepare(index, call), whole(call.body.clone())).await?;
             let status = response.status();
             if status.is_success() {
                 return Ok(Ok(read_success(response).await?));
             }
             Ok(Err(refused(endpoint, call.repeat, status, &read(response).await?)))
         };
-        let error = match timeout_at(Instant::now() + share, asking).await {
+
+        let error = match timeout_at(Instant::now() + attempt_timeout, exchange).await {
             Ok(Ok(outcome)) => return outcome,
-            Ok(Err(Error::Unreachable(why))) => {
-                Error::Unreachable(format!("cannot connect to {endpoint}: {why}"))
+            Ok(Err(Error::Unreachable(reason))) => {
+                Error::Unreachable(format!("cannot connect to {endpoint}: {reason}"))
             }
-            Ok(Err(Error::Timeout(why))) => Error::Timeout(format!(
-                "{endpoint} broke the connection: {why}; if this happens each time, it is not the HTTP port of a node"
+            Ok(Err(Error::Timeout(reason))) => Error::Timeout(format!(
+                "{endpoint} broke the connection: {reason}; if this happens each time, it is not the HTTP port of a node"
             )),
             Ok(Err(invalid)) => invalid,
             Err(_) => {
-                // Since the call began: the last attempt may have had little time left.
+                // Report the time since the call began, because the last attempt may have had very
+                // little time left.
                 let left = deadline.saturating_duration_since(Instant::now());
                 let ms = self.timeout.saturating_sub(left).as_millis();
                 Error::Timeout(format!("{endpoint} did not answer within {ms} ms"))
             }
         };
+
         let can_repeat = match error {
             Error::Unreachable(_) => true,
             Error::Timeout(_) => call.repeat != Repeat::Never,
@@ -375,13 +410,16 @@ impl Client {
     }
 }
 
-/// Returns the URL of an endpoint, with this scheme if it has none, and its address.
+/// Parses `endpoint`, adding `scheme` if it has none. Returns the full URL, and the ASCII URL
+/// without credentials.
 fn normalize(endpoint: &str, scheme: &str) -> Result<(String, String), Error> {
     let text = endpoint.trim();
     let url = if text.contains("://") { text.to_owned() } else { format!("{scheme}://{text}") };
+
     match Url::parse(&url) {
         Ok(parsed) if ["http", "https"].contains(&parsed.scheme()) => {
-            // Requests need ASCII, which names such as `bücher.example` have in DNS, too.
+            // Requests need ASCII, so internationalized names such as `bücher.example` are
+            // converted to the form used in DNS.
             let address = without_login(parsed.as_str().trim_end_matches('/'));
             Ok((url.trim_end_matches('/').to_owned(), address))
         }
@@ -392,24 +430,27 @@ fn normalize(endpoint: &str, scheme: &str) -> Result<(String, String), Error> {
     }
 }
 
-/// Returns whether requests to an endpoint are encrypted or stay on this machine.
+/// Returns whether requests to `endpoint` are encrypted or stay on this machine.
 fn is_private(endpoint: &str) -> bool {
     let Ok(url) = Url::parse(endpoint) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    let is_here = host.parse::<IpAddr>().map_or(host == "localhost", |ip| ip.is_loopback());
-    url.scheme() == "https" || is_here
+    let is_loopback = host.parse::<IpAddr>().map_or(host == "localhost", |ip| ip.is_loopback());
+    url.scheme() == "https" || is_loopback
 }
 
-/// Returns how long to wait before the attempt after this many failed ones (from 1): 50 ms doubled each time
-/// up to 1 s, of which a random half to whole, so that many clients do not return together.
+/// Returns the backoff delay after `failures` failed attempts, counting from 1.
+///
+/// The delay starts at 50 ms and doubles up to 1 s. It is then scaled by a random factor between
+/// 0.5 and 1, so that clients do not all retry at the same time.
 pub fn jittered(failures: u32) -> Duration {
     let shift = failures.saturating_sub(1).min(10);
     let ms = (BACKOFF_MS_FIRST << shift).min(BACKOFF_MS_MAX);
     Duration::from_millis(rand::rng().random_range(ms / 2..=ms))
 }
 
-/// Returns how long to wait after this many failed attempts, if the node advised to wait so many ms: never less, and up to half as
-/// long again, so that many clients do not return at the same moment.
+/// Returns the backoff delay after `failures` failed attempts, but at least the `advised_ms` that
+/// the node requested. Up to 50% of jitter is added to `advised_ms`, so that clients do not all
+/// retry at the same time.
 pub(super) fn wait_after(failures: u32, advised_ms: u64) -> Duration {
     let spread_ms = rand::rng().random_range(0..=advised_ms / 2);
     jittered(failures).max(Duration::from_millis(advised_ms.saturating_add(spread_ms)))
@@ -420,7 +461,7 @@ mod tests {
     use super::{is_private, wait_after};
 
     #[test]
-    fn the_credential_of_a_data_directory_leaves_the_machine_only_encrypted() {
+    fn owner_credentials_are_sent_only_over_loopback_or_tls() {
         for url in ["http://127.0.0.1:8081", "http://[::1]:1", "http://localhost", "https://a:1"] {
             assert!(is_private(url), "{url}");
         }
@@ -430,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_are_told_when_to_come_back_do_so_later_and_not_together() {
+    fn retry_delay_honours_the_requested_delay_and_adds_jitter() {
         let waits: Vec<u128> = (0..500).map(|_| wait_after(1, 1_000).as_millis()).collect();
         assert!(waits.iter().all(|ms| (1_000..=1_500).contains(ms)), "{waits:?}");
         let near = |from: u128| waits.iter().filter(|ms| (from..from + 50).contains(ms)).count();

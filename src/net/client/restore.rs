@@ -14,33 +14,38 @@ use super::request::Client;
 use super::transport::read;
 
 impl Client {
-    /// Sends the pieces of a backup to the present endpoint, which begins a new cluster with it. Its voters are these, or by default the
-    /// ones in the backup. Returns the answer's JSON. The timeout does not apply. After an error among the pieces the node changes nothing.
+    /// Streams a backup to the current endpoint, which bootstraps a new cluster from it, and
+    /// returns the JSON response.
+    ///
+    /// The voters are `members`, or by default those in the backup. The timeout does not apply. If
+    /// `chunks` yields an error, the node changes nothing.
     pub async fn restore(
         &self,
         members: Option<&[Member]>,
-        pieces: mpsc::Receiver<io::Result<Vec<u8>>>,
+        chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
     ) -> Result<Value, Error> {
         let endpoint = self.address();
         let members = members.map(|members| json!(members));
         let call = Call::new(Method::POST, "/v1/cluster/restore", Repeat::Never);
         let request = self.prepare(self.endpoint_index(), &call.param("members", members));
-        let pieces = futures::stream::unfold(pieces, |mut pieces| async {
-            let piece = pieces.recv().await?;
-            Some((piece.map(|piece| Frame::data(piece.into())), pieces))
+
+        let chunks = futures::stream::unfold(chunks, |mut chunks| async {
+            let chunk = chunks.recv().await?;
+            Some((chunk.map(|chunk| Frame::data(chunk.into())), chunks))
         });
-        let broken = |error: Error| {
-            let why = error.message();
-            Error::Unreachable(format!("{endpoint} did not take the whole backup: {why}"))
+        let upload_error = |error: Error| {
+            let reason = error.message();
+            Error::Unreachable(format!("{endpoint} did not take the whole backup: {reason}"))
         };
-        let sent = self.http.send(request, StreamBody::new(pieces).boxed_unsync()).await;
-        let response = sent.map_err(broken)?;
+
+        let sent = self.http.send(request, StreamBody::new(chunks).boxed_unsync()).await;
+        let response = sent.map_err(upload_error)?;
         let status = response.status();
-        let answer = read(response).await.map_err(broken)?;
+        let body = read(response).await.map_err(upload_error)?;
+
         if !status.is_success() {
-            return Err(refusal(endpoint, status, &answer));
+            return Err(refusal(endpoint, status, &body));
         }
-        serde_json::from_slice(&answer)
-            .map_err(|err| Error::BadAnswer(format!("{endpoint}: {err}")))
+        serde_json::from_slice(&body).map_err(|err| Error::BadAnswer(format!("{endpoint}: {err}")))
     }
 }

@@ -1,4 +1,5 @@
-//! Requests to the servers of other registries, with which a mirror reads them and registers instances there.
+//! HTTP clients for other registries. The mirror uses them to read those registries and to register
+//! instances there.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -20,30 +21,31 @@ use super::{Credentials, Error, Refusal};
 use crate::probe::whole;
 use crate::tls::TlsFiles;
 
-/// How long a server may take until its answer begins, and then for the rest.
+/// The timeout for the start of a response, and again for its body.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The former if there are other servers.
+/// The timeout for the start of a response when there are other servers to fail over to.
 const SWITCH_PATIENCE: Duration = Duration::from_secs(5);
-/// Services of Consul that are read at the same time.
+/// The number of Consul services that are read concurrently.
 const AT_ONCE: usize = 16;
-/// The service of Consul's own servers.
+/// The service under which Consul lists its own servers.
 const CONSUL: &str = "consul";
-/// Where etcd gives a token for a name and a password.
+/// The etcd route that exchanges a user name and password for a token.
 const ETCD_LOGIN: [&str; 3] = ["v3", "auth", "authenticate"];
 
-/// Servers of another registry with the same content. One is used until it fails, and then the next.
+/// The interchangeable servers of another registry. Requests go to one server until it fails, then
+/// to the next.
 #[derive(Clone, Debug)]
 pub struct Servers {
     all: Arc<[Server]>,
     current: Arc<AtomicUsize>,
     transport: Transport,
-    /// What servers of etcd have given for the login.
+    /// The auth token that etcd issued for the credentials.
     token: Arc<Mutex<Option<Credentials>>>,
 }
 
 #[derive(Debug)]
 struct Server {
-    /// Without a login.
+    /// The URL, with credentials removed.
     url: Url,
     login: Option<Credentials>,
 }
@@ -54,45 +56,54 @@ impl Server {
         format!("{}:{port}", self.url.host_str().unwrap_or_default())
     }
 
-    /// Reads a URL. `login` is for one without a login.
-    fn parse(url: &str, login: Option<&str>) -> Option<Server> {
+    /// Parses `url`. `credentials` are used if the URL contains none.
+    fn parse(url: &str, credentials: Option<&str>) -> Option<Server> {
         let mut url = Url::parse(url.trim_end_matches('/')).ok()?;
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-        let login = match (url.username(), url.password()) {
-            ("", None) => login.map(str::to_owned),
+
+        let credentials = match (url.username(), url.password()) {
+            ("", None) => credentials.map(str::to_owned),
             (token, None) => Some(decoded(token)),
             (name, Some(password)) => Some(format!("{}:{}", decoded(name), decoded(password))),
         };
         url.set_username("").and_then(|()| url.set_password(None)).ok()?;
-        let login = login.map(|login| match login.split_once(':') {
+
+        let credentials = credentials.map(|credentials| match credentials.split_once(':') {
             Some((name, password)) => {
                 Credentials::Password { name: name.to_owned(), password: password.to_owned() }
             }
-            None => Credentials::Token(login),
+            None => Credentials::Token(credentials),
         });
-        Some(Server { url, login })
+        Some(Server { url, login: credentials })
     }
 }
 
 impl Servers {
-    /// Returns the servers with these URLs. `login` is a name, a colon and a password, or a token. It is for servers whose URLs have no
-    /// login. Error: there is no URL, one is not valid, or the files for TLS cannot be read.
-    pub fn new(urls: &[String], login: Option<&str>, tls: TlsFiles) -> Result<Servers, Error> {
-        let all: Option<Arc<[Server]>> = urls.iter().map(|url| Server::parse(url, login)).collect();
+    /// Creates a client for the servers at `urls`. `credentials` is `NAME:PASSWORD` or a token, and
+    /// applies to URLs that contain no credentials. Fails if `urls` is empty or contains an invalid
+    /// URL.
+    pub fn new(
+        urls: &[String],
+        credentials: Option<&str>,
+        tls: TlsFiles,
+    ) -> Result<Servers, Error> {
+        let all: Option<Arc<[Server]>> =
+            urls.iter().map(|url| Server::parse(url, credentials)).collect();
         let Some(all) = all.filter(|all| !all.is_empty()) else {
-            let why = "the URL of a server is missing or not valid: expected http://HOST:PORT";
-            return Err(Error::Invalid(why.to_owned()));
+            let reason = "the URL of a server is missing or not valid: expected http://HOST:PORT";
+            return Err(Error::Invalid(reason.to_owned()));
         };
         let (current, token) = Default::default();
         Ok(Servers { all, current, transport: Transport::new(tls), token })
     }
 
-    /// Yields the host and port of each.
+    /// Returns the `host:port` of each server.
     pub fn addresses(&self) -> impl Iterator<Item = String> {
         self.all.iter().map(Server::address)
     }
 
-    /// Reads JSON. Error: the answer is something else, or as [`Servers::change`].
+    /// Sends a GET request with the query parameters `fields` and parses the JSON response. Fails
+    /// if the response is not JSON, or if the request fails as in [`Servers::change`].
     pub async fn read<T: DeserializeOwned>(
         &self,
         path: &[&str],
@@ -101,7 +112,7 @@ impl Servers {
         self.exchange("GET", path, fields, None).await
     }
 
-    /// Posts JSON to the URL of the server itself. Error: the answer is no success.
+    /// Posts `body` to the server's base URL. Fails unless the response has a success status.
     pub async fn post(&self, body: Value) -> Result<(), Error> {
         match self.call("POST", &[], &[], Some(body)).await? {
             (status, _) if status.is_success() => Ok(()),
@@ -109,22 +120,27 @@ impl Servers {
         }
     }
 
-    /// Calls a method of etcd, which has a form as JSON.
+    /// Calls an etcd method through its JSON gateway, authenticating if necessary.
     pub async fn ask_etcd(&self, method: &[&str], request: Value) -> Result<Value, Error> {
         let path = [&["v3"], method].concat();
-        let answer = self.exchange("POST", &path, &[], Some(request.clone())).await;
-        let is_refused = answer.as_ref().is_err_and(|error| error.status() == Some(401));
-        let login = self.present().login.clone();
-        let Some(Credentials::Password { name, password }) = login.filter(|_| is_refused) else {
-            return answer;
+        let response = self.exchange("POST", &path, &[], Some(request.clone())).await;
+        let is_unauthorized = response.as_ref().is_err_and(|error| error.status() == Some(401));
+        let credentials = self.present().login.clone();
+        let Some(Credentials::Password { name, password }) =
+            credentials.filter(|_| is_unauthorized)
+        else {
+            return response;
         };
-        // There is no token yet, or it has ended.
-        let login = Some(json!({ "name": name, "password": password }));
-        let given: Value = self.exchange("POST", &ETCD_LOGIN, &[], login).await?;
-        *self.token.lock() = given["token"].as_str().map(|it| Credentials::Token(it.to_owned()));
+
+        // There is no token yet, or it has expired. Get a new one and retry.
+        let credentials = Some(json!({ "name": name, "password": password }));
+        let auth_response: Value = self.exchange("POST", &ETCD_LOGIN, &[], credentials).await?;
+        *self.token.lock() =
+            auth_response["token"].as_str().map(|token| Credentials::Token(token.to_owned()));
         self.exchange("POST", &path, &[], Some(request)).await
     }
 
+    /// Sends a request and parses the JSON response. A 404 is an error here.
     async fn exchange<T: DeserializeOwned>(
         &self,
         method: &str,
@@ -133,8 +149,8 @@ impl Servers {
         body: Option<Value>,
     ) -> Result<T, Error> {
         let (status, text) = self.call(method, path, fields, body).await?;
-        let answer = serde_json::from_slice(text.as_bytes()).ok().filter(|_| status.is_success());
-        answer.ok_or_else(|| {
+        let parsed = serde_json::from_slice(text.as_bytes()).ok().filter(|_| status.is_success());
+        parsed.ok_or_else(|| {
             let (address, path) = (self.present().address(), path.join("/"));
             Error::BadAnswer(format!(
                 "{address} has answered /{path} with {status} instead of JSON: is this the right port?"
@@ -142,7 +158,7 @@ impl Servers {
         })
     }
 
-    /// Changes something, if it exists.
+    /// Sends a write request. A 404 counts as success, so the target does not have to exist.
     pub async fn change(
         &self,
         method: &str,
@@ -157,8 +173,8 @@ impl Servers {
         &self.all[self.current.load(Ordering::Relaxed)]
     }
 
-    /// Sends a request to the current server, and to each of the others if it fails. The answer is a success or 404. Parameters in the URL
-    /// are followed by the login, as Nacos expects it.
+    /// Sends a request to the current server, failing over to each of the others in turn. Returns
+    /// the status, which is a success or 404, and the body.
     async fn call(
         &self,
         method: &str,
@@ -168,20 +184,23 @@ impl Servers {
     ) -> Result<(StatusCode, String), Error> {
         let body = body.map(|body| Bytes::from(body.to_string()));
         let first = self.current.load(Ordering::Relaxed);
-        let mut last = Error::Unreachable(String::new());
-        for at in (first..first + self.all.len()).map(|at| at % self.all.len()) {
-            match self.ask(&self.all[at], method, path, fields, body.clone()).await {
-                Ok(answer) => {
-                    self.current.store(at, Ordering::Relaxed);
-                    return Ok(answer);
+        let mut last_error = Error::Unreachable(String::new());
+
+        for index in (first..first + self.all.len()).map(|index| index % self.all.len()) {
+            match self.ask(&self.all[index], method, path, fields, body.clone()).await {
+                Ok(response) => {
+                    self.current.store(index, Ordering::Relaxed);
+                    return Ok(response);
                 }
                 Err(error @ (Error::Refused(_) | Error::Invalid(_))) => return Err(error),
-                Err(error) => last = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
+    /// Sends a request to `server`. If the request has query parameters, the credentials are
+    /// appended to them, because Nacos expects them there.
     async fn ask(
         &self,
         server: &Server,
@@ -203,28 +222,33 @@ impl Servers {
                 None => {}
             }
         }
+
         let mut request = Request::builder().method(method).uri(url.as_str());
         request = request.header(ACCEPT, "application/json");
         let authorization = match &*self.token.lock() {
             Some(Credentials::Token(token)) => Some(token.clone()),
             _ => server.login.as_ref().map(Credentials::authorization),
         };
-        // With another header, etcd refuses to give a token.
+        // etcd does not issue a token if the request has an `Authorization` header.
         if let Some(authorization) = authorization.filter(|_| path != ETCD_LOGIN) {
             request = request.header(AUTHORIZATION, authorization);
         }
         if body.is_some() {
             request = request.header(CONTENT_TYPE, "application/json");
         }
+
         let (address, body) = (server.address(), whole(body.unwrap_or_default()));
-        let silent = |_| Error::Timeout(format!("{address} does not answer"));
-        let failed = |error: Error| Error::Unreachable(format!("{address}: {}", error.message()));
-        let patience = if self.all.len() > 1 { SWITCH_PATIENCE } else { PATIENCE };
-        let response = timeout(patience, self.transport.send(request, body)).await;
-        let response = response.map_err(silent)?.map_err(failed)?;
+        let timed_out = |_| Error::Timeout(format!("{address} does not answer"));
+        let unreachable =
+            |error: Error| Error::Unreachable(format!("{address}: {}", error.message()));
+        let response_timeout = if self.all.len() > 1 { SWITCH_PATIENCE } else { PATIENCE };
+        let response = timeout(response_timeout, self.transport.send(request, body)).await;
+        let response = response.map_err(timed_out)?.map_err(unreachable)?;
         let status = response.status();
-        let text = timeout(PATIENCE, read(response)).await.map_err(silent)?.map_err(failed)?;
+        let text =
+            timeout(PATIENCE, read(response)).await.map_err(timed_out)?.map_err(unreachable)?;
         let text = String::from_utf8_lossy(&text).into_owned();
+
         if status.is_success() || status == StatusCode::NOT_FOUND {
             return Ok((status, text));
         }
@@ -237,12 +261,12 @@ impl Servers {
     }
 }
 
-/// A client for servers of Eureka, with URLs such as `http://host:8761/eureka`.
+/// A client for Eureka servers, with URLs such as `http://host:8761/eureka`.
 #[derive(Clone, Debug)]
 pub struct EurekaClient(pub Servers);
 
 impl EurekaClient {
-    /// Returns the answer to `GET apps`.
+    /// Returns the response to `GET apps`.
     pub async fn apps(&self) -> Result<Value, Error> {
         self.0.read(&["apps", ""], &[]).await
     }
@@ -253,7 +277,7 @@ impl EurekaClient {
         self.0.change("POST", &["apps", app], &[], Some(body)).await
     }
 
-    /// Sends a heartbeat, if the server knows the instance.
+    /// Sends a heartbeat. Succeeds even if the server does not know the instance.
     pub async fn renew(&self, app: &str, id: &str) -> Result<(), Error> {
         self.0.change("PUT", &["apps", app, id], &[], None).await
     }
@@ -264,12 +288,12 @@ impl EurekaClient {
     }
 }
 
-/// A client for agents of Consul, with URLs such as `http://host:8500`.
+/// A client for Consul agents, with URLs such as `http://host:8500`.
 #[derive(Clone, Debug)]
 pub struct ConsulClient(pub Servers);
 
 impl ConsulClient {
-    /// Returns the instances of all services, as `GET /v1/health/service/<name>` does.
+    /// Returns the instances of all services, in the format of `GET /v1/health/service/<name>`.
     pub async fn instances(&self) -> Result<Vec<Value>, Error> {
         let services: Map<String, Value> = self.0.read(&["v1", "catalog", "services"], &[]).await?;
         let names = services.into_iter().map(|(name, _)| name).filter(|name| name != CONSUL);
@@ -277,6 +301,8 @@ impl ConsulClient {
             let agents = self.0.clone();
             async move { agents.read::<Vec<Value>>(&["v1", "health", "service", &name], &[]).await }
         });
+
+        // Start a new request whenever one finishes.
         let mut running: JoinSet<_> = lists.by_ref().take(AT_ONCE).collect();
         let mut instances = Vec::new();
         while let Some(list) = running.join_next().await {
@@ -293,7 +319,7 @@ impl ConsulClient {
         self.put(&["service", "register"], Some(instance.clone())).await
     }
 
-    /// Reports that an instance works, if the agent knows its check.
+    /// Marks `check` as passing. Succeeds even if the agent does not know the check.
     pub async fn pass(&self, check: &str) -> Result<(), Error> {
         self.put(&["check", "pass", check], None).await
     }
@@ -313,21 +339,22 @@ mod tests {
     use super::Server;
 
     #[test]
-    fn a_login_comes_from_the_url_or_from_elsewhere_and_is_not_part_of_the_url() {
-        for (url, login, expected) in [
+    fn url_credentials_override_the_default_and_are_removed_from_the_url() {
+        for (url, credentials, expected) in [
             ("http://a:1/eureka/", None, None),
             ("http://a:1/eureka/", Some("ann:p%41"), Some("Basic YW5uOnAlNDE=")),
             ("http://a:1/eureka/", Some("token"), Some("Bearer token")),
             ("http://ann:p%2541@a:1/eureka", Some("token"), Some("Basic YW5uOnAlNDE=")),
             ("http://token@a:1/eureka", None, Some("Bearer token")),
         ] {
-            let server = Server::parse(url, login).unwrap();
+            let server = Server::parse(url, credentials).unwrap();
             assert_eq!(server.url.as_str(), "http://a:1/eureka");
-            let login = server.login.map(|login| login.authorization());
-            assert_eq!(login.as_deref(), expected, "{url} {login:?}");
+            let credentials = server.login.map(|credentials| credentials.authorization());
+            assert_eq!(credentials.as_deref(), expected, "{url} {credentials:?}");
         }
-        for wrong in ["", "a", "a:1", "10.0.0.1:8500"] {
-            assert!(Server::parse(wrong, None).is_none(), "{wrong}");
+
+        for invalid in ["", "a", "a:1", "10.0.0.1:8500"] {
+            assert!(Server::parse(invalid, None).is_none(), "{invalid}");
         }
     }
 }

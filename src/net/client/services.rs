@@ -10,7 +10,7 @@ use super::request::Client;
 use super::znodes::ReadOptions;
 use crate::limits::POLL_WAIT_MS_MAX;
 
-/// Returns the call that drains an instance. The answer may take as long as `drain` says.
+/// Builds the call that drains an instance. It may block for as long as `drain` specifies.
 fn draining(path: impl Into<String>, drain: &Drain) -> Call {
     let wait_ms = match drain.wait.as_str() {
         "none" => 0,
@@ -35,7 +35,7 @@ impl Client {
         format!("{}/providers/{}", self.service_url(service), encode_element(id))
     }
 
-    /// Returns all services with their numbers of providers and consumers, fetched in pages.
+    /// Returns all services with their provider and consumer counts, following pagination.
     pub async fn services(&self) -> Result<Services, Error> {
         let mut all: Services = self.send(&self.read(self.services_url())).await?;
         while let Some(after) = all.next.take() {
@@ -47,27 +47,30 @@ impl Client {
         Ok(all)
     }
 
-    /// Returns a service with its providers and consumers. Error: `no_node`.
+    /// Returns a service with its providers and consumers. Fails with `no_node` if it does not
+    /// exist.
     pub async fn service(&self, name: &str) -> Result<Service, Error> {
         self.service_with(name, self.reads()).await
     }
 
-    /// Returns a service as current as asked. Error: `no_node`.
+    /// Returns a service, read with the consistency in `options`. Fails with `no_node` if it does
+    /// not exist.
     pub async fn service_with(&self, name: &str, options: ReadOptions) -> Result<Service, Error> {
         self.send(&options.apply(Call::read(self.service_url(name)))).await
     }
 
-    /// Returns the revision and sign of each service, which tell whether its list has changed. The answer also names the services
-    /// that the client may not follow.
+    /// Returns the revision and checksum of each service, which show whether its instance list has
+    /// changed. The response also lists the services that the client may not subscribe to.
     pub async fn versions(&self, services: &[String]) -> Result<Versions, Error> {
         let call = Call::new(Method::POST, "/v1/versions", Repeat::Read);
-        let asked = json!({ "services": services, "namespace": self.namespace() });
-        self.send(&call.json(&asked)).await
+        let request = json!({ "services": services, "namespace": self.namespace() });
+        self.send(&call.json(&request)).await
     }
 
-    /// Registers a provider, bound to the session that the client was made
-    /// [`with_session`](Client::with_session); the same session may register again with other data. Errors:
-    /// `node_exists` (another session holds the id), `session_expired`.
+    /// Registers a provider under the session set with [`with_session`](Client::with_session). The
+    /// same session can register again to update the data.
+    ///
+    /// Fails with `session_expired`, or with `node_exists` if another session holds the id.
     pub async fn register(
         &self,
         service: &str,
@@ -77,21 +80,27 @@ impl Client {
         self.send(&call.json(registration)).await
     }
 
-    /// Deregisters a provider: the session's own, or with `force` any. Errors: `no_node`, `no_auth`.
+    /// Deregisters a provider. Without `force`, the provider must belong to this client's session.
+    /// Fails with `no_node` or `no_auth`.
     pub async fn deregister(&self, service: &str, id: &str, force: bool) -> Result<Done, Error> {
         let path = self.provider_url(service, id);
         self.send(&Call::write(Method::DELETE, path).param("force", force.then_some(true))).await
     }
 
-    /// Announces that a provider leaves, and returns how many subscribers know. The client's timeout must be longer than the answer may
-    /// wait. If the endpoint fails meanwhile, the client uses the next one, and the deadline restarts. Errors: `no_node`, `no_auth`;
-    /// `not_found` or `method_not_allowed` from an older server.
+    /// Announces that a provider is leaving, and returns how many subscribers have been notified.
+    ///
+    /// The client's timeout must be longer than the wait that `drain` requests. If the endpoint
+    /// fails during the wait, the client fails over and the deadline restarts.
+    ///
+    /// Fails with `no_node` or `no_auth`. Older servers respond with `not_found` or
+    /// `method_not_allowed`.
     pub async fn drain(&self, service: &str, id: &str, drain: &Drain) -> Result<Drained, Error> {
         let path = self.provider_url(service, id) + "/drain";
         self.send(&draining(path, drain).json(drain)).await
     }
 
-    /// [`drain`](Client::drain) for a registration of any layout, by its path.
+    /// Like [`drain`](Client::drain), but for a registration in any layout, identified by its
+    /// `path`.
     pub async fn drain_instance(&self, path: &str, drain: &Drain) -> Result<Drained, Error> {
         let mut body =
             serde_json::to_value(drain).map_err(|err| Error::Invalid(err.to_string()))?;
@@ -99,16 +108,23 @@ impl Client {
         self.send(&draining("/v1/drain", drain).json(&body)).await
     }
 
-    /// Returns how many subscribers know that the instance at a path is leaving, when all do or after this time. Errors: `no_node` if it is
-    /// not draining; `method_not_allowed` from an older server.
+    /// Waits up to `wait` until all subscribers know that the instance at `path` is leaving, and
+    /// returns how many do.
+    ///
+    /// Fails with `no_node` if the instance is not draining. Older servers respond with
+    /// `method_not_allowed`.
     pub async fn drain_progress(&self, path: &str, wait: Duration) -> Result<Drained, Error> {
         let wait = wait.min(Duration::from_millis(POLL_WAIT_MS_MAX));
         let call = Call::read("/v1/drain").param("instance", Some(path));
         self.send(&Call { wait, ..call.param("wait_ms", Some(wait.as_millis())) }).await
     }
 
-    /// Returns why it may do harm to drain an instance, if it may: no other one of its service gets traffic. The instance is an id of a
-    /// service, or the path of a registration. Errors: `no_node`; a server of an earlier version knows no such question.
+    /// Returns a warning if draining `instance` would leave its service with no instance that
+    /// receives traffic. `instance` is an id within `service`, or the path of a registration if
+    /// `service` is `None`.
+    ///
+    /// Fails with `no_node` if the instance does not exist. Older servers do not support this
+    /// request.
     pub async fn drain_warning(
         &self,
         service: Option<&str>,
@@ -119,8 +135,8 @@ impl Client {
             None => ("/v1/drain".to_owned(), json!({ "instance": instance })),
         };
         let call = Call::new(Method::POST, path, Repeat::Read).param("dry_run", Some(true));
-        let answer: Drained = self.send(&call.json(&body)).await?;
-        Ok(answer.warning)
+        let response: Drained = self.send(&call.json(&body)).await?;
+        Ok(response.warning)
     }
 }
 
@@ -131,12 +147,14 @@ mod tests {
     use super::{Drain, draining};
 
     #[test]
-    fn who_is_asked_to_wait_is_given_the_time_for_it_before_another_is_asked() {
+    fn attempt_timeout_includes_the_requested_wait() {
         let share_ms = |wait: &str, deadline_ms, wait_ms, left_ms| {
             let drain = Drain { deadline_ms, wait: wait.to_owned(), wait_ms, reason: None };
             draining(String::new(), &drain).share_of(Duration::from_millis(left_ms)).as_millis()
         };
-        // As `roost drain` asks, and then as the SDK does, which leaves no time for a second endpoint.
+
+        // The first case is the request of `roost drain`. The second is the SDK's, which leaves no
+        // time for another endpoint.
         assert_eq!(share_ms("all_subscribers", 30_000, Some(30_000), 40_000), 35_000);
         assert_eq!(share_ms("all_subscribers", 11_000, Some(9_000), 10_000), 10_000);
         assert_eq!(share_ms("all_subscribers", 20_000, None, 40_000), 30_000);

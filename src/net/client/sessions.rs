@@ -7,17 +7,19 @@ use super::error::Error;
 use super::model::{ClosedSession, OpenedSession, RenewedSession, SessionDetail, Sessions};
 use super::request::Client;
 
+/// The response to a session renewal, with the extra fields that the SDK uses.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Renewal {
     #[serde(flatten)]
     pub(crate) renewed: RenewedSession,
-    /// How many ephemeral znodes it has in the state with this zxid. Earlier versions do not say it.
+    /// The number of ephemeral znodes that the session owns as of `zxid`. Older versions omit it.
     pub(crate) ephemerals: Option<u64>,
     #[serde(default)]
     pub(crate) zxid: u64,
 }
 
-/// Returns the URL of the session that a token belongs to. A token is the session's id, a dot, and a secret.
+/// Returns the URL path of the session that `token` belongs to. A token has the form
+/// `<session id>.<secret>`.
 fn token_path(token: &str) -> Result<String, Error> {
     match token.split_once('.') {
         Some((session, _)) => Ok(session_path(session)),
@@ -30,28 +32,32 @@ fn session_path(session: &str) -> String {
 }
 
 impl Client {
-    /// Opens a session. The cluster adjusts the timeout to its configured range; the answer has the result.
+    /// Opens a session. The cluster clamps `timeout_ms` to its configured range, and the response
+    /// contains the effective timeout.
     pub async fn open_session(&self, timeout_ms: u64) -> Result<OpenedSession, Error> {
         let call = Call::write(Method::POST, "/v1/sessions");
         self.send(&call.json(&json!({ "timeout_ms": timeout_ms }))).await
     }
 
-    /// Renews the session of a token. Error: `session_expired`, only said after its ephemerals are gone.
+    /// Renews the session of `token`. Fails with `session_expired`, but only once the session's
+    /// ephemeral znodes have been deleted.
     pub async fn renew_session(&self, token: &str) -> Result<RenewedSession, Error> {
         self.with_session(token).send(&Call::write(Method::PUT, token_path(token)?)).await
     }
 
-    /// Renews a session as [`Client::renew_session`] does, and returns what the session has.
+    /// Like [`Client::renew_session`], but also returns the number of ephemeral znodes that the
+    /// session owns.
     pub(crate) async fn renew_and_count(&self, token: &str) -> Result<Renewal, Error> {
         self.with_session(token).send(&Call::write(Method::PUT, token_path(token)?)).await
     }
 
-    /// Closes the session of a token: its ephemerals are gone when this returns. Error: `session_expired`.
+    /// Closes the session of `token`. Its ephemeral znodes are deleted before this returns. Fails
+    /// with `session_expired` if the session no longer exists.
     pub async fn close_session(&self, token: &str) -> Result<ClosedSession, Error> {
         self.with_session(token).send(&Call::write(Method::DELETE, token_path(token)?)).await
     }
 
-    /// Returns all sessions, fetched in pages.
+    /// Returns all sessions, following pagination.
     pub async fn sessions(&self) -> Result<Sessions, Error> {
         let mut all: Sessions = self.send(&self.read("/v1/sessions")).await?;
         while let Some(after) = all.next.take() {
@@ -63,7 +69,8 @@ impl Client {
         Ok(all)
     }
 
-    /// Returns one session, by its id `0x…`, with the paths of its ephemerals. Error: `session_expired`.
+    /// Returns the session with the id `session` (`0x…`), including the paths of its ephemeral
+    /// znodes. Fails with `session_expired` if it does not exist.
     pub async fn session(&self, session: &str) -> Result<SessionDetail, Error> {
         self.send(&self.read(session_path(session))).await
     }

@@ -1,38 +1,42 @@
 use crate::limits::SSE_MESSAGE_BYTES_MAX;
 
-/// One message of an event stream.
+/// A message in a server-sent event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SseMessage {
-    /// The last id seen, of this or an earlier message.
+    /// The most recent event id, from this message or an earlier one.
     pub id: Option<String>,
-    /// The event's name, `message` when the stream gives none.
+    /// The event name. Defaults to `message`.
     pub event: String,
-    /// The data, lines joined by `\n`.
+    /// The data lines, joined with newlines.
     pub data: String,
 }
 
-/// Says that a message is larger than [`SSE_MESSAGE_BYTES_MAX`]; the stream is of no further use.
+/// The error for a message larger than [`SSE_MESSAGE_BYTES_MAX`]. The stream cannot be used
+/// afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SseOverflow;
 
-/// Turns the chunks of a `text/event-stream` body into messages, wherever the chunks are cut. Lines end in
-/// LF, CR or CRLF; comments and unknown fields are skipped; a message without data is ignored. Source: WHATWG
-/// HTML, 9.2.6.
+/// An incremental parser for `text/event-stream` bodies (WHATWG HTML, section 9.2.6).
+///
+/// Chunks may be split anywhere, and lines may end in LF, CR or CRLF. Comments and unknown fields
+/// are skipped, as are messages with neither data nor an event name.
 #[derive(Debug, Default)]
 pub struct SseParser {
-    /// Bytes of the unfinished line.
+    /// The incomplete line received so far.
     line: Vec<u8>,
-    /// The last byte was a CR: an LF that follows belongs to it.
+    /// Whether the last byte was a CR, in which case a following LF is part of the same line
+    /// ending.
     after_cr: bool,
     id: Option<String>,
     event: String,
     data: String,
-    /// `data` had a line, be it empty.
+    /// Whether the message has a `data` line, even an empty one.
     has_data: bool,
 }
 
 impl SseParser {
-    /// Takes the next chunk and returns the messages that it completes, in order. Cost: O(chunk).
+    /// Feeds `chunk` to the parser and returns the messages that it completes, in order. Takes time
+    /// linear in the size of `chunk`.
     pub fn push(&mut self, mut chunk: &[u8]) -> Result<Vec<SseMessage>, SseOverflow> {
         let mut messages = Vec::new();
         while let Some(&first) = chunk.first() {
@@ -40,11 +44,13 @@ impl SseParser {
                 chunk = &chunk[1..];
                 continue;
             }
+
             let Some(end) = chunk.iter().position(|&byte| byte == b'\n' || byte == b'\r') else {
                 self.line.extend_from_slice(chunk);
                 self.check_size()?;
                 break;
             };
+
             self.line.extend_from_slice(&chunk[..end]);
             self.after_cr = chunk[end] == b'\r';
             chunk = &chunk[end + 1..];
@@ -67,6 +73,7 @@ impl SseParser {
         if bytes.is_empty() {
             return self.end_message();
         }
+
         let line = String::from_utf8_lossy(&bytes);
         let (field, value) = line.split_once(':').unwrap_or((&line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
@@ -89,10 +96,13 @@ impl SseParser {
         let event = std::mem::take(&mut self.event);
         let data = std::mem::take(&mut self.data);
         let named = !event.is_empty();
-        // The standard drops a message without data; `progress` may come without, and says enough by its id.
+
+        // The standard drops messages without data. Keep named ones, because `progress` may carry
+        // only an id.
         if !std::mem::take(&mut self.has_data) && !named {
             return None;
         }
+
         let event = if named { event } else { "message".to_owned() };
         Some(SseMessage { id: self.id.clone(), event, data })
     }
@@ -121,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_the_same_wherever_the_stream_is_cut_and_however_lines_end() {
+    fn parsing_is_independent_of_chunk_boundaries_and_line_endings() {
         for ending in ["\n", "\r\n", "\r"] {
             let stream = STREAM.replace('\n', ending);
             for size in 1..=stream.len() {
@@ -137,14 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_message_is_not_told() {
+    fn incomplete_message_is_not_returned() {
         let mut parser = SseParser::default();
         assert_eq!(parser.push(b"id: 1\ndata: x\n"), Ok(vec![]));
         assert_eq!(parser.push(b"\n").unwrap().len(), 1);
     }
 
     #[test]
-    fn a_message_beyond_the_bound_is_an_overflow() {
+    fn oversized_message_is_an_overflow() {
         let mut parser = SseParser::default();
         let chunk = vec![b'x'; SSE_MESSAGE_BYTES_MAX];
         assert_eq!(parser.push(&chunk), Ok(vec![]));

@@ -23,31 +23,35 @@ use super::error::Error;
 use crate::probe::{Body, describe};
 use crate::tls::{TlsFiles, why_client_failed};
 
-/// How long one connect may take, and the DNS lookup before it: nodes are near, so a longer silence means a dead machine.
+/// The timeout for the DNS lookup, and again for the connect. Nodes are nearby, so a longer wait
+/// means that the machine is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an unused connection is kept: less than a node keeps it, or a request could meet its end.
+/// How long an idle connection stays in the pool. This is shorter than the node's idle timeout, so
+/// that a request cannot race with the node closing the connection.
 const IDLE: Duration = Duration::from_secs(60);
-/// How often the system asks the machine at the other end of a silent connection for a sign of life. Calls without a time limit, such
-/// as a restore, would otherwise wait forever for a dead one.
+/// The TCP keepalive interval. Without keepalives, calls that have no timeout, such as a restore,
+/// would wait forever for a dead machine.
 const KEEPALIVE: Duration = Duration::from_secs(10);
-/// After how many of these intervals the connection ends.
+/// The number of unanswered keepalives after which the connection is closed.
 const KEEPALIVES_MAX: u32 = 3;
-/// A long answer that has not continued for so long is given up. A node that has nothing to say says so every 10 s.
+/// A streaming response is abandoned after this long without data. An idle node sends a keepalive
+/// every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// How often the files for TLS are looked at.
+/// How often the TLS files are checked for changes.
 const FILES_INTERVAL: Duration = Duration::from_secs(10);
 
 const REDIRECTS_MAX: usize = 10;
-/// Headers that are only for the server to which the client has sent them.
+/// Headers that must not be forwarded when a redirect leads to another server.
 const SECRETS: [&str; 3] = ["authorization", "roost-owner", "roost-session"];
 
-/// Reads an answer to its end. Error: as [`Transport::send`].
+/// Reads the entire response body. Fails like [`Transport::send`].
 pub(super) async fn read(response: Response<Incoming>) -> Result<Bytes, Error> {
     let body = response.into_body().collect().await;
     Ok(body.map_err(|err| unanswered(false, &err))?.to_bytes())
 }
 
-/// Returns the next bytes of a long answer, or `None` after the last. Error: why there are none. Cancel safe.
+/// Returns the next chunk of a streaming response, or `None` at its end. Fails if the connection is
+/// lost or stalls. Cancel safe.
 pub(super) async fn next(body: &mut Incoming) -> Result<Option<Bytes>, String> {
     let frame = timeout(SILENCE_MAX, body.frame()).await;
     let frame = frame.map_err(|_| format!("silent for {} s", SILENCE_MAX.as_secs()))?;
@@ -56,17 +60,18 @@ pub(super) async fn next(body: &mut Incoming) -> Result<Option<Bytes>, String> {
 }
 
 type Sockets<R = GaiResolver> = HttpConnector<Timeout<R>>;
-/// With and without TLS, because hyper is compiled for each type.
+/// One pool type serves both plaintext and TLS, because hyper is monomorphized for each connector
+/// type.
 type Connections = Pool<HttpsConnector<Sockets>, Body>;
 
-/// Sends requests to endpoints with and without TLS. A clone shares the connections.
+/// Sends requests over plaintext or TLS. Clones share their connections.
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     plain: Connections,
     secure: Arc<Secure>,
 }
 
-/// The connections with TLS. They are set up when the first request needs them, and again when the files have changed.
+/// The TLS connection pool. It is created on first use, and recreated when the TLS files change.
 #[derive(Debug)]
 struct Secure {
     files: TlsFiles,
@@ -76,7 +81,11 @@ struct Secure {
 #[derive(Debug)]
 struct SecurePool {
     pool: Connections,
+
+    /// The modification times of the TLS files from which `pool` was built.
     changed: Vec<Option<SystemTime>>,
+
+    /// When to check the files for changes again.
     look_at: Instant,
 }
 
@@ -88,13 +97,17 @@ impl Transport {
         Transport { plain, secure }
     }
 
-    /// Returns the same with other files for TLS.
+    /// Returns a transport that uses `files` for TLS, and shares this transport's plaintext
+    /// connections.
     pub(super) fn with_files(&self, files: TlsFiles) -> Transport {
         Transport { plain: self.plain.clone(), ..Transport::new(files) }
     }
 
-    /// Sends a request, and returns the answer as soon as it begins. Reads without TLS follow the redirects of proxies. The error does not
-    /// name the endpoint: `Unreachable` if there was no connection, so nothing was done; `Timeout` if it broke later.
+    /// Sends a request and returns as soon as the response headers arrive. Plaintext GET requests
+    /// follow redirects, which proxies may send.
+    ///
+    /// Fails with `Unreachable` if no connection was established, so the request had no effect, and
+    /// with `Timeout` if the connection was lost later. The error does not name the endpoint.
     pub(super) async fn send(
         &self,
         request: Builder,
@@ -103,35 +116,38 @@ impl Transport {
         let request = request.body(body).map_err(|err| Error::Invalid(describe(&err)))?;
         let is_read = request.method() == Method::GET;
         let (mut from, mut headers) = (request.uri().clone(), request.headers().clone());
-        let mut answer = self.exchange(request).await?;
+        let mut response = self.exchange(request).await?;
+
         for _ in 0..REDIRECTS_MAX {
-            let Some(to) = redirected(&from, &answer).filter(|_| is_read) else { break };
+            let Some(to) = redirected(&from, &response).filter(|_| is_read) else { break };
             if (to.host(), to.port_u16()) != (from.host(), from.port_u16()) {
                 for name in SECRETS {
                     headers.remove(name);
                 }
             }
+
             let mut request = Request::new(Body::default());
             *request.headers_mut() = headers.clone();
             *request.uri_mut() = to.clone();
-            answer = self.exchange(request).await?;
+            response = self.exchange(request).await?;
             from = to;
         }
-        Ok(answer)
+        Ok(response)
     }
 
-    /// Boxed, because each crate that calls an async function of the client would otherwise compile hyper again.
+    /// Sends one request. The future is boxed, because otherwise every crate that calls one of the
+    /// client's async functions would compile hyper's code again.
     fn exchange(
         &self,
         request: Request<Body>,
     ) -> Pin<Box<dyn Future<Output = Result<Response<Incoming>, Error>> + Send + '_>> {
         Box::pin(async move {
-            let answer = match request.uri().scheme_str() {
+            let response = match request.uri().scheme_str() {
                 Some("https") => self.secure.pool().map_err(Error::Invalid)?.request(request).await,
                 _ => self.plain.request(request).await,
             };
-            answer.map_err(|err| {
-                // The authority may have been replaced.
+            response.map_err(|err| {
+                // The CA may have been rotated.
                 self.secure.look_soon();
                 unanswered(err.is_connect(), &err)
             })
@@ -139,18 +155,19 @@ impl Transport {
     }
 }
 
-/// Returns where an answer sends the client, if neither address uses TLS.
-fn redirected(from: &Uri, answer: &Response<Incoming>) -> Option<Uri> {
-    let to = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection())?;
+/// Returns the target of a redirect response, unless either URL uses TLS.
+fn redirected(from: &Uri, response: &Response<Incoming>) -> Option<Uri> {
+    let to = response.headers().get(LOCATION).filter(|_| response.status().is_redirection())?;
     let to = Url::parse(&from.to_string()).ok()?.join(to.to_str().ok()?).ok()?;
     to.as_str().parse().ok().filter(|_| from.scheme_str() == Some("http") && to.scheme() == "http")
 }
 
-fn unanswered(is_unconnected: bool, err: &(dyn StdError + 'static)) -> Error {
+/// Classifies a transport error by whether the server may have seen the request.
+fn unanswered(is_connect_error: bool, err: &(dyn StdError + 'static)) -> Error {
     match why_client_failed(err) {
-        // A server refuses a client's certificate before it reads the request.
-        Some(why) => Error::Unreachable(why),
-        None if is_unconnected => Error::Unreachable(describe(err)),
+        // A server rejects a client certificate before it reads the request.
+        Some(reason) => Error::Unreachable(reason),
+        None if is_connect_error => Error::Unreachable(describe(err)),
         None => Error::Timeout(describe(err)),
     }
 }
@@ -160,10 +177,11 @@ fn sockets<R>(dns: R) -> Sockets<R> {
     sockets.enforce_http(false);
     sockets.set_nodelay(true);
     sockets.set_connect_timeout(Some(CONNECT_TIMEOUT));
+
     sockets.set_keepalive(Some(KEEPALIVE));
     sockets.set_keepalive_interval(Some(KEEPALIVE));
     sockets.set_keepalive_retries(Some(KEEPALIVES_MAX));
-    // The same for requests on the way.
+    // Apply the same limit to unacknowledged data, which keepalives do not cover.
     #[cfg(target_os = "linux")]
     sockets.set_tcp_user_timeout(Some(KEEPALIVE * KEEPALIVES_MAX));
     sockets
@@ -175,25 +193,28 @@ fn pool<C: Connect + Clone>(connector: C) -> Pool<C, Body> {
 }
 
 impl Secure {
+    /// Returns the pool, first rebuilding it if a check is due and the TLS files have changed.
     fn pool(&self) -> Result<Connections, String> {
         let mut state = self.state.lock();
         let now = Instant::now();
-        if let Some(known) = state.as_ref().filter(|known| now < known.look_at) {
-            return Ok(known.pool.clone());
+        if let Some(cached) = state.as_ref().filter(|cached| now < cached.look_at) {
+            return Ok(cached.pool.clone());
         }
+
         let (changed, look_at) = (self.changed(), now + FILES_INTERVAL);
         let next = match state.take() {
-            Some(known) if known.changed == changed => SecurePool { look_at, ..known },
-            known => match (self.connect(), known) {
+            Some(cached) if cached.changed == changed => SecurePool { look_at, ..cached },
+            cached => match (self.connect(), cached) {
                 (Ok(pool), _) => SecurePool { pool, changed, look_at },
-                // The files are being replaced.
-                (Err(_), Some(known)) => SecurePool { look_at, ..known },
-                (Err(why), None) => return Err(why),
+                // The files are probably in the middle of being replaced. Keep the old pool.
+                (Err(_), Some(cached)) => SecurePool { look_at, ..cached },
+                (Err(reason), None) => return Err(reason),
             },
         };
         Ok(state.insert(next).pool.clone())
     }
 
+    /// Makes the next request check the TLS files for changes.
     fn look_soon(&self) {
         if let Some(state) = self.state.lock().as_mut() {
             state.look_at = Instant::now();
@@ -201,8 +222,8 @@ impl Secure {
     }
 
     fn changed(&self) -> Vec<Option<SystemTime>> {
-        let changed = |path| fs::metadata(path).and_then(|found| found.modified()).ok();
-        self.files.paths().map(changed).collect()
+        let mtime = |path| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
+        self.files.paths().map(mtime).collect()
     }
 
     fn connect(&self) -> Result<Connections, String> {
@@ -224,11 +245,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_dns_server_that_hangs_does_not_use_up_the_time_of_a_call() {
-        let hangs = service_fn(|_: Name| pending::<io::Result<vec::IntoIter<SocketAddr>>>());
+    async fn hanging_dns_lookup_times_out() {
+        let hanging_resolver =
+            service_fn(|_: Name| pending::<io::Result<vec::IntoIter<SocketAddr>>>());
         let request = Request::get("http://roost-1:8081").body(Body::default()).unwrap();
-        let asking = pool(sockets(hangs)).request(request);
-        let failed = timeout(2 * CONNECT_TIMEOUT, asking).await.expect("it ends in time");
-        assert!(failed.unwrap_err().is_connect());
+        let response = pool(sockets(hanging_resolver)).request(request);
+        let result = timeout(2 * CONNECT_TIMEOUT, response).await.expect("it ends in time");
+        assert!(result.unwrap_err().is_connect());
     }
 }

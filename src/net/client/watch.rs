@@ -11,12 +11,12 @@ use super::sse::SseMessage;
 use super::stream::{Resumable, Resume, Stream, parse, progress};
 use crate::watch::WatchKind;
 
-/// One thing to watch. Its text form is `kind:path`.
+/// A path to watch, and the kind of watch. It is displayed as `kind:path`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchFilter {
-    /// What of the path.
+    /// Which changes to watch for.
     pub kind: WatchKind,
-    /// The path.
+    /// The path to watch.
     pub path: String,
 }
 
@@ -28,31 +28,34 @@ impl fmt::Display for WatchFilter {
 
 /// A subscription to znodes.
 pub type Watch = Stream<WatchEvent>;
-/// A subscription to the instances of services. Its [`since`](Stream::since) is that of all services.
+/// A subscription to the instances of services. Its [`since`](Stream::since) covers all of the
+/// services.
 pub type ServiceWatch = Stream<ServiceEvent>;
 
 impl Client {
-    /// Returns a subscription to these paths: first a snapshot, or with `since` the changes after that zxid.
-    /// Connects at the first [`next`](Stream::next).
+    /// Subscribes to the paths in `filters`. The stream starts with a snapshot, or with the changes
+    /// after `since` if that is set. It connects on the first call to [`next`](Stream::next).
     pub fn watch(&self, filters: &[WatchFilter], since: Option<u64>) -> Watch {
-        let one = |filter: &WatchFilter| format!("watch={}", encode_path(&filter.to_string()));
-        let query = filters.iter().map(one).collect::<Vec<_>>().join("&");
+        let to_param = |filter: &WatchFilter| format!("watch={}", encode_path(&filter.to_string()));
+        let query = filters.iter().map(to_param).collect::<Vec<_>>().join("&");
         Stream::new(self, Call::read(format!("/v1/watch?{query}")), since, watch_event)
     }
 
-    /// Returns a subscription to up to 200 services, of all layouts: of each first the whole list, or what has changed since
-    /// its `since`. Connects at the first [`next`](Stream::next).
+    /// Subscribes to up to 200 services, in any layout. For each service, the stream starts with
+    /// the full instance list, or with the changes after that service's `since`. It connects on the
+    /// first call to [`next`](Stream::next).
     pub fn watch_services(&self, services: &[WatchedService]) -> ServiceWatch {
-        let named = |service: &WatchedService| {
-            let mut named = json!(service);
+        let mut entries = Vec::with_capacity(services.len());
+        for service in services {
+            let mut entry = json!(service);
             if !self.namespace().is_empty() {
-                named["namespace"] = self.namespace().into();
+                entry["namespace"] = self.namespace().into();
             }
-            named
-        };
-        let services: Vec<_> = services.iter().map(named).collect();
+            entries.push(entry);
+        }
+
         let call = Call::new(Method::POST, "/v1/watch", Repeat::Read);
-        let call = call.json(&json!({ "services": services }));
+        let call = call.json(&json!({ "services": entries }));
         Stream::new(self, call, None, service_event)
     }
 }
@@ -65,11 +68,13 @@ fn watch_event(message: &SseMessage) -> Result<Option<Resumable<WatchEvent>>, Er
         "progress" => WatchEvent::Progress { zxid: progress(message)? },
         _ => return Ok(None),
     };
+
     let resume = match &event {
         WatchEvent::Snapshot(snapshot) => Resume::After(snapshot.zxid),
         WatchEvent::Change(change) => Resume::After(change.zxid),
         WatchEvent::Progress { zxid } => Resume::After(*zxid),
-        // A connection that breaks before the promised snapshot must ask for it again.
+        // If the connection is lost before the snapshot that follows a reset, the stream must
+        // request it again.
         WatchEvent::Reset(_) => Resume::Anew,
     };
     Ok(Some((resume, event)))
@@ -84,8 +89,10 @@ fn service_event(message: &SseMessage) -> Result<Option<Resumable<ServiceEvent>>
         "progress" => ServiceEvent::Progress { zxid: progress(message)? },
         _ => return Ok(None),
     };
-    // Only the last of several events that belong together has the zxid of all services. A reset has none: if the stream breaks
-    // before all lists have arrived, the next one begins with a reset again.
+
+    // In a group of related events, only the last carries a zxid that is valid for all services. A
+    // reset carries none, so if the connection is lost before all lists have arrived, the next
+    // connection starts with a reset again.
     let reached = message.id.as_deref().and_then(|id| id.parse().ok());
     Ok(Some((reached.map_or(Resume::AsBefore, Resume::After), event)))
 }

@@ -8,18 +8,18 @@ use super::model::{
 };
 use super::request::Client;
 
-/// How current a read has to be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadOptions {
-    /// At least the state at the moment of the call; needs a quorum.
+    /// Reflects all writes that completed before the call. Requires a quorum.
     #[default]
     Linearizable,
-    /// The node's own state, not older than this zxid.
+    /// Reads the node's local state, which must be at least as new as `min_zxid`.
     Sequential {
-        /// 0 takes any.
+        /// The oldest acceptable zxid. 0 accepts any state.
         min_zxid: u64,
     },
-    /// The node's own state, also without a quorum.
+    /// Reads the node's local state, even without a quorum.
     Stale,
 }
 
@@ -35,22 +35,26 @@ impl ReadOptions {
     }
 }
 
-/// Returns the URL of a znode, or of its list of children or its access control list. `what` is `znodes`, `children` or `acl`.
-fn url_of(what: &str, path: &str) -> Result<String, Error> {
+/// Returns the URL path of a znode's data, children or ACL. `resource` is `znodes`, `children` or
+/// `acl`.
+fn url_of(resource: &str, path: &str) -> Result<String, Error> {
     match path.starts_with('/') {
-        true => Ok(format!("/v1/{what}{}", encode_path(path))),
+        true => Ok(format!("/v1/{resource}{}", encode_path(path))),
         false => Err(Error::Invalid(format!("the path {path:?} does not start with a slash"))),
     }
 }
 
 impl Client {
-    /// Returns a znode. Error: `no_node`.
+    /// Returns a znode. Fails with `no_node` if it does not exist.
     pub async fn get(&self, path: &str, options: ReadOptions) -> Result<Znode, Error> {
         self.send(&options.apply(Call::read(url_of("znodes", path)?))).await
     }
 
-    /// Returns all children of a znode, sorted by name, fetched in pages; with their data and stats when
-    /// asked. Pages may be of different states. Error: `no_node`.
+    /// Returns all children of a znode, sorted by name. `values` and `stats` request their data and
+    /// stats as well.
+    ///
+    /// The children are fetched in pages, which may reflect different states of the tree. Fails
+    /// with `no_node` if the znode does not exist.
     pub async fn children(
         &self,
         path: &str,
@@ -59,23 +63,26 @@ impl Client {
         options: ReadOptions,
     ) -> Result<Children, Error> {
         let url = url_of("children", path)?;
-        let page = async |after: Option<String>| {
+        let fetch_page = async |after: Option<String>| {
             let call = Call::read(&url).param("values", values.then_some(true));
             let call = call.param("stats", stats.then_some(true)).param("after", after);
             self.send::<Children>(&options.apply(call)).await
         };
-        let mut all = page(None).await?;
+
+        let mut all = fetch_page(None).await?;
         while let Some(after) = all.next.take() {
-            let more = page(Some(after)).await?;
-            all.children.extend(more.children);
-            all = Children { children: all.children, ..more };
+            let page = fetch_page(Some(after)).await?;
+            all.children.extend(page.children);
+            all = Children { children: all.children, ..page };
         }
         Ok(all)
     }
 
-    /// Creates a znode and returns its path as created. [`Mode::Ephemeral`] needs a client
-    /// [`with_session`](Client::with_session). Errors: `node_exists`, `no_node` (the parent),
-    /// `no_children_for_ephemerals`, `session_expired`.
+    /// Creates a znode and returns its actual path. [`Mode::Ephemeral`] requires a client created
+    /// with [`with_session`](Client::with_session).
+    ///
+    /// Fails with `node_exists`, `no_children_for_ephemerals` or `session_expired`, or with
+    /// `no_node` if the parent is missing.
     pub async fn create(&self, create: &Create) -> Result<Created, Error> {
         let acl: Vec<String> = create.acl.iter().map(AclRule::to_string).collect();
         let call = Call::write(Method::POST, url_of("znodes", &create.path)?)
@@ -87,8 +94,8 @@ impl Client {
         self.send(&Call { body: create.data.clone().into(), ..call }).await
     }
 
-    /// Sets a znode's data; with a version, only if that is the present one. Errors: `no_node`,
-    /// `bad_version`.
+    /// Sets a znode's data. If `version` is set, it must match the current version. Fails with
+    /// `no_node` or `bad_version`.
     pub async fn set(
         &self,
         path: &str,
@@ -99,13 +106,13 @@ impl Client {
         self.send(&Call { body: data.into(), ..call }).await
     }
 
-    /// Returns a znode's access control list. Errors: `no_node`, `no_auth`.
+    /// Returns a znode's ACL. Fails with `no_node` or `no_auth`.
     pub async fn acl(&self, path: &str, options: ReadOptions) -> Result<AclOf, Error> {
         self.send(&options.apply(Call::read(url_of("acl", path)?))).await
     }
 
-    /// Replaces a znode's access control list; with a version, only if that is the list's present one. Errors:
-    /// `no_node`, `no_auth`, `invalid_acl`, `bad_version`.
+    /// Replaces a znode's ACL. If `aversion` is set, it must match the current ACL version. Fails
+    /// with `no_node`, `no_auth`, `invalid_acl` or `bad_version`.
     pub async fn set_acl(
         &self,
         path: &str,
@@ -116,13 +123,14 @@ impl Client {
         self.send(&call.json(&json!({ "acl": acl, "aversion": aversion }))).await
     }
 
-    /// Deletes a znode without children; with a version, only if that is the present one. Errors: `no_node`,
-    /// `not_empty`, `bad_version`.
+    /// Deletes a znode that has no children. If `version` is set, it must match the current
+    /// version. Fails with `no_node`, `not_empty` or `bad_version`.
     pub async fn delete(&self, path: &str, version: Option<i32>) -> Result<Done, Error> {
         self.send(&Call::write(Method::DELETE, url_of("znodes", path)?).if_match(version)).await
     }
 
-    /// Carries out all ops or none. Error: the first failing op's, with its `multi_index`.
+    /// Executes `ops` atomically. Fails with the error of the first op that fails, including its
+    /// `multi_index`.
     pub async fn multi(&self, ops: &[MultiOp]) -> Result<MultiDone, Error> {
         self.send(&Call::write(Method::POST, "/v1/multi").json(&json!({ "ops": ops }))).await
     }

@@ -1,4 +1,5 @@
-//! Accepts the connections of clients: only as many as can be served soon, and without delaying connected clients.
+//! Accepts client connections no faster than they can be served, and without delaying clients that
+//! are already connected.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -12,34 +13,37 @@ use tokio::task::coop::has_budget_remaining;
 use super::{Coming, Gate};
 use crate::clock::Clock;
 
-/// If the system's queue has not been empty for this time, ms, further connections are refused until there is room at the gates.
+/// If the kernel's accept queue has not been empty for this long, new connections are refused until
+/// the gates have capacity again.
 const QUEUE_MS_MAX: u64 = 1_000;
-/// The length of the queue meanwhile.
+/// The length of the accept queue while the node is shedding load.
 const QUEUE_WHILE_REFUSING: u32 = 128;
-/// The pause after a failed accept, for example because no file descriptor is left.
+/// The delay after a failed accept, for example when file descriptors have run out.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Accepts the connections of one socket.
+/// Accepts connections from one listener, applying backpressure from the gates.
 pub struct Acceptor {
     clock: Clock,
     listener: TcpListener,
     queue_max: u32,
-    /// The gates at which its clients wait next, in this order.
+    /// The gates that accepted clients pass through, in order.
     gates: Vec<Gate>,
     rush: Rush,
-    /// Whether the system refuses all connections.
+    /// Whether the listener is shut down, so that the kernel refuses all connections.
     is_closed: bool,
 }
 
 impl Acceptor {
-    /// Returns an acceptor for a socket on which at most `queue_max` connections wait to be accepted. If all clients wait at gates next,
-    /// it accepts only as many as have room there.
+    /// Creates an acceptor for `listener`, whose accept queue holds up to `queue_max` connections.
+    /// If every client has to pass through `gates`, the acceptor only accepts as many clients as
+    /// the gates have capacity for.
     pub fn new(clock: Clock, listener: TcpListener, gates: Vec<Gate>, queue_max: u32) -> Acceptor {
         let (rush, is_closed) = Default::default();
         Acceptor { clock, listener, queue_max, gates, rush, is_closed }
     }
 
-    /// Waits for the next connection. Logs errors with the name of the protocol, and continues. Cancel safe.
+    /// Waits for the next connection. Errors are logged with the name of the `protocol` and
+    /// retried. Cancel safe.
     pub async fn next(&mut self, protocol: &str) -> (TcpStream, SocketAddr) {
         loop {
             match self.accept().await {
@@ -58,8 +62,10 @@ impl Acceptor {
         if may_refuse && self.rush.is_queue_old(self.clock.now_ms(), self.is_full()) {
             self.close();
         }
-        // Other tasks run after 128 connections in a row: then the task's budget is used up, and tokio returns no connection even if some
-        // wait.
+
+        // After 128 connections in a row, the task's cooperative budget is exhausted and tokio
+        // reports no connection even if some are queued. Yield explicitly, so that this is not
+        // mistaken for an empty queue. Then wait for capacity at the gates.
         if !has_budget_remaining() || self.is_closed || self.is_full() {
             tokio::task::yield_now().await;
             for gate in &self.gates {
@@ -72,10 +78,13 @@ impl Acceptor {
                 self.open()?;
             }
         }
+
         if let Some(accepted) = self.listener.accept().now_or_never() {
             self.rush.go_on(self.clock.now_ms());
             return accepted;
         }
+
+        // The queue is empty.
         self.end_rush();
         let accepted = self.listener.accept().await;
         self.end_rush();
@@ -86,54 +95,63 @@ impl Acceptor {
         self.gates.iter().any(|gate| gate.room() == 0)
     }
 
-    /// Refuses all waiting and further connections, so that their clients go to another node or retry. Otherwise the system would
-    /// complete the connections of clients that have left meanwhile, and accepting those would take all the time.
+    /// Refuses all queued and new connections, so that their clients retry or go to another node.
+    /// Otherwise, the kernel would keep completing connections for clients that have already left,
+    /// and the node would spend all its time accepting them.
     fn close(&mut self) {
         let socket = SockRef::from(&self.listener);
         let address = socket.local_addr();
-        // Where the system does not support this, the connections wait.
+
+        // On systems that cannot shut down a listener, the connections stay queued.
         let _ = socket.shutdown(Shutdown::Read);
-        // Linux now frees a port that it chose itself (port 0), so this takes it again. It keeps other ports, and this fails.
+
+        // Linux releases an ephemeral port (port 0) on shutdown, so bind it again. It keeps an
+        // explicit port, in which case this call fails harmlessly.
         let _ = address.and_then(|address| socket.bind(&address));
+
         self.is_closed = true;
         if let Some(gate) = self.gates.last() {
             gate.complain();
         }
     }
 
+    /// Resumes listening after `close`, with a short accept queue.
     fn open(&mut self) -> io::Result<()> {
         let socket = SockRef::from(&self.listener);
         socket.listen(QUEUE_WHILE_REFUSING as i32)?;
-        // tokio took the shutdown for the end of the socket, so it gets a new one.
+        // tokio treats the shutdown as final, so register a duplicate of the socket.
         self.listener = TcpListener::from_std(socket.try_clone()?.into())?;
         self.is_closed = false;
-        // The system has refused connections up to now.
+
+        // The queue starts out empty, because the kernel has refused connections until now.
         self.rush.queue_since_ms = None;
         self.rush.refused_ms = Some(self.clock.now_ms());
         Ok(())
     }
 
-    /// Notes that no connection waits.
+    /// Records that the accept queue is empty, and restores its full length once the burst is over.
     fn end_rush(&mut self) {
         if self.rush.end(self.clock.now_ms()) {
-            // The socket already listens, so this cannot fail and only changes the length of the queue.
+            // The socket is already listening, so this only changes the queue length and cannot
+            // fail.
             let _ = SockRef::from(&self.listener).listen(self.queue_max as i32);
         }
     }
 
-    /// Counts a client that was just accepted at the last gate, until it asks for its turn there or the result is dropped.
+    /// Counts a newly accepted client as pending at the last gate, until it requests its turn there
+    /// or the guard is dropped.
     pub fn expect(&self) -> Option<Coming> {
         self.gates.last().map(Gate::expect)
     }
 
-    /// Returns how long there have always been more connections than were accepted, ms. Their clients may have sessions that seem silent
-    /// for that time.
+    /// Returns how long there has been a continuous backlog of connections, in ms. The sessions of
+    /// those clients may appear unresponsive for that long.
     pub fn behind_ms(&self) -> u64 {
         self.rush.lasted_ms(self.clock.now_ms())
     }
 }
 
-/// Returns whether an accept failed only because of this connection, so that the next one may succeed.
+/// Returns whether `error` only affects one connection, so that the next accept may succeed.
 fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -143,33 +161,35 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     )
 }
 
-/// A period in which more clients connect than are served.
+/// A period during which clients connect faster than they are served.
 #[derive(Debug, Default)]
 struct Rush {
-    /// Its start: since then the system's queue has not been empty, there was no room for its connections, or they were refused.
+    /// When the burst started. Since then, the accept queue has been non-empty, the gates have been
+    /// full, or connections have been refused.
     since_ms: Option<u64>,
-    /// Since when the queue has not been empty. `None` if it was empty when last seen.
+    /// When the accept queue became non-empty. `None` if it was empty at the last check.
     queue_since_ms: Option<u64>,
-    /// The last time when connections were refused.
+    /// When connections were last refused.
     refused_ms: Option<u64>,
 }
 
 impl Rush {
-    /// Notes that a connection was waiting.
+    /// Records that a connection was found waiting in the queue.
     fn go_on(&mut self, now_ms: u64) {
         self.since_ms.get_or_insert(now_ms);
         self.queue_since_ms.get_or_insert(now_ms);
     }
 
-    /// Returns whether most clients in the queue would leave before their turn. Once some were refused, that is so as soon as there is no
-    /// room for more.
+    /// Returns whether most queued clients would give up before their turn. After connections have
+    /// been refused once, this is assumed as soon as the gates are full.
     fn is_queue_old(&self, now_ms: u64, is_full: bool) -> bool {
         let is_old = |since_ms| now_ms >= since_ms + QUEUE_MS_MAX;
         self.queue_since_ms.is_some_and(is_old) || is_full && self.refused_ms.is_some()
     }
 
-    /// Notes that no connection waits. The rush goes on if some were just refused, because their clients return. Returns whether it had
-    /// refused connections and is over.
+    /// Records that the queue is empty. The burst continues if connections were refused recently,
+    /// because those clients will retry. Returns `true` if a burst that refused connections has
+    /// just ended.
     fn end(&mut self, now_ms: u64) -> bool {
         self.queue_since_ms = None;
         if self.refused_ms.is_some_and(|refused_ms| now_ms < refused_ms + QUEUE_MS_MAX) {
@@ -199,20 +219,22 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_behind_until_nobody_waits() {
+    async fn backlog_lasts_until_the_queue_is_empty() {
         let (mut acceptor, address) = acceptor(Vec::new()).await;
         let clients: Vec<_> = (0..109).map(|_| Client::connect(address).unwrap()).collect();
         for _ in 1..clients.len() {
             acceptor.accept().await.unwrap();
         }
+
         tokio::time::advance(Duration::from_secs(1)).await;
         while has_budget_remaining() {
             tokio::task::coop::consume_budget().await;
         }
         acceptor.accept().await.unwrap();
         assert!(acceptor.behind_ms() >= 1_000);
+
         let mut next = Box::pin(acceptor.accept());
-        // At first it only lets others run.
+        // The first poll only yields to other tasks.
         for _ in 0..2 {
             assert!(futures::poll!(next.as_mut()).is_pending());
         }
@@ -221,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_accepts_only_as_many_as_have_room_at_the_gate() {
+    async fn accepts_only_as_many_clients_as_the_gate_has_capacity_for() {
         let gate = Gate::new("a session", Clock::system(), 8);
         let (mut acceptor, address) = acceptor(vec![gate.clone()]).await;
         let _clients: Vec<_> = (0..20).map(|_| Client::connect(address).unwrap()).collect();
@@ -230,48 +252,53 @@ mod tests {
             acceptor.accept().await.unwrap();
             turns.push(gate.turn().await);
         }
+
         let mut waiting = Vec::new();
-        let long = Duration::from_millis(50);
-        while tokio::time::timeout(long, acceptor.accept()).await.is_ok() {
+        let timeout = Duration::from_millis(50);
+        while tokio::time::timeout(timeout, acceptor.accept()).await.is_ok() {
             let mut turn = Box::pin(gate.turn());
             assert!(futures::poll!(turn.as_mut()).is_pending());
             waiting.push(turn);
         }
         assert!((1..=4).contains(&waiting.len()), "{}", waiting.len());
-        // They leave.
+
+        // When the waiting clients leave, accepting resumes.
         drop(waiting);
         acceptor.accept().await.unwrap();
     }
 
     #[cfg(target_os = "linux")]
     #[tokio::test(start_paused = true)]
-    async fn in_a_long_rush_it_refuses_clients_until_there_is_room() {
+    async fn long_burst_refuses_connections_until_there_is_capacity() {
         let gate = Gate::new("a session", Clock::system(), 4);
         let (mut acceptor, address) = acceptor(vec![gate.clone()]).await;
         let mut clients: Vec<_> = (0..3).map(|_| Client::connect(address).unwrap()).collect();
         for _ in 1..clients.len() {
             acceptor.accept().await.unwrap();
         }
-        let mut coming = Vec::new();
+
+        let mut pending = Vec::new();
         while gate.room() > 0 {
-            coming.push(acceptor.expect());
+            pending.push(acceptor.expect());
         }
+
         tokio::time::advance(Duration::from_millis(QUEUE_MS_MAX)).await;
         let mut next = Box::pin(acceptor.accept());
         for _ in 0..3 {
             assert!(futures::poll!(next.as_mut()).is_pending());
         }
+
         let mut waiting = clients.pop().unwrap();
         waiting.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        let ended = waiting.read(&mut [0]).map_err(|error| error.kind());
-        assert_eq!(ended, Err(io::ErrorKind::ConnectionReset), "it waited");
+        let read_result = waiting.read(&mut [0]).map_err(|error| error.kind());
+        assert_eq!(read_result, Err(io::ErrorKind::ConnectionReset), "it waited");
         let refused = Client::connect(address).map_err(|error| error.kind()).map(drop);
         assert_eq!(refused, Err(io::ErrorKind::ConnectionRefused));
 
-        // A cancelled accept changes nothing.
+        // Cancelling an accept has no effect on the state.
         drop(next);
         tokio::time::advance(Duration::from_millis(2 * QUEUE_MS_MAX)).await;
-        drop(coming);
+        drop(pending);
         let mut next = Box::pin(acceptor.accept());
         let client = loop {
             assert!(futures::poll!(next.as_mut()).is_pending());
@@ -279,8 +306,10 @@ mod tests {
                 break client;
             }
         };
+
         let (_, peer) = next.await.unwrap();
         assert_eq!(peer, client.local_addr().unwrap());
+
         for is_over in [false, true] {
             assert!(futures::poll!(Box::pin(acceptor.accept())).is_pending());
             assert_eq!(

@@ -1,10 +1,11 @@
-//! Lets clients that come in quick succession continue at the same moment.
+//! Batches clients that arrive in quick succession, so that they all proceed at the same moment.
 
-/// When many clients come, they continue at the end of a period of this length, ms.
+/// The length of a batching period. During a burst, clients wait for the end of the current period.
 const PERIOD_MS: u64 = 50;
-/// The number of clients in a period from which on they wait for each other.
+/// The number of clients per period at which batching starts.
 const CLIENTS_MIN: usize = 16;
 
+/// Counts arrivals in the current and previous periods.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     period: u64,
@@ -13,7 +14,7 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// Counts a client. Returns how long it waits for others, ms.
+    /// Counts an arriving client, and returns how long it should wait for others, in ms.
     pub(super) fn join(&mut self, now_ms: u64) -> u64 {
         let period = now_ms / PERIOD_MS;
         if period != self.period {
@@ -21,9 +22,10 @@ impl Groups {
             let clients_before = if is_next { self.clients } else { 0 };
             *self = Groups { period, clients: 0, clients_before };
         }
+
         self.clients += 1;
-        let are_many = self.clients.max(self.clients_before) >= CLIENTS_MIN;
-        if are_many { PERIOD_MS - now_ms % PERIOD_MS } else { 0 }
+        let is_burst = self.clients.max(self.clients_before) >= CLIENTS_MIN;
+        if is_burst { PERIOD_MS - now_ms % PERIOD_MS } else { 0 }
     }
 }
 
@@ -32,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_many_clients_wait_for_each_other() {
+    fn clients_are_batched_only_during_a_burst() {
         let mut groups = Groups::default();
         for period in 0..9 {
             let waits = (1..CLIENTS_MIN).map(|_| groups.join(period * PERIOD_MS));

@@ -1,4 +1,4 @@
-//! Finds connections whose clients have left.
+//! Detects connections that the client has already closed.
 
 use std::os::fd::AsFd;
 
@@ -6,8 +6,8 @@ use nix::libc::POLLRDHUP;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use tokio::net::TcpStream;
 
-/// Returns whether a client has left while its connection waited. During a storm that is the case for many, and finding it out later costs
-/// several times as much.
+/// Returns whether the client disconnected while its connection was queued. This is common in a
+/// reconnect storm, and detecting it later costs several times as much.
 pub fn has_left(stream: &TcpStream) -> bool {
     let closed = PollFlags::from_bits_retain(POLLRDHUP);
     let mut polled = [PollFd::new(stream.as_fd(), closed)];

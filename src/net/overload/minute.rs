@@ -1,27 +1,27 @@
-//! Measures in which share of the last minute a condition was true.
+//! Measures the fraction of the last minute during which a condition held.
 
 use std::collections::VecDeque;
 
-/// The length of the period, ms.
+/// The length of the sliding window.
 const PERIOD_MS: u64 = 60_000;
 
-/// The recent periods in which a condition was true.
+/// The recent intervals during which a condition held.
 #[derive(Debug, Default)]
 pub struct LastMinute {
     total_ms: u64,
-    /// The end and the length of each, ms.
+    /// The end time and the length of each interval, in ms.
     recent: VecDeque<(u64, u64)>,
 }
 
 impl LastMinute {
-    /// Notes a period of this length that ends now.
+    /// Records an interval of length `lasted_ms` that ends at `now_ms`.
     pub fn note(&mut self, now_ms: u64, lasted_ms: u64) {
         self.total_ms += lasted_ms;
         self.recent.push_back((now_ms, lasted_ms));
         self.forget(now_ms);
     }
 
-    /// Returns the length of all periods since the start, ms.
+    /// Returns the total length of all intervals ever recorded, in ms.
     pub fn total_ms(&self) -> u64 {
         self.total_ms
     }
@@ -32,13 +32,13 @@ impl LastMinute {
         }
     }
 
-    /// Returns the share of the last minute, in percent.
+    /// Returns the percentage of the last minute during which the condition held.
     pub fn percent(&mut self, now_ms: u64) -> u64 {
         self.forget(now_ms);
         let since_ms = now_ms.saturating_sub(PERIOD_MS);
-        let within = |(end_ms, lasted_ms): &(u64, u64)| (*lasted_ms).min(end_ms - since_ms);
-        let all_ms: u64 = self.recent.iter().map(within).sum();
-        all_ms * 100 / PERIOD_MS.min(now_ms).max(1)
+        let overlap_ms = |(end_ms, lasted_ms): &(u64, u64)| (*lasted_ms).min(end_ms - since_ms);
+        let sum_ms: u64 = self.recent.iter().map(overlap_ms).sum();
+        sum_ms * 100 / PERIOD_MS.min(now_ms).max(1)
     }
 }
 
@@ -47,15 +47,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_in_the_last_minute_counts() {
+    fn only_the_last_minute_counts() {
         let mut minute = LastMinute::default();
         assert_eq!(minute.percent(0), 0);
+
         for end_ms in (500..=200_000).step_by(500) {
             minute.note(end_ms, 400);
             assert_eq!(minute.percent(end_ms), 80, "{end_ms}");
         }
         assert!(minute.recent.len() <= 120);
         assert_eq!((minute.percent(230_000), minute.percent(260_000)), (40, 0));
+
         minute.note(400_000, 300_000);
         assert_eq!(minute.percent(400_000), 100);
         assert_eq!(minute.total_ms(), 400 * 400 + 300_000);

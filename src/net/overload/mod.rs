@@ -1,9 +1,10 @@
-//! What a node does when more clients connect than it can serve.
+//! Admission control for when more clients connect than a node can serve.
 //!
-//! Each new client costs a transaction, and a client that gets no answer in time leaves and tries the next server. If a node served all
-//! new clients at once, it would soon work only for clients that have left, and clients with a session would wait for the answers to
-//! their pings. So a [`Gate`] serves a limited number at a time, and an [`Acceptor`] accepts no further connections while enough clients
-//! wait:
+//! Every new client costs a transaction, and a client whose request times out disconnects and tries
+//! the next server. If a node served all new clients concurrently, it would soon be working only
+//! for clients that have already left, while established sessions waited for responses to their
+//! pings. A [`Gate`] therefore limits concurrency, and an [`Acceptor`] stops accepting connections
+//! while enough clients are waiting:
 //!
 //! ```text
 //! the system's queue ─▶ Acceptor ─▶ first request ─▶ Gate::turn ─▶ session ─▶ Turn is dropped
@@ -11,24 +12,31 @@
 //!                          └──────────────────── there is room ◀────────────────┘
 //! ```
 //!
-//! - The number is just large enough for many clients to share an entry of the log. With a larger one, all clients would wait longer, and
-//!   none would be served earlier. A slow node serves fewer at a time: otherwise all of them would leave before they have a session, and
-//!   return, and the node would never do anything useful again.
-//! - After TLS handshakes, clients come one by one. Without [`Gate::gather`], each session would have an entry of its own, which costs three
-//!   times as much as the session.
-//! - A connection that is not accepted costs the node nothing. One that is accepted but not served costs a fifth of a session, and its
-//!   client returns. With enough of them, the node would do nothing else.
-//! - The system returns the oldest connection first. If its queue had thousands for long, their clients would leave just before their
-//!   turn. When a queue is full, it also completes connections later that their clients have given up. So if connections have waited for
-//!   a second, the [`Acceptor`] refuses all others until there is room at the gates. Refused clients go to another node or retry.
-//! - HTTP ports accept all clients, because they also serve operators, probes and clients with a session. [`NewestFirst`] keeps their
-//!   connections, and returns one each time the other tasks had their turn. It drops a connection if the client has left, which costs the
-//!   node almost nothing.
-//! - There, clients that want a session wait at the gate. The newest one is next, because it has the most time left. If a client has waited
-//!   for too long, the node tells it when to return: when half of the waiting clients are likely to be served. Earlier, the node would only
-//!   refuse it again.
+//! - The concurrency limit is just high enough for many clients to share one log entry. A higher
+//!   limit would make every client wait longer without serving any sooner. A slow node lowers the
+//!   limit. Otherwise, all its clients would time out before getting a session and then reconnect,
+//!   and the node would never recover.
+//! - TLS handshakes space clients out. Without [`Gate::gather`], each session would get its own log
+//!   entry, which costs three times as much as the session itself.
+//! - A connection that has not been accepted costs the node nothing. One that is accepted but never
+//!   served costs a fifth of a session, and its client reconnects. Enough of these would keep the
+//!   node from doing anything else.
+//! - The kernel's accept queue is FIFO. If it held thousands of connections for long, their clients
+//!   would time out just before being served. A full queue also completes connections late, after
+//!   their clients have given up. So once connections have waited for a second, the [`Acceptor`]
+//!   rejects all others until the gates have capacity again. Rejected clients retry or go to
+//!   another node.
+//! - HTTP ports accept every client, because they also serve operators, probes and established
+//!   sessions. [`NewestFirst`] queues their connections and releases one each time the other tasks
+//!   have had a chance to run. It drops connections whose client has left, which costs the node
+//!   almost nothing.
+//! - On HTTP ports, clients that request a session wait at the gate. The newest goes first, because
+//!   it has the most time left. A client that has waited too long is told to retry when about half
+//!   of the waiting clients will have been served. Any earlier, and the node would just reject it
+//!   again.
 //!
-//! Sessions of ZooKeeper clients, sessions of HTTP clients, and the TLS handshakes of each port have a [`Gate`] of their own.
+//! ZooKeeper sessions, HTTP sessions, and the TLS handshakes on each port all have a separate
+//! [`Gate`].
 
 mod accept;
 mod groups;
@@ -58,67 +66,74 @@ pub use hangup::has_left;
 pub use minute::LastMinute;
 pub use newest::NewestFirst;
 
-/// The minimum length of a waiting period that is counted, ms.
+/// An ongoing period of queueing is recorded in steps of at least this length.
 const STEP_MS: u64 = 100;
-/// The shortest and the longest time after which a refused client should return, ms.
+/// The bounds of the retry delay that a rejected client is given.
 const RETURN_MS_MIN: u64 = 1_000;
 const RETURN_MS_MAX: u64 = 10_000;
-/// If a turn takes longer, ms, a [`Gate::paced`] serves fewer clients at a time. They have little time for a session, and register then.
+/// A [`Gate::paced`] lowers its concurrency limit when a turn takes longer than this. Clients allow
+/// little time for opening a session, and they still have to register afterwards.
 const TURN_MS_MAX: u64 = 1_000;
-/// From this time on for a new session, ms, the client also registers within its turn.
+/// If opening a session takes at least this long, the client keeps its turn while it registers.
 const SLOW_SESSION_MS: u64 = 200;
-/// A program that replaces the registration of its former process needs so many further answers, each after as long as that of the session.
+/// The number of round trips that a provider needs to replace the registration of its previous
+/// process. Each takes about as long as opening the session.
 const REGISTRATION_SESSIONS: u32 = 3;
-/// It keeps one of so many places, so that its clients still share entries of the log.
+/// The minimum concurrency limit of a paced gate is the maximum divided by this value, so that its
+/// clients can still share log entries.
 const PLACES_PER_KEPT: usize = 16;
 
-/// Serves a limited number of clients at a time. Clones share it.
+/// A concurrency limiter with a LIFO queue. Clones share the same state.
 #[derive(Clone)]
 pub struct Gate(Arc<Inner>);
 
 struct Inner {
-    /// What clients wait for, for the log.
+    /// What clients are waiting for, as shown in log messages.
     what: &'static str,
     clock: Clock,
+
+    /// The upper bound of the concurrency limit.
     places: usize,
+
+    /// The lower bound of the concurrency limit.
     places_min: usize,
     queue: Mutex<Queue>,
-    /// Notified when there is room for many clients.
+    /// Notified when the gate has capacity for many more clients.
     relaxed: Notify,
     said: LogThrottle,
 }
 
 #[derive(Default)]
 struct Queue {
-    /// Clients that were accepted and have not sent their first request.
+    /// The number of accepted clients that have not sent their first request yet.
     coming: usize,
-    /// How many clients are served at a time at present.
+    /// The current concurrency limit.
     places: usize,
     running: usize,
-    /// By the order of their arrival. Empty unless all places are taken.
+    /// The waiting clients, keyed by order of arrival. Empty unless the limit has been reached.
     waiting: BTreeMap<u64, oneshot::Sender<Turn>>,
     arrivals: u64,
     served: u64,
     lost: u64,
     groups: Groups,
-    /// The periods in which clients had to wait.
+    /// The time during which clients were waiting.
     waits: LastMinute,
-    /// The start of the current waiting period that is not counted yet.
+    /// The start of the part of the current waiting period that has not been recorded yet.
     waiting_since_ms: Option<u64>,
 }
 
-/// The load of a gate.
+/// Load statistics of a gate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Clients that wait for their turn.
+    /// The number of clients waiting for a turn.
     pub waiting: usize,
-    /// Clients that are being served.
+    /// The number of clients being served.
     pub running: usize,
-    /// Turns that have ended since the start.
+    /// The total number of completed turns.
     pub served: u64,
-    /// Clients that have left before their turn since the start.
+    /// The total number of clients that left before their turn.
     pub lost: u64,
-    /// The share of the last minute, percent, in which clients had to wait.
+    /// The percentage of the last minute during which clients were waiting.
     pub busy_percent: u64,
 }
 
@@ -129,15 +144,16 @@ impl fmt::Debug for Gate {
 }
 
 impl Gate {
-    /// Returns a gate that serves `places` clients at a time. `what` names in the log what they wait for.
-    pub fn new(what: &'static str, clock: Clock, places: usize) -> Gate {
-        Gate::between(what, clock, (places, places))
+    /// Creates a gate that serves `limit` clients at a time. `purpose` describes what they are
+    /// waiting for in log messages.
+    pub fn new(purpose: &'static str, clock: Clock, limit: usize) -> Gate {
+        Gate::between(purpose, clock, (limit, limit))
     }
 
-    /// Returns a gate like [`Gate::new`] that serves fewer clients at a time while their turns take long. Only the node may decide how long
-    /// that is, and not the clients.
-    pub fn paced(what: &'static str, clock: Clock, places: usize) -> Gate {
-        Gate::between(what, clock, (places.div_ceil(PLACES_PER_KEPT), places))
+    /// Like [`Gate::new`], but the limit shrinks while turns are slow. Only use this if the
+    /// duration of a turn depends on the node alone, and clients cannot prolong it.
+    pub fn paced(purpose: &'static str, clock: Clock, limit: usize) -> Gate {
+        Gate::between(purpose, clock, (limit.div_ceil(PLACES_PER_KEPT), limit))
     }
 
     fn between(what: &'static str, clock: Clock, (places_min, places): (usize, usize)) -> Gate {
@@ -150,7 +166,8 @@ impl Gate {
         Turn { gate: self.clone(), since_ms: now_ms }
     }
 
-    /// Waits for a turn, which lasts until it is dropped. Cancelling gives up the place in the queue.
+    /// Waits for a turn, which lasts until it is dropped. Cancelling the future removes the client
+    /// from the queue.
     pub async fn turn(&self) -> Turn {
         let now_ms = self.0.clock.now_ms();
         let (place, receiver) = {
@@ -159,6 +176,7 @@ impl Gate {
                 queue.running += 1;
                 return self.give_turn(now_ms);
             }
+
             let (sender, receiver) = oneshot::channel();
             queue.arrivals += 1;
             let place = queue.arrivals;
@@ -166,11 +184,13 @@ impl Gate {
             queue.count_waiting(now_ms);
             (place, receiver)
         };
+
         let _waiter = QueuedClient { gate: self, place };
         receiver.await.expect("the gate keeps the sender until it is this one's turn")
     }
 
-    /// Waits for a turn for [`ARRIVAL_MS_MAX`]. Error: when the client should return, in ms from now.
+    /// Waits up to [`ARRIVAL_MS_MAX`] for a turn. On timeout, returns the delay in ms after which
+    /// the client should retry.
     pub async fn turn_in_time(&self) -> Result<Turn, u64> {
         let served_before = self.0.queue.lock().served;
         let turn = timeout(Duration::from_millis(ARRIVAL_MS_MAX), self.turn()).await;
@@ -180,8 +200,8 @@ impl Gate {
         })
     }
 
-    /// If many clients come but most places are free, waits up to 50 ms for other clients with a turn, so that their sessions share an
-    /// entry of the log.
+    /// Waits up to 50 ms for other clients that hold a turn, so that their sessions share one log
+    /// entry. Only waits if clients are arriving quickly and at most half of the limit is in use.
     pub async fn gather(&self) {
         let wait_ms = {
             let now_ms = self.0.clock.now_ms();
@@ -194,7 +214,8 @@ impl Gate {
         }
     }
 
-    /// Counts a client that was accepted, until it asks for its turn or this is dropped.
+    /// Counts a newly accepted client as pending, until the returned guard is dropped or the client
+    /// requests its turn.
     fn expect(&self) -> Coming {
         self.0.queue.lock().coming += 1;
         Coming(self.clone())
@@ -204,14 +225,14 @@ impl Gate {
         self.0.queue.lock().room()
     }
 
-    /// Lets the acceptor continue if there is room for many clients again.
+    /// Wakes the acceptor if the gate has capacity for many more clients again.
     fn make_room(&self, queue: &Queue) {
         if queue.is_relaxed() {
             self.0.relaxed.notify_one();
         }
     }
 
-    /// Waits until there is room for many clients.
+    /// Waits until the gate has capacity for many more clients.
     async fn relaxed(&self) {
         while !self.0.queue.lock().is_relaxed() {
             self.0.relaxed.notified().await;
@@ -232,7 +253,7 @@ impl Gate {
         }
     }
 
-    /// Logs from time to time that not all clients can be served.
+    /// Logs a rate-limited overload warning.
     fn complain(&self) {
         if self.0.said.note(self.0.clock.now_ms()).is_some() {
             let Load { served, lost, .. } = self.load();
@@ -246,29 +267,32 @@ impl Gate {
     }
 }
 
-/// Returns when half of the waiting clients will be served at the rate of the last [`ARRIVAL_MS_MAX`]. Half, because a waiting client costs
-/// nothing, but a node without waiting clients loses time.
+/// Estimates how long it takes to serve half of the `waiting` clients, given that `served` clients
+/// were served in the last [`ARRIVAL_MS_MAX`]. It is half rather than all, because a waiting client
+/// costs nothing while an empty queue wastes the node's time.
 fn return_ms(waiting: u64, served: u64) -> u64 {
     (waiting * ARRIVAL_MS_MAX / served.max(1) / 2).clamp(RETURN_MS_MIN, RETURN_MS_MAX)
 }
 
 impl Queue {
+    /// Returns how many more clients can be accepted.
     fn room(&self) -> usize {
         let taken = self.coming + self.running + self.waiting.len();
         (self.places + self.waiting_max()).saturating_sub(taken)
     }
 
-    /// Returns whether there is room for many clients.
+    /// Returns whether there is capacity for many more clients.
     fn is_relaxed(&self) -> bool {
         self.room() >= self.waiting_max() / 2
     }
 
-    /// The number of waiting clients with which there is always a next one when a turn ends.
+    /// Returns how many waiting clients are enough to ensure that one is ready whenever a turn
+    /// finishes.
     fn waiting_max(&self) -> usize {
         self.places / 2
     }
 
-    /// Counts the time in which clients have waited up to now.
+    /// Records the time up to `now_ms` during which clients were waiting.
     fn count_waiting(&mut self, now_ms: u64) {
         let is_over = self.waiting.is_empty();
         let since_ms = *self.waiting_since_ms.get_or_insert(now_ms);
@@ -283,7 +307,7 @@ impl Queue {
     }
 }
 
-/// A client that was accepted and has not asked for its turn.
+/// A guard for a client that has been accepted but has not requested its turn yet.
 #[derive(Debug)]
 pub struct Coming(Gate);
 
@@ -296,7 +320,7 @@ impl Drop for Coming {
     }
 }
 
-/// A place in the queue, given up when this is dropped.
+/// A guard that removes a client from the queue when dropped.
 struct QueuedClient<'a> {
     gate: &'a Gate,
     place: u64,
@@ -319,7 +343,7 @@ impl Drop for QueuedClient<'_> {
     }
 }
 
-/// The right to be served, until it is dropped. Then the newest waiting client gets it.
+/// A permit to be served. Dropping it passes the permit to the newest waiting client.
 #[derive(Debug)]
 pub struct Turn {
     gate: Gate,
@@ -327,16 +351,23 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// Lets a new client also register, if the node is slow: otherwise, so many would have a session that none could register before it
-    /// gives up, and all would return. The turn lasts until the returned value is dropped, but not much longer than the session has taken.
+    /// On a slow node, extends the turn so that it also covers the client's registration.
+    /// Otherwise, so many clients would get a session that none could register before timing out,
+    /// and all would reconnect.
+    ///
+    /// The turn lasts until the returned handle is dropped, but at most a few times as long as it
+    /// took to open the session. If the session was opened quickly, releases the turn and returns
+    /// `None`.
     pub fn until_registered(self) -> Option<AbortOnDropHandle<()>> {
         let took_ms = self.gate.0.clock.now_ms().saturating_sub(self.since_ms);
-        (took_ms >= SLOW_SESSION_MS).then(|| {
-            AbortOnDropHandle::new(spawn(async move {
-                sleep(REGISTRATION_SESSIONS * Duration::from_millis(took_ms)).await;
-                drop(self);
-            }))
-        })
+        if took_ms < SLOW_SESSION_MS {
+            return None;
+        }
+
+        Some(AbortOnDropHandle::new(spawn(async move {
+            sleep(REGISTRATION_SESSIONS * Duration::from_millis(took_ms)).await;
+            drop(self);
+        })))
     }
 }
 
@@ -348,11 +379,15 @@ impl Drop for Turn {
             let mut queue = gate.0.queue.lock();
             queue.served += 1;
             queue.running -= 1;
+
+            // Lower the limit after a slow turn, and raise it after a fast one.
             queue.places = if now_ms.saturating_sub(*since_ms) > TURN_MS_MAX {
                 gate.0.places_min.max(queue.places - 1)
             } else {
                 gate.0.places.min(queue.places + 1)
             };
+
+            // Admit the newest clients first.
             let free = queue.places.saturating_sub(queue.running);
             let next: Vec<_> = std::iter::from_fn(|| queue.waiting.pop_last()).take(free).collect();
             queue.running += next.len();
@@ -360,8 +395,10 @@ impl Drop for Turn {
             gate.make_room(&queue);
             next
         };
+
         for (_, waiter) in next {
-            // If the client has left meanwhile, this drops the turn, and the next client gets it.
+            // If the client has left in the meantime, the turn is dropped here and passes to the
+            // next client.
             drop(waiter.send(gate.give_turn(now_ms)));
         }
     }
@@ -374,7 +411,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_newest_is_next_and_who_has_left_takes_no_turn() {
+    async fn newest_client_goes_first_and_cancelled_client_is_skipped() {
         let gate = Gate::new("a session", Clock::simulated(0), 1);
         let first = gate.turn().await;
         let (older, newer) = (gate.turn(), gate.turn());
@@ -383,11 +420,14 @@ mod tests {
         for waiting in [&mut older, &mut newer, &mut gone] {
             assert!(futures::poll!(waiting.as_mut()).is_pending());
         }
+
         drop(gone);
         assert_eq!(gate.load().waiting, 2);
+
         drop(first);
         let turn = newer.await;
         assert!(futures::poll!(older.as_mut()).is_pending());
+
         drop(turn);
         drop(older.await);
         let Load { waiting, running, served, lost, .. } = gate.load();
@@ -395,12 +435,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_turn_that_nobody_takes_any_more_goes_on_to_the_next() {
+    async fn unclaimed_turn_passes_to_the_next_client() {
         let gate = Gate::new("a session", Clock::simulated(0), 1);
         let first = gate.turn().await;
         let (mut older, mut newer) = (Box::pin(gate.turn()), Box::pin(gate.turn()));
         assert!(futures::poll!(older.as_mut()).is_pending());
         assert!(futures::poll!(newer.as_mut()).is_pending());
+
         drop(first);
         drop(newer);
         drop(older.await);
@@ -426,45 +467,51 @@ mod tests {
         let fast = gate.turn().await;
         tokio::time::advance(Duration::from_millis(SLOW_SESSION_MS - 1)).await;
         assert!(fast.until_registered().is_none());
+
         for registers in [true, false] {
             let slow = gate.turn().await;
             tokio::time::advance(Duration::from_millis(SLOW_SESSION_MS)).await;
             let registration = slow.until_registered();
-            let begun = tokio::time::Instant::now();
+            let start = tokio::time::Instant::now();
             let registration = registration.filter(|_| !registers);
+
             drop(gate.turn().await);
-            let waited_ms = begun.elapsed().as_millis();
+            let waited_ms = start.elapsed().as_millis();
             assert_eq!(waited_ms, if registers { 0 } else { 600 }, "{registration:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_waits_too_long_learns_when_to_return() {
+    async fn timed_out_client_gets_a_retry_delay() {
         let gate = Gate::new("a session", Clock::simulated(0), 1);
         let turn = gate.turn().await;
         assert_eq!(gate.turn_in_time().await.unwrap_err(), RETURN_MS_MIN);
         assert_eq!(gate.load().waiting, 0);
+
         drop(turn);
         assert!(gate.turn_in_time().await.is_ok());
+
         assert_eq!(return_ms(6_000, 5_000), 3_000);
         assert_eq!(return_ms(3_000, 0), RETURN_MS_MAX);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_clients_continue_together_while_places_are_free() {
+    async fn burst_is_batched_while_the_gate_is_underused() {
         let gate = Gate::new("a session", Clock::simulated(0), 2);
         for _ in 0..15 {
             assert!(gate.gather().now_or_never().is_some(), "few clients do not wait");
         }
+
         let mut gathering = Box::pin(gate.gather());
         assert!(futures::poll!(gathering.as_mut()).is_pending());
         gathering.await;
+
         let _turns = (gate.turn().await, gate.turn().await);
         assert!(gate.gather().now_or_never().is_some(), "enough clients are being served");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn time_in_which_somebody_waits_is_counted() {
+    async fn waiting_time_counts_as_busy() {
         let gate = Gate::new("a session", Clock::simulated(0), 1);
         let _busy = gate.turn().await;
         tokio::time::advance(Duration::from_secs(2)).await;

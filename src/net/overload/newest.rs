@@ -1,4 +1,5 @@
-//! Accepts all connections of a port. While the node is behind, it returns the newest one first.
+//! An acceptor that takes every connection from the kernel, and serves them newest first while
+//! there is a backlog.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,24 +13,25 @@ use super::{Acceptor, Gate};
 use crate::clock::Clock;
 use crate::process::Holder;
 
-/// The maximum number of waiting connections. Beyond that, or if too few file descriptors are left, the oldest one is closed.
+/// The maximum number of queued connections. The oldest is closed when the queue is full or file
+/// descriptors run low.
 const WAITING_MAX: usize = 16_384;
 
-/// Accepts the connections of one socket.
+/// Accepts connections from one listener and returns them in LIFO order.
 pub struct NewestFirst {
     clock: Clock,
     acceptor: Acceptor,
-    /// The gate at which clients wait before their first request.
+    /// The gate that clients pass through before their first request.
     gate: Option<Gate>,
-    /// The oldest one is the first.
+    /// The accepted connections, oldest first.
     waiting: VecDeque<(TcpStream, SocketAddr)>,
-    /// The start of the period in which connections have always waited.
+    /// When the current backlog started.
     since_ms: Option<u64>,
 }
 
 impl NewestFirst {
-    /// Returns the acceptor for a socket on which at most `queue_max` connections wait to be accepted. Accepted connections wait until the
-    /// gate has room.
+    /// Creates an acceptor for `listener`, whose accept queue holds up to `queue_max` connections.
+    /// Accepted connections stay queued until `gate` has capacity.
     pub fn new(
         clock: Clock,
         listener: TcpListener,
@@ -41,18 +43,22 @@ impl NewestFirst {
         NewestFirst { clock, acceptor, gate, waiting, since_ms }
     }
 
-    /// Waits for the next connection. Logs errors with the name of the protocol, and continues. Cancel safe.
+    /// Waits for the next connection. Errors are logged with the name of the `protocol` and
+    /// retried. Cancel safe.
     pub async fn next(&mut self, protocol: &str) -> (TcpStream, SocketAddr) {
         loop {
             if self.waiting.is_empty() {
                 let first = self.acceptor.next(protocol).await;
                 self.keep(first);
             }
-            // The tasks of earlier clients are next. So clients come as fast as they are served, and the next one finds a short queue.
+
+            // Let the tasks of earlier clients run first. This paces new clients to the rate at
+            // which they are served, so each one finds a short queue.
             yield_now().await;
             while let Some(accepted) = self.acceptor.next(protocol).now_or_never() {
                 self.keep(accepted);
             }
+
             if let Some(gate) = self.gate.as_ref().filter(|gate| gate.room() == 0) {
                 tokio::select! {
                     accepted = self.acceptor.next(protocol) => self.keep(accepted),
@@ -71,7 +77,8 @@ impl NewestFirst {
         self.waiting.push_back(accepted);
     }
 
-    /// Takes the newest connection. `None` if its client has left.
+    /// Removes the newest connection from the queue. Returns `None` if the queue is empty or that
+    /// client has left.
     fn take(&mut self) -> Option<(TcpStream, SocketAddr)> {
         let newest = self.waiting.pop_back()?;
         let was_behind = self.since_ms.is_some();
@@ -82,7 +89,8 @@ impl NewestFirst {
         Some(newest).filter(|(stream, _)| !was_behind || !has_left(stream))
     }
 
-    /// Returns how long connections have always waited, ms. The sessions of their clients may seem silent for that time.
+    /// Returns how long there has been a continuous backlog of connections, in ms. The sessions of
+    /// those clients may appear unresponsive for that long.
     pub fn behind_ms(&self) -> u64 {
         let since_ms = self.since_ms;
         let waited_ms = since_ms.map_or(0, |since_ms| self.clock.now_ms().saturating_sub(since_ms));
@@ -105,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn while_there_is_no_room_the_newest_client_that_stays_is_next() {
+    async fn backlog_is_served_newest_first_and_skips_closed_connections() {
         let gate = Gate::new("TLS", Clock::system(), 4);
         let (mut acceptor, address) = acceptor(Some(gate.clone())).await;
         let mut turns: Vec<_> = (0..6).map(|_| Box::pin(gate.turn())).collect();
@@ -113,12 +121,14 @@ mod tests {
         for turn in &mut turns {
             running.push(futures::poll!(turn.as_mut()));
         }
+
         let mut clients: Vec<_> = (0..4).map(|_| Client::connect(address).unwrap()).collect();
         let mut next = Box::pin(acceptor.next("test"));
         for _ in 0..9 {
             assert!(futures::poll!(next.as_mut()).is_pending());
         }
         drop(next);
+
         let address_of = |client: &Client| client.local_addr().unwrap();
         drop((turns, running));
         assert_eq!(acceptor.next("test").await.1, address_of(&clients[3]));
@@ -129,9 +139,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_tasks_have_their_turn_before_each_client() {
+    async fn yields_to_other_tasks_before_each_client() {
         let (mut acceptor, address) = acceptor(None).await;
         let _clients = [0; 3].map(|_| Client::connect(address).unwrap());
+
         let turns = Arc::new(AtomicUsize::default());
         let counted = turns.clone();
         let other = tokio::spawn(async move {
@@ -140,6 +151,7 @@ mod tests {
                 yield_now().await;
             }
         });
+
         for _ in 0..3 {
             let before = turns.load(Relaxed);
             acceptor.next("test").await;

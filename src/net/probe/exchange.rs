@@ -1,4 +1,4 @@
-//! HTTP requests over a connection of their own.
+//! HTTP requests over a dedicated, unpooled connection.
 
 use std::io;
 use std::pin::Pin;
@@ -20,15 +20,16 @@ use crate::tls::Duplex;
 /// The body of a request.
 pub type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// Returns a body with these bytes.
+/// Creates a request body that contains `bytes`.
 pub fn whole(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// Boxed, because each crate that calls an async function of this module would otherwise compile hyper again.
+/// The futures are boxed, because otherwise every crate that calls an async function of this module
+/// would compile hyper's code again.
 type HttpFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, hyper::Error>> + Send + 'a>>;
 
-/// A connection for HTTP requests. It ends when this is dropped.
+/// An HTTP client connection. Dropping it closes the connection.
 pub struct HttpConnection {
     sender: RequestSender,
     tasks: ConnectionTasks,
@@ -39,7 +40,8 @@ enum RequestSender {
     Http2(http2::SendRequest<Body>),
 }
 
-/// The tasks of a connection. Those of hyper would otherwise keep it open for as long as a request can continue.
+/// The background tasks of a connection. Owning them allows aborting them. Otherwise, hyper would
+/// keep the connection open for as long as a request is in flight.
 #[derive(Clone, Default)]
 struct ConnectionTasks(Arc<Mutex<JoinSet<()>>>);
 
@@ -50,25 +52,25 @@ impl<F: Future<Output: Send> + Send + 'static> Executor<F> for ConnectionTasks {
 }
 
 impl HttpConnection {
-    /// Begins with HTTP over this stream.
+    /// Performs the HTTP/1 or HTTP/2 handshake over `stream`.
     pub fn open(stream: Box<dyn Duplex>, is_http2: bool) -> HttpFuture<'static, HttpConnection> {
         Box::pin(async move {
             let (io, tasks) = (TokioIo::new(stream), ConnectionTasks::default());
             let sender = if is_http2 {
-                let (sender, moving) = http2::handshake(tasks.clone(), io).await?;
-                tasks.execute(moving);
+                let (sender, driver) = http2::handshake(tasks.clone(), io).await?;
+                tasks.execute(driver);
                 RequestSender::Http2(sender)
             } else {
                 let mut builder = http1::Builder::new();
-                let (sender, moving) = builder.title_case_headers(true).handshake(io).await?;
-                tasks.execute(moving);
+                let (sender, driver) = builder.title_case_headers(true).handshake(io).await?;
+                tasks.execute(driver);
                 RequestSender::Http1(sender)
             };
             Ok(HttpConnection { sender, tasks })
         })
     }
 
-    /// Sends a request, and returns the answer as soon as it begins.
+    /// Sends `request` and returns as soon as the response headers arrive.
     pub fn send(&mut self, request: Request<Body>) -> HttpFuture<'_, Response<Incoming>> {
         match &mut self.sender {
             RequestSender::Http1(sender) => Box::pin(sender.send_request(request)),
@@ -83,13 +85,14 @@ impl Drop for HttpConnection {
     }
 }
 
-/// Returns the beginning of a body: this many bytes or some more, unless it is shorter or breaks off.
-pub(super) async fn beginning(mut body: Incoming, bytes: usize) -> Vec<u8> {
-    let mut read = Vec::new();
-    while read.len() < bytes
+/// Reads at least the first `len` bytes of `body`, or less if the body is shorter or the connection
+/// fails.
+pub(super) async fn beginning(mut body: Incoming, len: usize) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    while prefix.len() < len
         && let Some(Ok(frame)) = body.frame().await
     {
-        read.extend(frame.into_data().unwrap_or_default());
+        prefix.extend(frame.into_data().unwrap_or_default());
     }
-    read
+    prefix
 }

@@ -1,6 +1,8 @@
-//! HTTP requests as Consul's agents send them for a check: programs and their web servers decide by the host and the headers.
+//! HTTP health checks that send the same requests as a Consul agent. This matters because
+//! applications and their web servers route by host and headers.
 //!
-//! Sources: Consul `agent/checks/check.go`, and Go's `net/http`, which adds some headers and follows redirects.
+//! See Consul's `agent/checks/check.go`, and Go's `net/http`, which adds some headers and follows
+//! redirects.
 
 use std::error::Error;
 use std::io::Read;
@@ -22,81 +24,90 @@ use super::{ProbeFailure, ascii, host_of, target_of};
 use crate::tls::Duplex;
 
 const REDIRECTS_MAX: usize = 10;
-/// Bytes that are read of an answer that is not a success.
+/// The maximum number of bytes read from the body of an error response.
 const ANSWER_BYTES_MAX: usize = 4 << 10;
-/// Headers that depend on the connection and on the body, whatever the client says about them.
+/// Headers that are derived from the connection and the body, and not copied from the check
+/// definition.
 const OWN: [HeaderName; 4] = [HOST, CONTENT_LENGTH, TRANSFER_ENCODING, TRAILER];
 
-/// The request of a check.
+/// The request of an HTTP check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpRequest {
-    /// The URL that the client has registered. It has no login. The probe connects to the address of its target, but names this host in the
-    /// request.
+    /// The URL that the client registered, without credentials. The probe connects to the address
+    /// of its target, but sends this URL's host in the request.
     pub url: String,
-    /// The method; empty for GET.
+    /// The HTTP method. Empty means GET.
     pub method: String,
-    /// Further headers.
+    /// Additional request headers.
     pub headers: Vec<(String, String)>,
-    /// The body.
+    /// The request body.
     pub body: String,
-    /// Whether it follows redirects. They must not lead to another host.
+    /// Whether to follow redirects. They must stay on the same host.
     pub follows: bool,
 }
 
-/// One request of a check, and the ones after redirects.
+/// One request of a check: either the initial request or one that follows a redirect.
 struct Call {
     method: Method,
     url: Url,
-    /// The host as the client has written it.
+    /// The value of the `Host` header, as the client wrote it.
     host: String,
     headers: HeaderMap,
     body: Bytes,
 }
 
 impl HttpRequest {
-    /// Sends it over this connection, and follows redirects over others. With TLS, `tls` says how.
+    /// Sends the request over `socket`, using TLS if `tls` is set. Each redirect is followed over a
+    /// new connection.
     pub(super) async fn send(
         &self,
         socket: TcpStream,
         tls: Option<Secure>,
         trust: &Trust,
     ) -> Result<Probed, ProbeFailure> {
-        let failed = |err: &(dyn Error + 'static)| ProbeFailure::of(&self.url, err);
-        let refused = |why: String| ProbeFailure::new(&self.url, &why);
-        let mut at = socket.peer_addr().map_err(|err| failed(&err))?;
-        let mut call = self.call().map_err(refused)?;
+        let from_error = |err: &(dyn Error + 'static)| ProbeFailure::of(&self.url, err);
+        let from_reason = |reason: String| ProbeFailure::new(&self.url, &reason);
+        let mut addr = socket.peer_addr().map_err(|err| from_error(&err))?;
+        let mut call = self.call().map_err(from_reason)?;
         let (mut socket, mut secure) = (socket, tls.clone());
+
         for _ in 0..=REDIRECTS_MAX {
             let stream: Box<dyn Duplex> = match &secure {
                 None => Box::new(socket),
                 Some(secure) => {
-                    let connector = trust.connector(secure).await.map_err(refused)?;
-                    connector.connect(socket, &secure.server).await.map_err(refused)?
+                    let connector = trust.connector(secure).await.map_err(from_reason)?;
+                    connector.connect(socket, &secure.server).await.map_err(from_reason)?
                 }
             };
+
             let connection = HttpConnection::open(stream, false).await;
-            let mut connection = connection.map_err(|err| failed(&err))?;
-            let response = connection.send(call.request()).await.map_err(|err| failed(&err))?;
-            let next = Some(&response).filter(|_| self.follows).and_then(|it| call.redirected(it));
+            let mut connection = connection.map_err(|err| from_error(&err))?;
+            let response = connection.send(call.request()).await.map_err(|err| from_error(&err))?;
+
+            let next = if self.follows { call.redirected(&response) } else { None };
             let Some(next) = next else { return Ok(self.judged(&call.method, response).await) };
-            let next = next.map_err(refused)?;
+            let next = next.map_err(from_reason)?;
+
+            // Reconnect to the same IP address. A redirect can only change the port and scheme.
             let port = next.url.port_or_known_default();
             if port != call.url.port_or_known_default() {
-                at.set_port(port.unwrap_or_default());
+                addr.set_port(port.unwrap_or_default());
             }
             let accepts_any = tls.as_ref().is_some_and(|tls| tls.accepts_any);
-            let server = format!("{}:{}", next.url.host_str().unwrap_or_default(), at.port());
+            let server = format!("{}:{}", next.url.host_str().unwrap_or_default(), addr.port());
             secure = (next.url.scheme() == "https").then_some(Secure { server, accepts_any });
-            socket = TcpStream::connect(at).await.map_err(|err| failed(&err))?;
+            socket = TcpStream::connect(addr).await.map_err(|err| from_error(&err))?;
             call = next;
         }
-        Err(refused(format!("stopped after {REDIRECTS_MAX} redirects")))
+        Err(from_reason(format!("stopped after {REDIRECTS_MAX} redirects")))
     }
 
+    /// Builds the initial request.
     fn call(&self) -> Result<Call, String> {
         let url = Url::parse(&self.url).map_err(|err| err.to_string())?;
         let method = if self.method.is_empty() { "GET" } else { &self.method };
         let method = Method::from_bytes(method.as_bytes()).map_err(|err| err.to_string())?;
+
         let mut host = ascii(host_of(&self.url));
         let mut headers = HeaderMap::new();
         for (name, value) in &self.headers {
@@ -107,6 +118,7 @@ impl HttpRequest {
             }
             headers.append(name, bytes);
         }
+
         let defaults = [(USER_AGENT, "Consul Health Check"), (ACCEPT, "text/plain, text/*, */*")];
         for (name, value) in defaults {
             headers.entry(name).or_insert(HeaderValue::from_static(value));
@@ -114,21 +126,24 @@ impl HttpRequest {
         for name in OWN {
             headers.remove(name);
         }
+
         Ok(Call { method, url, host, headers, body: Bytes::from(self.body.clone()) })
     }
 
-    /// Returns what an answer says about the program, and its text if that is not well.
+    /// Maps `response` to a probe outcome. Unless the check passed, the output includes the
+    /// response body.
     async fn judged(&self, method: &Method, response: Response<Incoming>) -> Probed {
         let status = response.status();
         if status.is_success() {
             return (ProbeOutcome::Answers, String::new());
         }
+
         let output = text(response).await;
-        let found = match status {
+        let outcome = match status {
             StatusCode::TOO_MANY_REQUESTS => ProbeOutcome::Warns,
             _ => ProbeOutcome::Silent,
         };
-        (found, format!("HTTP {method} {}: {status} Output: {output}", self.url))
+        (outcome, format!("HTTP {method} {}: {status} Output: {output}", self.url))
     }
 }
 
@@ -141,7 +156,7 @@ impl Call {
         request
     }
 
-    /// Returns the headers in the order in which Go writes them.
+    /// Returns all request headers, in the order in which Go writes them.
     fn all_headers(&self) -> HeaderMap {
         let mut all = HeaderMap::new();
         let host = HeaderValue::from_str(&self.host);
@@ -151,12 +166,14 @@ impl Call {
         if has_length || !self.body.is_empty() {
             all.insert(CONTENT_LENGTH, HeaderValue::from(self.body.len()));
         }
+
         let mut others: Vec<(&HeaderName, &HeaderValue)> = self.headers.iter().collect();
         others.retain(|(name, _)| **name != USER_AGENT);
         others.sort_by_key(|(name, _)| name.as_str());
         for (name, value) in others {
             all.append(name.clone(), value.clone());
         }
+
         if self.method != Method::HEAD && !self.headers.contains_key(ACCEPT_ENCODING) {
             all.insert(ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
@@ -164,25 +181,29 @@ impl Call {
         all
     }
 
-    /// Returns the request to which an answer redirects, if it does. Error: it leads to another host, which the registry may not call.
+    /// Returns the request that follows `response`, if it is a redirect. Fails if the redirect
+    /// leads to another host, which the registry must not contact.
     fn redirected(&self, response: &Response<Incoming>) -> Option<Result<Call, String>> {
         let keeps_method = match response.status().as_u16() {
             301..=303 => matches!(self.method, Method::GET | Method::HEAD),
             307 | 308 => true,
             _ => return None,
         };
+
         let location = response.headers().get(LOCATION)?.to_str().ok()?;
         let url = match self.url.join(location) {
             Ok(url) if url.host_str() == self.url.host_str() => url,
             Ok(url) => return Some(Err(format!("it redirects to another host: {url}"))),
             Err(err) => return Some(Err(format!("it redirects to {location:?}: {err}"))),
         };
+
         let is_absolute = location.contains("://");
         let host = if is_absolute { host_of(location) } else { &self.host }.to_owned();
         let mut headers = self.headers.clone();
         if let Ok(from) = HeaderValue::from_str(self.url.as_str()) {
             headers.insert(REFERER, from);
         }
+
         let (method, body) = match keeps_method {
             true => (self.method.clone(), self.body.clone()),
             false => (Method::GET, Bytes::new()),
@@ -191,17 +212,20 @@ impl Call {
     }
 }
 
+/// Reads the start of the response body as text, decompressing it if necessary.
 async fn text(response: Response<Incoming>) -> String {
-    let is_packed = response.headers().get(CONTENT_ENCODING).is_some_and(|it| it == "gzip");
-    let mut read = beginning(response.into_body(), ANSWER_BYTES_MAX).await;
-    if is_packed {
-        let mut plain = Vec::new();
-        // What could be decoded of the beginning is enough.
-        let _ = GzDecoder::new(&read[..]).take(ANSWER_BYTES_MAX as u64).read_to_end(&mut plain);
-        read = plain;
+    let is_gzip =
+        response.headers().get(CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip");
+    let mut bytes = beginning(response.into_body(), ANSWER_BYTES_MAX).await;
+    if is_gzip {
+        let mut decoded = Vec::new();
+        // The input may be truncated, so ignore errors and use whatever was decoded.
+        let _ = GzDecoder::new(&bytes[..]).take(ANSWER_BYTES_MAX as u64).read_to_end(&mut decoded);
+        bytes = decoded;
     }
-    read.truncate(ANSWER_BYTES_MAX);
-    String::from_utf8_lossy(&read).into_owned()
+
+    bytes.truncate(ANSWER_BYTES_MAX);
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]
@@ -215,36 +239,39 @@ mod tests {
     use crate::identity::Network;
     use crate::probe::{NetProber, Probe, ProbeTarget, Prober};
 
-    /// Sends a request to a server that gives these answers, one for each connection. Returns the result, and what the server received.
-    async fn send(request: HttpRequest, answers: &[&str]) -> (Probed, Vec<String>) {
+    /// Probes a server that sends `responses`, one per connection. Returns the probe result and the
+    /// requests that the server received.
+    async fn send(request: HttpRequest, responses: &[&str]) -> (Probed, Vec<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
-        let answers: Vec<String> = answers.iter().map(|answer| (*answer).to_owned()).collect();
-        let serving = tokio::spawn(async move {
-            let mut all = Vec::new();
-            for answer in answers {
+        let addr = listener.local_addr().unwrap();
+        let responses: Vec<String> =
+            responses.iter().map(|response| (*response).to_owned()).collect();
+        let server = tokio::spawn(async move {
+            let mut requests = Vec::new();
+            for response in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let is_whole = |text: &str| {
+                let is_complete = |text: &str| {
                     let (head, body) = text.split_once("\r\n\r\n").unwrap_or((text, ""));
                     head != text && (body.len() == 4 || !head.contains("Content-Length: 4"))
                 };
                 let mut received = String::new();
-                while !is_whole(&received) {
-                    let mut piece = [0; 1024];
-                    let count = stream.read(&mut piece).await.unwrap();
-                    received.push_str(std::str::from_utf8(&piece[..count]).unwrap());
+                while !is_complete(&received) {
+                    let mut chunk = [0; 1024];
+                    let count = stream.read(&mut chunk).await.unwrap();
+                    received.push_str(std::str::from_utf8(&chunk[..count]).unwrap());
                 }
-                stream.write_all(answer.as_bytes()).await.unwrap();
-                all.push(received);
+                stream.write_all(response.as_bytes()).await.unwrap();
+                requests.push(received);
             }
-            all
+            requests
         });
+
         let prober =
             NetProber::new(vec![Network::parse("127.0.0.0/8").unwrap()], false, None).unwrap();
-        let probe = Probe::Http { url: format!("http://{at}/") };
+        let probe = Probe::Http { url: format!("http://{addr}/") };
         let within = Duration::from_secs(20);
-        let target = ProbeTarget { at, probe, http: Some(request), tls: None, within };
-        (prober.probe(target).await, serving.await.unwrap())
+        let target = ProbeTarget { at: addr, probe, http: Some(request), tls: None, within };
+        (prober.probe(target).await, server.await.unwrap())
     }
 
     fn get(url: &str) -> HttpRequest {
@@ -255,7 +282,7 @@ mod tests {
     const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n";
 
     #[tokio::test]
-    async fn a_request_is_the_same_as_that_of_an_agent() {
+    async fn request_matches_that_of_a_consul_agent() {
         let (probed, received) = send(get("http://localhost:8080/health?full=1"), &[OK]).await;
         assert_eq!(probed, (ProbeOutcome::Answers, String::new()));
         assert_eq!(
@@ -263,6 +290,7 @@ mod tests {
             "GET /health?full=1 HTTP/1.1\r\nHost: localhost:8080\r\nUser-Agent: Consul Health Check\r\n\
              Accept: text/plain, text/*, */*\r\nAccept-Encoding: gzip\r\nConnection: close\r\n\r\n"
         );
+
         let headers =
             [("X-Token", "a"), ("Host", "shop.example"), ("accept", "*/*"), ("X-Token", "b")];
         let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
@@ -281,9 +309,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_is_understood_as_an_agent_does() {
+    async fn status_is_interpreted_like_a_consul_agent() {
         let url = "http://localhost:8080/health";
-        for (answer, found, output) in [
+        for (response, outcome, output) in [
             ("204 No Content", ProbeOutcome::Answers, ""),
             (
                 "429 Too Many Requests",
@@ -296,37 +324,42 @@ mod tests {
                 "HTTP GET http://localhost:8080/health: 503 Service Unavailable Output: slow",
             ),
         ] {
-            let body = if found == ProbeOutcome::Answers { "" } else { "slow" };
+            let body = if outcome == ProbeOutcome::Answers { "" } else { "slow" };
             let length = body.len();
-            let answer = format!("HTTP/1.1 {answer}\r\nContent-Length: {length}\r\n\r\n{body}");
-            assert_eq!(send(get(url), &[&answer]).await.0, (found, output.to_owned()));
+            let response = format!("HTTP/1.1 {response}\r\nContent-Length: {length}\r\n\r\n{body}");
+            assert_eq!(send(get(url), &[&response]).await.0, (outcome, output.to_owned()));
         }
     }
 
     #[tokio::test]
     async fn a_redirect_is_followed_within_the_host() {
-        let to = |location: &str| {
+        let redirect_to = |location: &str| {
             format!("HTTP/1.1 301 Moved\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n")
         };
-        let (probed, received) = send(get("http://localhost/a?b"), &[&to("/a/"), OK]).await;
+        let (probed, received) =
+            send(get("http://localhost/a?b"), &[&redirect_to("/a/"), OK]).await;
         assert_eq!(probed.0, ProbeOutcome::Answers, "{probed:?}");
         assert!(received[1].starts_with("GET /a/ HTTP/1.1\r\nHost: localhost\r\n"), "{received:?}");
         assert!(received[1].contains("\r\nReferer: http://localhost/a?b\r\n"), "{received:?}");
+
         let port = {
             let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
             free.local_addr().unwrap().port()
         };
         let (probed, _) =
-            send(get("http://localhost/a"), &[&to("http://elsewhere.example/")]).await;
+            send(get("http://localhost/a"), &[&redirect_to("http://elsewhere.example/")]).await;
         assert!(
             probed.0 == ProbeOutcome::Silent && probed.1.contains("another host"),
             "{probed:?}"
         );
+
         let (probed, _) =
-            send(get("http://localhost/a"), &[&to(&format!("http://localhost:{port}/b"))]).await;
+            send(get("http://localhost/a"), &[&redirect_to(&format!("http://localhost:{port}/b"))])
+                .await;
         assert_eq!(probed.0, ProbeOutcome::Silent, "nothing listens there: {probed:?}");
-        let stays = HttpRequest { follows: false, ..get("http://localhost/a") };
-        let (probed, _) = send(stays, &[&to("/b")]).await;
+
+        let no_redirects = HttpRequest { follows: false, ..get("http://localhost/a") };
+        let (probed, _) = send(no_redirects, &[&redirect_to("/b")]).await;
         assert!(probed.1.contains("301"), "{probed:?}");
     }
 }

@@ -1,12 +1,15 @@
-//! Checks over the network whether a program works: by a connection, an HTTP GET, or gRPC's health service.
+//! Network health probes: TCP connect, HTTP GET, and the gRPC health service.
 //!
-//! [`Probe`] is one check. The command line and the SDK run it directly. A node uses a [`Prober`], which tests can replace. Its
-//! probes go to addresses that clients have registered, so [`NetProber`] connects only to networks that the configuration allows,
-//! and resolves no names. Only these probes can use TLS. An [`HttpRequest`] is that of a check of Consul.
+//! A [`Probe`] describes one check. The CLI and the SDK run probes directly, while a node goes
+//! through a [`Prober`], which tests can replace. A node probes addresses that clients have
+//! registered, so [`NetProber`] only connects to the networks that the configuration allows, and
+//! never resolves names. Only a node's probes can use TLS. An [`HttpRequest`] is the request of a
+//! Consul HTTP check.
 //!
-//! [`NodeFinder`] finds out which node answers at an address, before the address is published to clients.
+//! [`NodeFinder`] identifies the node behind an address, before that address is published to
+//! clients.
 //!
-//! This module does not decide when to probe, or what follows from the result.
+//! This module does not decide when to probe or what to do with the result.
 
 mod exchange;
 #[cfg(feature = "server")]
@@ -45,34 +48,34 @@ pub use prober::{NetProber, ProbeOutcome, ProbeTarget, Probed, Prober};
 #[cfg(feature = "server")]
 pub use secure::Secure;
 
-/// How to find out whether something works. Its text form is a URL.
+/// A health check, written as a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Probe {
-    /// `tcp://host:port`: it accepts a connection.
+    /// `tcp://host:port`: passes if the port accepts a connection.
     Tcp {
-        /// Where.
+        /// The `host:port` to connect to.
         addr: String,
     },
-    /// `http://host:port/path`: it answers a GET with 2xx.
+    /// `http://host:port/path`: passes if a GET request returns 2xx.
     Http {
-        /// The URL.
+        /// The URL to request.
         url: String,
     },
-    /// `grpc://host:port/service`: its gRPC health service says `SERVING`; of the whole server when no service is named.
+    /// `grpc://host:port/service`: passes if the gRPC health service reports `SERVING`.
     Grpc {
-        /// Where.
+        /// The `host:port` to connect to.
         addr: String,
-        /// The service, or nothing.
+        /// The service to check. Empty to check the whole server.
         service: String,
     },
 }
 
-/// Why a probe found nothing that works.
+/// The reason why a probe failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeFailure {
-    /// In words, with the probe.
+    /// A human-readable description, which includes the probe.
     pub why: String,
-    /// The operating system's number of the error, where it was one of its.
+    /// The OS error code, if the failure was an OS error.
     pub code: Option<i32>,
 }
 
@@ -89,8 +92,8 @@ impl ProbeFailure {
         ProbeFailure { code, ..ProbeFailure::new(probe, &cause) }
     }
 
-    fn new(probe: &dyn fmt::Display, what: &dyn fmt::Display) -> ProbeFailure {
-        ProbeFailure { why: format!("{}: {what}", without_login(&probe.to_string())), code: None }
+    fn new(probe: &dyn fmt::Display, reason: &dyn fmt::Display) -> ProbeFailure {
+        ProbeFailure { why: format!("{}: {reason}", without_login(&probe.to_string())), code: None }
     }
 }
 
@@ -108,35 +111,38 @@ impl FromStr for Probe {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Probe, String> {
-        let bad = || {
+        let invalid = || {
             let forms = "tcp://host:port, http://host:port/path or grpc://host:port[/service]";
             format!("{text:?} is not a check: expected {forms}")
         };
-        let (scheme, rest) = text.split_once("://").ok_or_else(bad)?;
+
+        let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
         let (addr, path) = rest.split_once('/').unwrap_or((rest, ""));
         let is_http = scheme == "http";
         let (host, port) = split_port(if is_http { host_of(text) } else { addr });
         let port = port.or(is_http.then_some("80")).and_then(|port| port.parse::<u16>().ok());
         if host.is_empty() || port.is_none_or(|port| port == 0) {
-            return Err(bad());
+            return Err(invalid());
         }
+
         let addr = addr.to_owned();
         match scheme {
             "tcp" if path.is_empty() => Ok(Probe::Tcp { addr }),
             "http" => Ok(Probe::Http { url: text.to_owned() }),
             "grpc" => Ok(Probe::Grpc { addr, service: path.to_owned() }),
-            _ => Err(bad()),
+            _ => Err(invalid()),
         }
     }
 }
 
 impl Probe {
-    /// Returns where it connects to; `None` if it names a host instead of an IP address.
+    /// Returns the address that the probe connects to, or `None` if it uses a host name instead of
+    /// an IP address.
     pub fn address(&self) -> Option<SocketAddr> {
         self.server().parse().ok()
     }
 
-    /// Returns the host and the port as they are written. A URL can lack the port.
+    /// Returns the host and port as written. An HTTP URL may omit the port.
     fn server(&self) -> &str {
         match self {
             Probe::Tcp { addr } | Probe::Grpc { addr, .. } => addr,
@@ -144,31 +150,31 @@ impl Probe {
         }
     }
 
-    /// Carries it out once. Error: it does not work, and why. Takes as long as the other side makes it: bound it.
+    /// Runs the probe once. There is no timeout, so the caller must apply one.
     pub async fn run(&self) -> Result<(), ProbeFailure> {
         let server = ascii(self.server());
         let has_port = split_port(&server).1.is_some();
-        let at = if has_port { server.clone() } else { format!("{server}:80") };
-        let socket = TcpStream::connect(at).await.map_err(|err| ProbeFailure::of(self, &err))?;
+        let addr = if has_port { server.clone() } else { format!("{server}:80") };
+        let socket = TcpStream::connect(addr).await.map_err(|err| ProbeFailure::of(self, &err))?;
         self.run_over(Box::new(socket), "http", &server).await
     }
 
-    /// Carries it out over a connection to this server.
+    /// Runs the probe over `stream`, an open connection to `server`.
     async fn run_over(
         &self,
         stream: Box<dyn Duplex>,
         scheme: &str,
         server: &str,
     ) -> Result<(), ProbeFailure> {
-        let failed = |err: &(dyn Error + 'static)| ProbeFailure::of(self, err);
+        let to_failure = |err: &(dyn Error + 'static)| ProbeFailure::of(self, err);
         let (request, body) = match self {
             Probe::Tcp { .. } => return Ok(()),
             Probe::Http { url } => {
-                let login = login_in(url);
-                let url = Url::parse(url).map_err(|err| failed(&err))?;
+                let authorization = login_in(url);
+                let url = Url::parse(url).map_err(|err| to_failure(&err))?;
                 let mut request = Request::get(target_of(&url)).header(HOST, server);
-                if let Some(login) = login {
-                    request = request.header(AUTHORIZATION, login);
+                if let Some(authorization) = authorization {
+                    request = request.header(AUTHORIZATION, authorization);
                 }
                 (request, Vec::new())
             }
@@ -178,20 +184,23 @@ impl Probe {
                 (request.header(TE, "trailers"), health_request(service))
             }
         };
-        let request = request.body(whole(body)).map_err(|err| failed(&err))?;
+        let request = request.body(whole(body)).map_err(|err| to_failure(&err))?;
+
         let is_grpc = matches!(self, Probe::Grpc { .. });
         let connection = HttpConnection::open(stream, is_grpc).await;
-        let mut connection = connection.map_err(|err| failed(&err))?;
-        let response = connection.send(request).await.map_err(|err| failed(&err))?;
+        let mut connection = connection.map_err(|err| to_failure(&err))?;
+        let response = connection.send(request).await.map_err(|err| to_failure(&err))?;
+
         if !is_grpc {
             return match response.status() {
                 status if status.is_success() => Ok(()),
                 status => Err(ProbeFailure::new(self, &status)),
             };
         }
+
         if let Some(code) = response.headers().get("grpc-status").filter(|code| *code != "0") {
-            let what = format!("gRPC status {}", code.to_str().unwrap_or("?"));
-            return Err(ProbeFailure::new(self, &what));
+            let reason = format!("gRPC status {}", code.to_str().unwrap_or("?"));
+            return Err(ProbeFailure::new(self, &reason));
         }
         match is_serving(&beginning(response.into_body(), SERVING_BYTES).await) {
             true => Ok(()),
@@ -200,14 +209,14 @@ impl Probe {
     }
 }
 
-/// Returns the host of a URL with its port, as it is written there.
+/// Returns the host and port of `url`, exactly as written.
 fn host_of(url: &str) -> &str {
     let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     authority.rsplit_once('@').map_or(authority, |(_, host)| host)
 }
 
-/// Separates the port from a host, which can be an IPv6 address in brackets.
+/// Splits `server` into host and port. The host may be an IPv6 address in brackets.
 fn split_port(server: &str) -> (&str, Option<&str>) {
     match server.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
@@ -215,7 +224,8 @@ fn split_port(server: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// Returns a host with its port as DNS and HTTP need it: names such as `bücher.example` are different there.
+/// Converts `server` (`host:port`) to the ASCII form that DNS and HTTP require. This affects
+/// internationalized names such as `bücher.example`.
 fn ascii(server: &str) -> String {
     match Url::parse(&format!("http://{server}")) {
         Ok(url) if !server.is_ascii() => url[Position::BeforeHost..Position::AfterPort].to_owned(),
@@ -223,27 +233,29 @@ fn ascii(server: &str) -> String {
     }
 }
 
-/// Returns a URL without its login, for messages.
+/// Returns `url` with its credentials removed, for use in messages.
 pub(crate) fn without_login(url: &str) -> String {
-    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |index| index + 3));
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    let host = rest[..end].rfind('@').map_or(0, |at| at + 1);
-    format!("{scheme}{}", &rest[host..])
+    let host_start = rest[..end].rfind('@').map_or(0, |index| index + 1);
+    format!("{scheme}{}", &rest[host_start..])
 }
 
-/// Returns the value of `Authorization` for the login in a URL, as in `http://NAME:PASSWORD@host:port`.
+/// Returns the `Authorization` header value for the credentials in a URL such as
+/// `http://NAME:PASSWORD@host:port`.
 pub(crate) fn login_in(url: &str) -> Option<String> {
     let url = Url::parse(url).ok()?;
-    let login = format!("{}:{}", url.username(), url.password().unwrap_or_default());
-    let login: Vec<u8> = percent_decode_str(&login).collect();
-    (login != b":").then(|| format!("Basic {}", BASE64_STANDARD.encode(login)))
+    let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
+    let credentials: Vec<u8> = percent_decode_str(&credentials).collect();
+    (credentials != b":").then(|| format!("Basic {}", BASE64_STANDARD.encode(credentials)))
 }
 
+/// Returns the path and query of `url`.
 fn target_of(url: &Url) -> &str {
     &url[Position::BeforePath..Position::AfterQuery]
 }
 
-/// Returns the innermost cause in words: the outer layers repeat the URL.
+/// Describes the root cause of `err`. The outer errors would only repeat the URL.
 pub(crate) fn describe(err: &(dyn Error + 'static)) -> String {
     innermost(err).to_string()
 }
@@ -256,13 +268,15 @@ fn innermost<'a>(err: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     cause
 }
 
-/// The path of `grpc.health.v1.Health/Check`. Its messages are so small that they are written and read by hand.
+/// The path of `grpc.health.v1.Health/Check`. Its messages are small enough to encode and decode by
+/// hand.
 const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
-/// Returns a frame with a `HealthCheckRequest`: field 1 is the service.
+/// Encodes a gRPC frame that contains a `HealthCheckRequest` for `service`.
 fn health_request(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
+        // Field 1, length-delimited. The length is a varint.
         message.push(0x0A);
         let mut length = service.len();
         while length >= 0x80 {
@@ -272,17 +286,18 @@ fn health_request(service: &str) -> Vec<u8> {
         message.push(length as u8);
         message.extend_from_slice(service.as_bytes());
     }
-    // Not compressed, then the length.
+
+    // The frame header: a flag for "not compressed", then the length.
     let mut frame = vec![0];
     frame.extend_from_slice(&(message.len() as u32).to_be_bytes());
     frame.extend_from_slice(&message);
     frame
 }
 
-/// Bytes of a frame by which a `HealthCheckResponse` is judged.
+/// The number of frame bytes needed to evaluate a `HealthCheckResponse`.
 const SERVING_BYTES: usize = 7;
 
-/// Returns whether a frame holds a `HealthCheckResponse` whose field 1, the status, is 1, `SERVING`.
+/// Returns whether `body` is a `HealthCheckResponse` frame whose status (field 1) is `SERVING` (1).
 fn is_serving(body: &[u8]) -> bool {
     body.len() >= SERVING_BYTES && body[0] == 0 && body[5..].starts_with(&[0x08, 0x01])
 }
@@ -295,13 +310,13 @@ mod tests {
     use super::{Probe, ProbeFailure, ascii, health_request, is_serving, login_in, without_login};
 
     #[test]
-    fn a_url_can_have_a_login() {
-        for (url, login, shown) in [
+    fn url_credentials_are_extracted_and_stripped() {
+        for (url, authorization, shown) in [
             ("http://ann:p%41@a:1", Some("Basic YW5uOnBB"), "http://a:1"),
             ("https://a:1", None, "https://a:1"),
             ("http://a:1/b@c", None, "http://a:1/b@c"),
         ] {
-            assert_eq!(login_in(url).as_deref(), login, "{url}");
+            assert_eq!(login_in(url).as_deref(), authorization, "{url}");
             assert_eq!(without_login(url), shown);
         }
     }
@@ -315,10 +330,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_check_logs_in_as_its_url_says() {
+    async fn http_probe_sends_the_credentials_in_its_url() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
-        let serving = tokio::spawn(async move {
+        let addr = listener.local_addr().unwrap();
+        let server = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = Vec::new();
             while !request.ends_with(b"\r\n\r\n") {
@@ -327,16 +342,18 @@ mod tests {
             stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
             String::from_utf8(request).unwrap()
         });
-        let probe: Probe = format!("http://ann:p%41@{at}/health").parse().unwrap();
+
+        let probe: Probe = format!("http://ann:p%41@{addr}/health").parse().unwrap();
         assert_eq!(probe.run().await, Ok(()));
-        let expected = format!("Host: {at}\r\nAuthorization: Basic YW5uOnBB\r\n");
-        assert!(serving.await.unwrap().contains(&expected));
+        let expected = format!("Host: {addr}\r\nAuthorization: Basic YW5uOnBB\r\n");
+        assert!(server.await.unwrap().contains(&expected));
+
         let failure = ProbeFailure::new(&probe, &"broken");
-        assert_eq!(failure.why, format!("http://{at}/health: broken"));
+        assert_eq!(failure.why, format!("http://{addr}/health: broken"));
     }
 
     #[test]
-    fn a_check_is_a_url_with_a_place_to_ask() {
+    fn probe_url_needs_a_known_scheme_and_an_address() {
         for good in [
             "tcp://a:1",
             "tcp://[::1]:80",
@@ -349,6 +366,7 @@ mod tests {
         ] {
             assert_eq!(good.parse::<Probe>().unwrap().to_string(), good);
         }
+
         for bad in [
             "",
             "a:1",
@@ -365,15 +383,16 @@ mod tests {
     }
 
     #[test]
-    fn the_health_messages_are_those_of_the_protocol() {
+    fn health_messages_match_the_grpc_encoding() {
         assert_eq!(health_request(""), [0, 0, 0, 0, 0]);
         assert_eq!(health_request("ab"), [0, 0, 0, 0, 4, 0x0A, 2, b'a', b'b']);
         assert_eq!(health_request(&"s".repeat(300))[..8], [0, 0, 0, 1, 47, 0x0A, 0xAC, 0x02]);
+
         assert!(is_serving(&[0, 0, 0, 0, 2, 0x08, 0x01]));
-        for not in
+        for body in
             [&[][..], &[0, 0, 0, 0, 0], &[0, 0, 0, 0, 2, 0x08, 0x02], &[1, 0, 0, 0, 2, 0x08, 0x01]]
         {
-            assert!(!is_serving(not));
+            assert!(!is_serving(body));
         }
     }
 }

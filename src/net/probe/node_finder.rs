@@ -13,33 +13,34 @@ use super::describe;
 use super::exchange::{Body, HttpConnection, beginning};
 use crate::tls::{Duplex, TlsFiles, connect_to_anybody};
 
-/// The time limit for the answer of an address.
+/// The timeout for identifying the node at an address.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Bytes that are read of an answer; that of the largest cluster is shorter.
+/// The maximum number of response bytes to read. Even the largest cluster's response is smaller.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// The node that answers at an address.
+/// The identity of the node that responds at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundNode {
-    /// Its id; `None` when it is a node that does not tell.
+    /// The node id, or `None` if the node does not disclose it.
     pub node: Option<u64>,
-    /// Its cluster; `None` when it belongs to none or does not tell.
+    /// The cluster id, or `None` if the node has no cluster or does not disclose it.
     pub cluster: Option<u128>,
 }
 
-/// Finds out which node answers at the addresses that clients are given. An error says in a few words why there is none.
+/// Identifies the node behind an address that is advertised to clients. An error briefly explains
+/// why no node was found.
 pub trait NodeFinder: Send + Sync + 'static {
-    /// Asks at the address of an HTTP interface.
+    /// Identifies the node whose HTTP API listens on `addr`.
     fn http(&self, addr: &str) -> BoxFuture<'static, Result<FoundNode, String>>;
 
-    /// Asks at the address of a ZooKeeper interface.
+    /// Identifies the node whose ZooKeeper listener is at `addr`.
     fn zk(&self, addr: &str) -> BoxFuture<'static, Result<FoundNode, String>>;
 }
 
-/// Asks over the network, with and without TLS.
+/// A `NodeFinder` that connects over the network, trying both plaintext and TLS.
 #[derive(Clone, Debug, Default)]
 pub struct NetNodeFinder {
-    /// With what it identifies itself where that is required.
+    /// The client certificate to present if the port requires one.
     pub identity: TlsFiles,
 }
 
@@ -53,10 +54,11 @@ impl NodeFinder for NetNodeFinder {
     }
 }
 
-/// If neither works, the error is that without TLS.
+/// Tries both plaintext and TLS. If both fail, returns the plaintext error.
 async fn find(is_zk: bool, addr: String, identity: TlsFiles) -> Result<FoundNode, String> {
-    let asking = async {
-        // First as its own node, because a port that requires TLS reports a connection without it as a refused client.
+    let attempts = async {
+        // Start with the mode that this node uses itself, because a TLS-only port reports a
+        // plaintext connection as a rejected client.
         let begins_with_tls = identity.certificate.is_some();
         let mut error = String::new();
         for is_secure in [begins_with_tls, !begins_with_tls] {
@@ -64,13 +66,14 @@ async fn find(is_zk: bool, addr: String, identity: TlsFiles) -> Result<FoundNode
             let found = if is_zk { zk(&addr, tls).await } else { http(&addr, tls).await };
             match found {
                 Ok(found) => return Ok(found),
-                Err(why) if !is_secure => error = why,
+                Err(reason) if !is_secure => error = reason,
                 Err(_) => {}
             }
         }
         Err(error)
     };
-    timeout(PATIENCE, asking).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+
+    timeout(PATIENCE, attempts).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
 }
 
 async fn connect(addr: &str, tls: Option<&TlsFiles>) -> Result<Box<dyn Duplex>, String> {
@@ -86,17 +89,18 @@ async fn http(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, String> {
     let connection = HttpConnection::open(connect(addr, tls).await?, false).await;
     let mut connection = connection.map_err(|err| describe(&err))?;
     let response = connection.send(request).await.map_err(|err| describe(&err))?;
-    // If its cluster requires a login, it tells only its id.
+
+    // If the cluster requires authentication, the node only discloses its id, in a header.
     let id = response.headers().get(NODE).and_then(|id| id.to_str().ok()?.trim().parse().ok());
-    let reticent = id.map(|id| FoundNode { node: Some(id), cluster: None });
-    let resident = resident(&beginning(response.into_body(), ANSWER_BYTES_MAX).await);
-    resident.or(reticent).ok_or_else(|| "another program answers there".to_owned())
+    let from_header = id.map(|id| FoundNode { node: Some(id), cluster: None });
+    let from_body = resident(&beginning(response.into_body(), ANSWER_BYTES_MAX).await);
+    from_body.or(from_header).ok_or_else(|| "another program answers there".to_owned())
 }
 
-/// The header in which each answer of a node has its id.
+/// The header in which a node includes its id in every response.
 const NODE: &str = "roost-node";
 
-/// Reads what `/v1/cluster` says; `None` when that is not what a node says.
+/// Parses the response to `/v1/cluster`. Returns `None` if it did not come from a roost node.
 fn resident(body: &[u8]) -> Option<FoundNode> {
     let cluster: Value = serde_json::from_slice(body).ok()?;
     let id = cluster.get("cluster_id")?.as_str();
@@ -107,35 +111,41 @@ fn resident(body: &[u8]) -> Option<FoundNode> {
 async fn zk(addr: &str, tls: Option<&TlsFiles>) -> Result<FoundNode, String> {
     let version = word(addr, tls, "srvr").await?;
     let settings = word(addr, tls, "conf").await?;
-    let resident = resident_by_words(&version, &settings);
-    resident.ok_or_else(|| "another program answers there, not the ZooKeeper port of a node".into())
+    let found = resident_by_words(&version, &settings);
+    found.ok_or_else(|| "another program answers there, not the ZooKeeper port of a node".into())
 }
 
-async fn word(addr: &str, tls: Option<&TlsFiles>, word: &str) -> Result<String, String> {
+/// Sends a ZooKeeper four-letter command and returns the response.
+async fn word(addr: &str, tls: Option<&TlsFiles>, command: &str) -> Result<String, String> {
     let mut stream = connect(addr, tls).await?;
-    stream.write_all(word.as_bytes()).await.map_err(|err| err.to_string())?;
-    // A server that expects more than a word learns that there is nothing more.
+    stream.write_all(command.as_bytes()).await.map_err(|err| err.to_string())?;
+    // Close the write side, so that a server that expects more input does not keep waiting.
     stream.shutdown().await.map_err(|err| err.to_string())?;
-    let mut answer = Vec::new();
-    // An error after the answer does not matter, and without an answer the text is empty.
-    let _ = stream.take(ANSWER_BYTES_MAX as u64).read_to_end(&mut answer).await;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+
+    let mut response = Vec::new();
+    // Ignore read errors: one after the response is harmless, and one before it leaves the response
+    // empty.
+    let _ = stream.take(ANSWER_BYTES_MAX as u64).read_to_end(&mut response).await;
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// Returns who gives these answers to `srvr` and `conf`. A configuration may switch off either word, and `srvr` does not tell
-/// the version before the node serves.
+/// Identifies a node from its responses to `srvr` (`version`) and `conf` (`settings`). Either
+/// command can be disabled in the configuration, and `srvr` omits the version until the node is
+/// serving.
 fn resident_by_words(version: &str, settings: &str) -> Option<FoundNode> {
-    let is_word = |answer: &str| {
-        answer.contains("not in the whitelist") || answer.contains("requires a login")
+    let is_rejected_command = |response: &str| {
+        response.contains("not in the whitelist") || response.contains("requires a login")
     };
-    let is_other = version.starts_with("Zookeeper version:") && !version.contains("-roost-");
-    if is_other {
+    let is_real_zookeeper =
+        version.starts_with("Zookeeper version:") && !version.contains("-roost-");
+    if is_real_zookeeper {
         return None;
     }
+
     let id = settings.lines().find_map(|line| line.strip_prefix("serverId="));
     match id {
         Some(id) => Some(FoundNode { node: Some(id.parse().ok()?), cluster: None }),
-        None => is_word(settings).then_some(FoundNode { node: None, cluster: None }),
+        None => is_rejected_command(settings).then_some(FoundNode { node: None, cluster: None }),
     }
 }
 
@@ -144,11 +154,12 @@ mod tests {
     use super::{FoundNode, resident, resident_by_words};
 
     #[test]
-    fn only_a_node_says_what_a_node_says() {
+    fn only_a_valid_cluster_response_identifies_a_node() {
         let fresh = resident(br#"{"cluster_id":null,"node":4,"members":[]}"#);
         assert_eq!(fresh, Some(FoundNode { node: Some(4), cluster: None }));
         let member = resident(br#"{"cluster_id":"0000000000000000000000000000001f","node":4}"#);
         assert_eq!(member, Some(FoundNode { node: Some(4), cluster: Some(31) }));
+
         for other in
             ["", "<html>", "{}", r#"{"cluster_id":"x","node":4}"#, r#"{"cluster_id":null}"#]
         {
@@ -157,17 +168,19 @@ mod tests {
     }
 
     #[test]
-    fn a_zookeeper_port_is_known_by_its_words() {
+    fn zookeeper_port_is_identified_by_four_letter_commands() {
         let idle = "This ZooKeeper instance is not currently serving requests\n";
         let off = |word| format!("{word} is not executed because it is not in the whitelist.\n");
         let roost = "Zookeeper version: 3.9.3-roost-0.1.0, built on x\n";
         let node = |node| Some(FoundNode { node, cluster: None });
         let settings = "clientPort=2181\nserverId=4\n";
+
         assert_eq!(resident_by_words(idle, settings), node(Some(4)));
         assert_eq!(resident_by_words(roost, settings), node(Some(4)));
         assert_eq!(resident_by_words(&off("srvr"), &off("conf")), node(None));
         let closed = "conf is not executed because this cluster requires a login.\n";
         assert_eq!(resident_by_words(closed, closed), node(None));
+
         let zookeeper = "Zookeeper version: 3.9.3-c26634f, built on x\n";
         assert_eq!(resident_by_words(zookeeper, settings), None);
         assert_eq!(resident_by_words(zookeeper, &off("conf")), None);

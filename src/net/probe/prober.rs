@@ -15,70 +15,73 @@ use super::{Probe, ProbeFailure};
 use crate::identity::Network;
 use crate::process::Holder;
 
-/// What came of a probe.
+/// The outcome of a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeOutcome {
-    /// It works.
+    /// The target is healthy.
     Answers,
-    /// It works, with a problem.
+    /// The target works, but reports a warning.
     Warns,
-    /// Nothing listens there: its host says so.
+    /// The host refused the connection, so nothing is listening on the port.
     Refuses,
-    /// It does not work: no answer in time, or one that says so.
+    /// The target timed out or reported a failure.
     Silent,
-    /// Nothing was learnt: this node itself was not able to ask.
+    /// Inconclusive, because this node was unable to run the probe.
     Unasked,
 }
 
-/// The result of a probe, and the reason unless it works, for people.
+/// The outcome of a probe, and a human-readable reason if it did not pass.
 pub type Probed = (ProbeOutcome, String);
 
-/// What a node probes.
+/// A probe for a node to run, with its address and options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProbeTarget {
-    /// The address.
+    /// The address to connect to.
     pub at: SocketAddr,
-    /// The probe of this address.
+    /// The probe to run against the address.
     pub probe: Probe,
-    /// What an HTTP probe sends, unless it is a plain GET.
+    /// The request that an HTTP probe sends. `None` for a plain GET.
     pub http: Option<HttpRequest>,
-    /// How it uses TLS, if it does.
+    /// The TLS settings. `None` for plaintext.
     pub tls: Option<Secure>,
-    /// How long it may take.
+    /// The timeout for the whole probe.
     pub within: Duration,
 }
 
-/// Probes on a node's behalf.
+/// Runs probes on behalf of a node.
 pub trait Prober: Send + Sync + 'static {
-    /// Returns whether this node may probe an address.
+    /// Returns whether this node may probe `ip`.
     fn allows(&self, ip: IpAddr) -> bool;
 
-    /// Returns whether this node may open connections to clients at their own addresses.
+    /// Returns whether this node may probe clients at the addresses that they connect from.
     fn asks_clients(&self) -> bool {
         false
     }
 
-    /// Returns whether there may be an address in a network that this node may probe.
+    /// Returns whether the given network may contain an address that this node is allowed to probe.
     fn allows_some(&self, _network: Network) -> bool {
         true
     }
 
-    /// Probes an address, which is allowed.
+    /// Probes `target`. The caller must have checked that its address is allowed.
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed>;
 }
 
-/// Probes addresses in these networks only. Otherwise any client that may register could make a node connect to any address.
+/// A `Prober` that is restricted to the configured networks. Without this restriction, any client
+/// that can register could make a node connect to an arbitrary address.
 #[derive(Clone, Debug)]
 pub struct NetProber {
     networks: Vec<Network>,
-    /// Whether clients may be asked at their own addresses.
+    /// Whether clients may be probed at the addresses that they connect from.
     asks_clients: bool,
     trust: Arc<Trust>,
 }
 
 impl NetProber {
-    /// Returns a prober of these networks and, if `asks_clients`, of clients at their own addresses; `None` if there is nothing to probe.
-    /// With TLS, it trusts the authorities in the file `ca`, too.
+    /// Creates a prober for `networks` and, if `asks_clients` is set, for clients at their own
+    /// addresses. Returns `None` if it would not be allowed to probe anything.
+    ///
+    /// TLS probes trust the CAs in the file `ca` in addition to the system's.
     pub fn new(
         networks: Vec<Network>,
         asks_clients: bool,
@@ -100,27 +103,30 @@ impl Prober for NetProber {
     }
 
     fn allows_some(&self, network: Network) -> bool {
-        self.networks.iter().any(|own| own.overlaps(network))
+        self.networks.iter().any(|allowed| allowed.overlaps(network))
     }
 
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed> {
         let ProbeTarget { at, probe, http, tls, within } = target;
         let trust = self.trust.clone();
         let name = http.as_ref().map_or_else(|| probe.to_string(), |request| request.url.clone());
-        let late = format!("{name}: no answer within {} ms", within.as_millis());
-        let asking = async move {
+        let timeout_message = format!("{name}: no answer within {} ms", within.as_millis());
+
+        let probing = async move {
             let socket = match TcpStream::connect(at).await {
-                // The last descriptors are for the store.
+                // The last file descriptors are reserved for storage.
                 Ok(socket) if !Holder::Peer.may_keep(&socket) => {
                     return (ProbeOutcome::Unasked, String::new());
                 }
                 Ok(socket) => socket,
                 Err(err) => return (found_by(err.raw_os_error()), format!("{name}: {err}")),
             };
+
             if let Some(request) = http {
                 return request.send(socket, tls, &trust).await.unwrap_or_else(failed);
             }
-            let asked = match &tls {
+
+            let result = match &tls {
                 Some(secure) => match trust.connector(secure).await {
                     Ok(connector) => probe.run_on(socket, &connector, &secure.server).await,
                     Err(why) => {
@@ -130,31 +136,35 @@ impl Prober for NetProber {
                 },
                 None => probe.run_over(Box::new(socket), "http", probe.server()).await,
             };
-            match asked {
+            match result {
                 Ok(()) => (ProbeOutcome::Answers, String::new()),
                 Err(failure) => failed(failure),
             }
         };
-        timeout(within, asking).map(|probed| probed.unwrap_or((ProbeOutcome::Silent, late))).boxed()
+
+        timeout(within, probing)
+            .map(|probed| probed.unwrap_or((ProbeOutcome::Silent, timeout_message)))
+            .boxed()
     }
 }
 
-/// Returns the result of a probe that has failed after a connection.
+/// Returns the result of a probe that failed after it had connected.
 fn failed(failure: ProbeFailure) -> Probed {
     tracing::debug!(%failure, "a probe has failed");
-    let found = match found_by(failure.code) {
-        // It listened a moment ago.
+    let outcome = match found_by(failure.code) {
+        // The port accepted a connection a moment ago, so the provider is not dead.
         ProbeOutcome::Refuses => ProbeOutcome::Silent,
-        found => found,
+        outcome => outcome,
     };
-    (found, failure.why)
+    (outcome, failure.why)
 }
 
-/// Returns what the number of an error, if there is one, says about the other side.
+/// Maps an OS error code, if there is one, to what it implies about the target.
 fn found_by(code: Option<i32>) -> ProbeOutcome {
     match code.map(Errno::from_raw) {
         Some(Errno::ECONNREFUSED) => ProbeOutcome::Refuses,
-        // This node has no files, ports or memory left. That says nothing about the other side.
+        // This node is out of descriptors, ports or memory, or its network is down. That says
+        // nothing about the target.
         Some(
             Errno::EMFILE
             | Errno::ENFILE
@@ -177,48 +187,55 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(20);
 
     #[tokio::test]
-    async fn a_port_that_listens_answers_and_one_that_does_not_refuses() {
+    async fn outcome_distinguishes_healthy_failing_and_closed_ports() {
         let prober =
             NetProber::new(vec![Network::parse("127.0.0.0/8").unwrap()], false, None).unwrap();
         assert!(prober.allows("127.0.0.9".parse().unwrap()));
         assert!(!prober.allows("10.0.0.1".parse().unwrap()));
-        let some = |network| prober.allows_some(Network::parse(network).unwrap());
-        assert!(some("0.0.0.0/0") && some("127.0.0.9") && !some("10.0.0.0/8"));
+        let allows_some = |network| prober.allows_some(Network::parse(network).unwrap());
+        assert!(allows_some("0.0.0.0/0") && allows_some("127.0.0.9") && !allows_some("10.0.0.0/8"));
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at = listener.local_addr().unwrap();
         let tcp = Probe::Tcp { addr: at.to_string() };
         let http = Probe::Http { url: format!("http://{at}/health") };
-        let answering = tokio::spawn(async move {
-            let mut answers = ["200 OK", "503 No"].into_iter().peekable();
-            while answers.peek().is_some() {
+        let server = tokio::spawn(async move {
+            let mut statuses = ["200 OK", "503 No"].into_iter().peekable();
+            while statuses.peek().is_some() {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                let mut asked = [0; 1024];
-                // A connection that asks nothing only wants to know whether anybody listens.
-                if stream.read(&mut asked).await.is_ok_and(|count| count > 0) {
-                    let status = answers.next().unwrap();
-                    let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
-                    stream.write_all(answer.as_bytes()).await.unwrap();
+                let mut request = [0; 1024];
+                // A TCP probe connects without sending anything.
+                if stream.read(&mut request).await.is_ok_and(|count| count > 0) {
+                    let status = statuses.next().unwrap();
+                    let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+                    stream.write_all(response.as_bytes()).await.unwrap();
                 }
             }
         });
+
         let target = |probe: &Probe| {
             let probe = probe.clone();
             ProbeTarget { at, probe, http: None, tls: None, within: PATIENCE }
         };
-        let works = (ProbeOutcome::Answers, String::new());
-        assert_eq!(prober.probe(target(&tcp)).await, works);
-        assert_eq!(prober.probe(target(&http)).await, works);
-        let (found, why) = prober.probe(target(&http)).await;
-        assert!(found == ProbeOutcome::Silent && why.contains("503"), "{found:?}: {why}");
-        answering.await.unwrap();
-        let (found, why) = prober.probe(target(&tcp)).await;
-        assert!(found == ProbeOutcome::Refuses && why.contains("refused"), "{found:?}: {why}");
+        let healthy = (ProbeOutcome::Answers, String::new());
+        assert_eq!(prober.probe(target(&tcp)).await, healthy);
+        assert_eq!(prober.probe(target(&http)).await, healthy);
+        let (outcome, reason) = prober.probe(target(&http)).await;
+        assert!(outcome == ProbeOutcome::Silent && reason.contains("503"), "{outcome:?}: {reason}");
+
+        server.await.unwrap();
+        let (outcome, reason) = prober.probe(target(&tcp)).await;
+        assert!(
+            outcome == ProbeOutcome::Refuses && reason.contains("refused"),
+            "{outcome:?}: {reason}"
+        );
+
         assert!(NetProber::new(Vec::new(), false, None).is_none());
     }
 
     #[test]
-    fn a_node_that_is_not_able_to_ask_has_learnt_nothing() {
-        for (code, found) in [
+    fn local_resource_errors_are_inconclusive() {
+        for (code, outcome) in [
             (Errno::EMFILE, ProbeOutcome::Unasked),
             (Errno::ENFILE, ProbeOutcome::Unasked),
             (Errno::ENOBUFS, ProbeOutcome::Unasked),
@@ -227,15 +244,16 @@ mod tests {
             (Errno::EHOSTUNREACH, ProbeOutcome::Silent),
             (Errno::ECONNRESET, ProbeOutcome::Silent),
         ] {
-            assert_eq!(found_by(Some(code as i32)), found, "{code}");
+            assert_eq!(found_by(Some(code as i32)), outcome, "{code}");
         }
         assert_eq!(found_by(None), ProbeOutcome::Silent);
     }
 
     #[tokio::test]
-    async fn what_the_operating_system_says_is_known_through_all_layers() {
-        let at = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-        for probe in [format!("tcp://{at}"), format!("http://{at}/"), format!("grpc://{at}")] {
+    async fn os_error_code_is_preserved_for_every_probe_kind() {
+        let addr = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        for probe in [format!("tcp://{addr}"), format!("http://{addr}/"), format!("grpc://{addr}")]
+        {
             let failure = probe.parse::<Probe>().unwrap().run().await.unwrap_err();
             assert_eq!(failure.code, Some(Errno::ECONNREFUSED as i32), "{probe}: {failure}");
         }

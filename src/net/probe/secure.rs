@@ -9,23 +9,26 @@ use tokio::time::Instant;
 use super::{Probe, ProbeFailure};
 use crate::tls::{Connector, TlsFiles};
 
-/// How long authorities are used before they are read again.
+/// How long the CA certificates are cached before they are reloaded.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
-/// How a probe uses TLS.
+/// The TLS settings of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Secure {
-    /// The name of the server with its port, by which the probe calls it. Its certificate has to contain the name.
+    /// The `name:port` by which the probe addresses the server. The server's certificate must
+    /// contain the name.
     pub server: String,
-    /// Whether the server may have any certificate.
+    /// Whether to skip verification of the server's certificate.
     pub accepts_any: bool,
 }
 
-/// The authorities of the servers that a node probes.
+/// The CAs that a node trusts when probing.
 #[derive(Debug)]
 pub(super) struct Trust {
-    /// A file with more authorities than the system has.
+    /// A file of CA certificates to trust in addition to the system's.
     ca: Option<PathBuf>,
+
+    /// The connector, and when its CAs were loaded.
     known: Mutex<Option<(Connector, Instant)>>,
 }
 
@@ -34,25 +37,30 @@ impl Trust {
         Trust { ca, known: Mutex::default() }
     }
 
-    /// Returns what connects to a server. Error: there are no authorities.
+    /// Returns a TLS connector with the settings in `secure`. Fails if no CAs can be loaded.
     pub(super) async fn connector(&self, secure: &Secure) -> Result<Connector, String> {
         if secure.accepts_any {
             return Connector::to_anybody(&TlsFiles::default());
         }
-        let mut known = self.known.lock().await;
-        if let Some((connector, _)) = known.as_ref().filter(|(_, at)| at.elapsed() < AGE_MAX) {
+
+        let mut cached = self.known.lock().await;
+        if let Some((connector, _)) =
+            cached.as_ref().filter(|(_, loaded_at)| loaded_at.elapsed() < AGE_MAX)
+        {
             return Ok(connector.clone());
         }
+
         let ca = self.ca.clone();
-        let reading = spawn_blocking(move || Connector::to_known(ca.as_deref()));
-        let connector = reading.await.map_err(|err| err.to_string())??;
-        *known = Some((connector.clone(), Instant::now()));
+        let loading = spawn_blocking(move || Connector::to_known(ca.as_deref()));
+        let connector = loading.await.map_err(|err| err.to_string())??;
+        *cached = Some((connector.clone(), Instant::now()));
         Ok(connector)
     }
 }
 
 impl Probe {
-    /// Carries it out once with TLS. It needs only this connection: servers complain about connections that end before the handshake.
+    /// Runs the probe once over TLS. It reuses `socket` instead of opening another connection,
+    /// because servers log errors for connections that close before the handshake.
     pub(super) async fn run_on(
         &self,
         socket: TcpStream,
@@ -61,7 +69,7 @@ impl Probe {
     ) -> Result<(), ProbeFailure> {
         let protocols: &[&str] = if matches!(self, Probe::Grpc { .. }) { &["h2"] } else { &[] };
         let stream = connector.connect_for(protocols, socket, server).await;
-        let stream = stream.map_err(|why| ProbeFailure::new(self, &why))?;
+        let stream = stream.map_err(|reason| ProbeFailure::new(self, &reason))?;
         self.run_over(stream, "https", server).await
     }
 }
@@ -89,38 +97,41 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// Starts a healthy server with the name `web.example`, and writes its authority to this directory.
+    /// Starts a healthy server named `web.example`, and writes its CA certificate to `dir`.
     async fn serve(dir: &Path, is_http2: bool) -> SocketAddr {
         let now_s = Clock::system().wall_ms() / 1_000;
         let root = Authority::create(10, now_s).unwrap();
         let authority = Authority::read(&root.certificate, &root.key).unwrap();
         let names = ["web.example".to_owned()];
         let issued = authority.issue(Subject::Node(&names), 5, now_s).unwrap();
+
         let (certificate, key) = (dir.join("web.crt"), dir.join("web.key"));
         fs::write(dir.join("ca.crt"), &root.certificate).unwrap();
         fs::write(&certificate, &issued.certificate).unwrap();
         fs::write(&key, &issued.key).unwrap();
+
         let files = Files { certificate, key, ..Files::default() };
         let port = Port::new(Some(Tls::start(files).unwrap()), "test", TlsMode::Required);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let answer = service_fn(|_: Request<Incoming>| async {
+        let service = service_fn(|_: Request<Incoming>| async {
             let serving: &[u8] = &[0, 0, 0, 0, 2, 0x08, 0x01];
             Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(serving)))
         });
+
         tokio::spawn(async move {
             while let Ok((socket, peer)) = listener.accept().await {
                 let port = port.clone();
                 tokio::spawn(async move {
                     let Some(stream) = port.open(socket, peer, PATIENCE).await else { return };
                     let io = TokioIo::new(stream);
-                    // The client leaves when it has its answer.
+                    // The client disconnects as soon as it has the response, so ignore errors.
                     let _ = match is_http2 {
                         true => {
                             let server = http2::Builder::new(TokioExecutor::new());
-                            server.serve_connection(io, answer).await
+                            server.serve_connection(io, service).await
                         }
-                        false => http1::Builder::new().serve_connection(io, answer).await,
+                        false => http1::Builder::new().serve_connection(io, service).await,
                     };
                 });
             }
@@ -129,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_needs_a_known_certificate_for_its_name_unless_any_will_do() {
+    async fn certificate_and_name_are_verified_unless_verification_is_skipped() {
         for is_http2 in [false, true] {
             let dir = tempfile::tempdir().unwrap();
             let at = serve(dir.path(), is_http2).await;
@@ -139,21 +150,23 @@ mod tests {
             };
             let prober =
                 |ca| NetProber::new(vec![Network::parse("127.0.0.0/8").unwrap()], false, ca);
-            let friend = prober(Some(dir.path().join("ca.crt"))).unwrap();
-            let stranger = prober(None).unwrap();
-            let ask = async |prober: &NetProber, probe: &Probe, name: &str, accepts_any: bool| {
-                let tls = Some(Secure { server: format!("{name}:{}", at.port()), accepts_any });
-                let target =
-                    ProbeTarget { at, probe: probe.clone(), http: None, tls, within: PATIENCE };
-                prober.probe(target).await.0 == ProbeOutcome::Answers
-            };
-            assert!(ask(&friend, &probe, "web.example", false).await, "{probe}");
+            let trusting = prober(Some(dir.path().join("ca.crt"))).unwrap();
+            let untrusting = prober(None).unwrap();
+            let passes =
+                async |prober: &NetProber, probe: &Probe, name: &str, accepts_any: bool| {
+                    let tls = Some(Secure { server: format!("{name}:{}", at.port()), accepts_any });
+                    let target =
+                        ProbeTarget { at, probe: probe.clone(), http: None, tls, within: PATIENCE };
+                    prober.probe(target).await.0 == ProbeOutcome::Answers
+                };
+
+            assert!(passes(&trusting, &probe, "web.example", false).await, "{probe}");
             let tcp = Probe::Tcp { addr: at.to_string() };
-            assert!(ask(&friend, &tcp, "web.example", false).await);
+            assert!(passes(&trusting, &tcp, "web.example", false).await);
             for probe in [&probe, &tcp] {
-                assert!(!ask(&friend, probe, "other.example", false).await, "{probe}");
-                assert!(!ask(&stranger, probe, "web.example", false).await, "{probe}");
-                assert!(ask(&stranger, probe, "other.example", true).await, "{probe}");
+                assert!(!passes(&trusting, probe, "other.example", false).await, "{probe}");
+                assert!(!passes(&untrusting, probe, "web.example", false).await, "{probe}");
+                assert!(passes(&untrusting, probe, "other.example", true).await, "{probe}");
             }
         }
     }
