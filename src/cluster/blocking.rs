@@ -1,7 +1,9 @@
-//! Work that keeps a thread busy: the disk, or a large state.
+//! Runs blocking work, such as disk I/O or a pass over a large state.
 //!
-//! A node has many threads, and such work gets one of its own. A runtime of a single thread does it in place, so that everything happens
-//! in one order: a simulation repeats itself from its seed. Other tasks run before it is done only if [`simulate`] says how long it takes.
+//! On the multi-threaded runtime, blocking work gets its own thread. On a single-threaded runtime
+//! it runs inline, so that the order of events is deterministic and a simulation can be replayed
+//! from its seed. In that case other tasks only run before the work completes if [`simulate`] has
+//! given it a duration.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -14,39 +16,45 @@ use tokio::task::{JoinError, JoinHandle, block_in_place, spawn_blocking};
 
 use crate::threads::spawn;
 
-/// Returns how long the next work takes.
+/// A generator for the simulated duration of each piece of blocking work.
 pub type Durations = Box<dyn FnMut() -> Duration>;
 
 thread_local! {
     static DURATIONS: RefCell<Option<Durations>> = const { RefCell::new(None) };
 }
 
-/// Lets the work of this thread's runtimes take some of tokio's time from now on, as on other threads.
+/// Makes blocking work on this thread's runtimes take simulated tokio time, as if it ran on another
+/// thread.
 pub fn simulate(durations: Durations) {
     DURATIONS.set(Some(durations));
 }
 
-/// Starts the work now; the future returned only waits for it. The error is a panic of the work, or the runtime's end.
+/// Starts `work` immediately and returns a future that waits for its result.
+///
+/// Fails if `work` panics or the runtime shuts down.
 pub fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> + Send {
     let result = Arc::new(Mutex::new(None));
-    let place = result.clone();
-    let working = start(Box::new(move || {
-        let done = work();
-        *place.lock() = Some(done);
+    let slot = result.clone();
+    let task = start(Box::new(move || {
+        let output = work();
+        *slot.lock() = Some(output);
     }));
+
     async move {
-        working.await?;
+        task.await?;
         Ok(result.lock().take().expect("the work is done"))
     }
 }
 
-/// Has no type parameters, because tokio's code for tasks is compiled again for each type of them.
+/// The non-generic part of `run`. Boxing `work` avoids monomorphizing tokio's task code for every
+/// caller.
 fn start(work: Box<dyn FnOnce() + Send>) -> Either<Ready<Result<(), JoinError>>, JoinHandle<()>> {
     if Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread {
         return Either::Right(spawn_blocking(work));
     }
+
     match DURATIONS.with_borrow_mut(|durations| durations.as_mut().map(|next| next())) {
         Some(duration) => Either::Right(spawn(async move {
             tokio::time::sleep(duration).await;
@@ -59,7 +67,8 @@ fn start(work: Box<dyn FnOnce() + Send>) -> Either<Ready<Result<(), JoinError>>,
     }
 }
 
-/// Does the work in this task, while the other tasks of this thread continue on another one.
+/// Runs `work` on the current task. On the multi-threaded runtime, this thread's other tasks move
+/// to another thread in the meantime.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => work(),
@@ -67,10 +76,11 @@ pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Work on more items would delay the other clients of a thread.
+/// The most items that can be processed inline without delaying other clients on the same thread.
 pub const SMALL_MAX: usize = 500;
 
-/// Does some work on so many items, such as instances.
+/// Runs `work`, which processes `items` items (instances, for example). Large jobs first hand this
+/// thread's other tasks to another thread.
 pub fn work_on<T>(items: usize, work: impl FnOnce() -> T) -> T {
     if items <= SMALL_MAX { work() } else { in_place(work) }
 }

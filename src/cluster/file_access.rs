@@ -1,4 +1,4 @@
-//! Makes files of roost readable only for the user that runs it.
+//! Restricts roost's files to the user that runs it.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -7,73 +7,84 @@ use std::path::Path;
 
 use nix::sys::stat::{Mode, umask};
 
-/// Access of everybody but the owner and the group.
+/// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
 const OWNER: u32 = 0o700;
 
-/// The file in the data directory of a node with a credential for reading everything except secrets.
+/// The file in a node's data directory that holds the credential for reading everything except
+/// secrets.
 pub const CREDENTIAL: &str = "credential";
-/// The file there with a credential for making backups.
+/// The file in the data directory that holds the credential for taking backups.
 pub const BACKUP_CREDENTIAL: &str = "backup-credential";
-/// The file there with a credential for reading metrics.
+/// The file in the data directory that holds the credential for reading metrics.
 pub const METRICS_CREDENTIAL: &str = "metrics-credential";
 
-/// Replaces a file by one with this line, which only its owner can read.
+/// Atomically replaces the file at `path` with one that contains `line` and that only its owner can
+/// read.
 pub fn write(path: &Path, line: &str) -> io::Result<()> {
     let new = path.with_extension("new");
-    // It may be left from a process that was killed, and have other permissions.
+
+    // A killed process may have left this file behind, with different permissions.
     match fs::remove_file(&new) {
         Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
         _ => {}
     }
+
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
     writeln!(file, "{line}")?;
     fs::rename(&new, path)
 }
 
-/// Returns the line in a file.
+/// Reads a single-line file, without its trailing whitespace.
 pub fn read(path: &Path) -> io::Result<String> {
     Ok(fs::read_to_string(path)?.trim_end().to_owned())
 }
 
-/// Makes all files and directories private that this process and its libraries create from now on. Not for commands that
-/// write files for other programs, or start these.
+/// Sets the umask so that every file and directory that this process creates from now on is
+/// private, including those created by libraries.
+///
+/// Do not call this in commands that write files for other programs or that spawn them.
 pub fn create_privately() {
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
 }
 
-/// Makes a file private, or a directory with all that is in it, if others have access to it: earlier versions left them as the
-/// system created them. What only a group may use besides the owner was given to it, and stays as it is.
+/// Recursively makes `path` private wherever it is world-accessible, because earlier versions
+/// created files with the default permissions. A file that only its owner and group can access is
+/// assumed to be shared on purpose, and is left alone.
 ///
-/// Symbolic links below are not followed. A path that does not exist is none to restrict. Error: the first that the system
-/// refused; it did the others.
+/// Symbolic links under `path` are not followed, and a missing `path` is not an error. If some
+/// permissions cannot be changed, the remaining files are still processed and the first error is
+/// returned.
 pub fn restrict(path: &Path) -> io::Result<()> {
     let kind = match fs::metadata(path) {
-        Ok(found) => found.file_type(),
+        Ok(metadata) => metadata.file_type(),
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(err) => return Err(err),
     };
-    let mut outcome = restrict_alone(path);
+
+    let mut result = restrict_alone(path);
     if !kind.is_dir() {
-        return outcome;
+        return result;
     }
+
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if !entry.file_type()?.is_symlink() {
-            outcome = outcome.and(restrict(&entry.path()));
+            result = result.and(restrict(&entry.path()));
         }
     }
-    outcome
+    result
 }
 
-/// Makes a directory private, without what is in it, if it has nothing but entries that are `ours`: it may have been there before,
-/// and be for others too.
+/// Makes `dir` itself private, but not its contents, provided that `ours` accepts every entry. A
+/// directory with foreign entries may predate roost and be shared with other software.
 pub fn restrict_own(dir: &Path, ours: impl Fn(&str) -> bool) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(err) if err.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(err) => return Err(err),
     };
+
     for entry in entries {
         let name = entry?.file_name();
         let name = name.to_string_lossy();
@@ -81,9 +92,11 @@ pub fn restrict_own(dir: &Path, ours: impl Fn(&str) -> bool) -> io::Result<()> {
             return Ok(());
         }
     }
+
     restrict_alone(dir)
 }
 
+/// Removes group and world access from `path` if it is world-accessible. Does not recurse.
 fn restrict_alone(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.permissions().mode();
     if mode & OTHERS == 0 {
@@ -109,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn others_lose_their_access_and_a_group_that_was_given_it_does_not() {
+    fn removes_world_access_but_keeps_deliberate_group_access() {
         let dir = tempfile::tempdir().unwrap();
         let (store, elsewhere) = (dir.path().join("store"), dir.path().join("elsewhere"));
         fs::create_dir_all(store.join("deep")).unwrap();
@@ -120,36 +133,46 @@ mod tests {
         }
         symlink(&elsewhere, store.join("link")).unwrap();
         set(&store, 0o755);
+
         restrict(&store).unwrap();
         assert_eq!(
             [&store, &open, &group, &elsewhere].map(|path| mode(path)),
             [0o700, 0o600, 0o640, 0o644]
         );
+
         restrict(&dir.path().join("nothing")).unwrap();
     }
 
     #[test]
-    fn a_line_is_written_for_its_owner_alone_whatever_was_there() {
+    fn a_written_file_is_private_despite_a_leftover_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let (path, left) = (dir.path().join("line"), dir.path().join("line.new"));
-        for (at, line) in ["one", "two"].into_iter().enumerate() {
+
+        for (round, line) in ["one", "two"].into_iter().enumerate() {
             fs::write(&left, "of a process that was killed").unwrap();
             set(&left, 0o644);
             super::write(&path, line).unwrap();
-            assert_eq!((super::read(&path).unwrap().as_str(), mode(&path)), (line, 0o600), "{at}");
+            assert_eq!(
+                (super::read(&path).unwrap().as_str(), mode(&path)),
+                (line, 0o600),
+                "{round}"
+            );
         }
+
         assert!(!left.exists());
     }
 
     #[test]
-    fn a_directory_that_others_use_too_stays_open() {
+    fn a_shared_directory_keeps_its_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let ours = |name: &str| name == "raft";
         fs::create_dir(dir.path().join("raft")).unwrap();
         fs::create_dir(dir.path().join("theirs")).unwrap();
         set(dir.path(), 0o755);
+
         restrict_own(dir.path(), ours).unwrap();
         assert_eq!(mode(dir.path()), 0o755);
+
         fs::remove_dir(dir.path().join("theirs")).unwrap();
         restrict_own(dir.path(), ours).unwrap();
         assert_eq!(mode(dir.path()), 0o700);

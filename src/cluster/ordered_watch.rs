@@ -1,29 +1,31 @@
-//! A value of which everybody always sees the latest state, and can wait for the next.
+//! A watch channel with a deterministic wake-up order.
 //!
-//! It is like tokio's watch channel, but wakes the waiting tasks in the order in which they began to wait. tokio wakes them in a
-//! random order, so a run of the whole node could not be repeated from its seed. It has no queue: receivers can miss states.
+//! This works like tokio's watch channel, but wakes tasks in the order in which they started
+//! waiting. tokio wakes them in random order, which would make it impossible to replay a whole-node
+//! simulation from its seed. Only the latest value is kept, so receivers can miss intermediate
+//! values.
 
 use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 
-/// The sender is gone: the value will not change any more.
+/// All senders were dropped, so the value will never change again.
 pub use tokio::sync::watch::error::RecvError as Gone;
 
-/// Changes the value. Clones change the same one.
+/// The sending half of the channel. Clones update the same value.
 pub struct Sender<T> {
-    // Dropped before the bell, which tells that it was.
+    // Must be dropped before `notifier`, so that the woken receivers see a closed channel.
     values: watch::Sender<T>,
     bell: Bell,
 }
 
-/// Sees the value. A clone has seen what the original has.
+/// The receiving half of the channel. A clone inherits which value the original has seen.
 pub struct Receiver<T> {
     values: watch::Receiver<T>,
     changed: Arc<Notify>,
 }
 
-/// Rings when it is dropped, too.
+/// Wakes the waiting receivers, including when it is dropped.
 #[derive(Clone)]
 struct Bell(Arc<Notify>);
 
@@ -33,7 +35,7 @@ impl Drop for Bell {
     }
 }
 
-/// Returns both ends of a value, which the receiver has seen.
+/// Creates a channel. The initial `value` counts as already seen.
 pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
     let (values, receiver) = watch::channel(value);
     let changed = Arc::new(Notify::new());
@@ -53,20 +55,21 @@ impl<T> Clone for Receiver<T> {
 }
 
 impl<T> Sender<T> {
-    /// Sets the value; refused, with the value, when there is no receiver.
+    /// Sets the value. Fails, and gives `value` back, if there are no receivers.
     pub fn send(&self, value: T) -> Result<(), T> {
-        self.values.send(value).map_err(|refused| refused.0)?;
+        self.values.send(value).map_err(|err| err.0)?;
         self.bell.0.notify_waiters();
         Ok(())
     }
 
-    /// Sets the value, whether or not there is a receiver.
+    /// Sets the value, even if there are no receivers.
     pub fn set(&self, value: T) {
         self.values.send_replace(value);
         self.bell.0.notify_waiters();
     }
 
-    /// Lets a function change the value; it returns whether it did, which is returned.
+    /// Modifies the value in place, and notifies receivers if `modify` returns `true`. Returns the
+    /// result of `modify`.
     pub fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
         let modified = self.values.send_if_modified(modify);
         if modified {
@@ -75,44 +78,44 @@ impl<T> Sender<T> {
         modified
     }
 
-    /// Returns the value. It cannot change while it is held.
+    /// Borrows the current value. Senders block while the borrow is held.
     pub fn borrow(&self) -> watch::Ref<'_, T> {
         self.values.borrow()
     }
 
-    /// Returns a receiver, which has seen the present value.
+    /// Creates a receiver for which the current value counts as already seen.
     pub fn subscribe(&self) -> Receiver<T> {
         Receiver { values: self.values.subscribe(), changed: self.bell.0.clone() }
     }
 }
 
 impl<T> Receiver<T> {
-    /// Returns the value. It cannot change while it is held.
+    /// Borrows the current value. Senders block while the borrow is held.
     pub fn borrow(&self) -> watch::Ref<'_, T> {
         self.values.borrow()
     }
 
-    /// Returns the value and marks it as seen.
+    /// Borrows the current value and marks it as seen.
     pub fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
         self.values.borrow_and_update()
     }
 
-    /// Waits for a value that was not seen yet and marks it as seen. Cancelling loses nothing.
+    /// Waits for an unseen value and marks it as seen. Cancel safe.
     pub async fn changed(&mut self) -> Result<(), Gone> {
         loop {
-            // Made before the look, so that whatever comes after it is heard.
+            // Register before checking, so that a change right after the check is not missed.
             let changed = self.changed.notified();
             if !matches!(self.values.has_changed(), Ok(false)) {
-                // Does not wait: there is something to see, or there will never be.
+                // Completes immediately: either there is a new value or the channel is closed.
                 return self.values.changed().await;
             }
             changed.await;
         }
     }
 
-    /// Waits until the value is such, and marks it as seen. Cancelling loses nothing.
-    pub async fn wait_for(&mut self, is_such: impl Fn(&T) -> bool) -> Result<(), Gone> {
-        while !is_such(&self.values.borrow_and_update()) {
+    /// Waits until the value satisfies `predicate`, and marks it as seen. Cancel safe.
+    pub async fn wait_for(&mut self, predicate: impl Fn(&T) -> bool) -> Result<(), Gone> {
+        while !predicate(&self.values.borrow_and_update()) {
             self.changed().await?;
         }
         Ok(())
@@ -128,19 +131,20 @@ mod tests {
     use super::channel;
 
     #[tokio::test]
-    async fn those_who_wait_are_woken_in_the_order_in_which_they_came() {
+    async fn waiters_are_woken_in_fifo_order() {
         let (sender, receiver) = channel(0);
         let woken = Arc::new(Mutex::new(Vec::new()));
         let waiting: Vec<_> = (0..50)
-            .map(|at| {
+            .map(|index| {
                 let (mut receiver, woken) = (receiver.clone(), woken.clone());
                 tokio::spawn(async move {
                     receiver.changed().await.unwrap();
-                    woken.lock().push(at);
+                    woken.lock().push(index);
                 })
             })
             .collect();
         tokio::task::yield_now().await;
+
         sender.set(1);
         for task in waiting {
             task.await.unwrap();
@@ -149,15 +153,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_value_is_seen_and_then_that_nobody_sends_any_more() {
+    async fn receivers_see_the_last_value_before_the_channel_closes() {
         let (sender, mut receiver) = channel(0);
         let other = sender.clone();
         let mut waiting = receiver.clone();
         let waiter = tokio::spawn(async move { waiting.wait_for(|value| *value == 9).await });
         tokio::task::yield_now().await;
+
         other.set(1);
         drop(other);
         drop(sender);
+
         assert!(receiver.changed().await.is_ok());
         assert_eq!(*receiver.borrow(), 1);
         assert!(receiver.changed().await.is_err());

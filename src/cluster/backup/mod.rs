@@ -1,15 +1,17 @@
-//! Backup files: the whole replicated state at one zxid.
+//! Backup files, which hold the entire replicated state at one zxid.
 //!
-//! A file begins with `roost-b` and a byte, the number of the format. Parts follow. Each has a byte for its kind, its length as a
-//! little-endian u32, its bytes, and a CRC-32 of the whole file up to there, so that no part can be changed, lost or moved.
+//! A file starts with `roost-b` and a one-byte format version, followed by a sequence of parts.
+//! Each part consists of a kind byte, a little-endian u32 length, the content, and a CRC-32 of the
+//! whole file up to that point. The running checksum detects parts that were modified, dropped or
+//! reordered.
 //!
 //! | kind | content |
 //! |---|---|
 //! | 1 | [`Head`] as JSON; the first part |
-//! | 2 | how many znodes are written up to here, as a little-endian u64, and the next bytes of a [snapshot](crate::tree::SnapshotWriter), compressed with LZ4 |
-//! | 3 | nothing; the last part |
+//! | 2 | the number of znodes written so far, as a little-endian u64, and the next chunk of a [snapshot](crate::tree::SnapshotWriter), compressed with LZ4 |
+//! | 3 | empty; the last part |
 //!
-//! This module turns a tree into these bytes and back. It does no I/O.
+//! This module converts between a tree and these bytes. It does no I/O.
 
 pub mod age;
 mod read;
@@ -23,7 +25,7 @@ use crate::types::Member;
 pub use read::{Part, Reader, Restorer};
 pub use write::Writer;
 
-/// What a file begins with, before the number of the format.
+/// The first bytes of a backup file. The format version follows.
 pub const MAGIC: [u8; 7] = *b"roost-b";
 const FORMAT: u8 = 1;
 
@@ -31,27 +33,27 @@ const HEAD: u8 = 1;
 const DATA: u8 = 2;
 const END: u8 = 3;
 
-/// What a backup says about itself. Later versions may add fields.
+/// The metadata of a backup. Later versions may add fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
-    /// The version of the program that made it.
+    /// The version of roost that wrote the backup.
     pub version: String,
-    /// The id of the cluster, 32 hex digits; `None` if the node was in none.
+    /// The cluster id as 32 hex digits, or `None` if the node was not part of a cluster.
     pub cluster_id: Option<String>,
-    /// The last transaction in it.
+    /// The zxid of the last transaction in the backup.
     pub zxid: u64,
-    /// The time of this transaction by the leader's clock, ms since 1970.
+    /// The time of that transaction on the leader's clock, in milliseconds since the Unix epoch.
     pub last_write_ms: u64,
-    /// The digest of the state, 16 hex digits.
+    /// The digest of the state, as 16 hex digits.
     pub digest: String,
     /// The number of znodes.
     pub znodes: u64,
     /// The number of sessions.
     pub sessions: u64,
-    /// The end of the log, if it was made from the data directory of a stopped node.
+    /// The end of the log, if the backup was taken from the data directory of a stopped node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<LogEnd>,
-    /// Whether secrets were left out.
+    /// Whether secrets were omitted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub plain: bool,
     /// The voters of the cluster.
@@ -62,16 +64,16 @@ pub struct Head {
 /// The last entry in the log of a stopped node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEnd {
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
-    /// Its index.
+    /// The entry's index.
     pub index: u64,
-    /// How many entries at the end are not known to be committed.
+    /// The number of trailing entries that are not known to be committed.
     pub uncommitted: u64,
 }
 
 impl Head {
-    /// Returns what to say about a backup of this state.
+    /// Builds the metadata for a backup of `tree`.
     pub fn of(tree: &Tree, cluster_id: Option<u128>, log: Option<LogEnd>) -> Head {
         Head {
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -3,81 +3,89 @@ use crate::limits::{BACKUP_PART_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::tree::{Loader, Tree};
 use crate::types::ensure;
 
-/// Bytes in front of the content of a part: its kind and its length.
+/// The size of a part's prefix, which holds its kind and length.
 const PREFIX_BYTES: usize = 5;
-/// Bytes behind it: the checksum.
+/// The size of the checksum that follows a part's content.
 const CHECKSUM_BYTES: usize = 4;
 
 /// One part of a backup.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Part {
-    /// What it says about itself.
+    /// The backup's metadata.
     Head(Head),
-    /// The next bytes of the snapshot, and how many znodes they end with.
+    /// The next chunk of the snapshot.
     Data {
-        /// The number of znodes up to here.
+        /// The number of znodes so far, including those in this chunk.
         znodes: u64,
-        /// Part of a snapshot.
+        /// The decompressed snapshot bytes.
         bytes: Vec<u8>,
     },
 }
 
-/// Takes the bytes of a backup and returns its parts, whose checksums it compares.
+/// An incremental parser that splits a backup into parts and verifies their checksums.
 #[derive(Default)]
 pub struct Reader {
     buffer: Vec<u8>,
-    /// Bytes of the file before the buffer.
+    /// The file offset at which `buffer` starts.
     at: u64,
     checksum: crc32fast::Hasher,
-    /// The kind of the last part.
+    /// The kind of the previous part, or 0 before the first.
     last: u8,
 }
 
 impl Reader {
-    /// Takes the next bytes, and returns the parts that they complete. After an error, the reader is of no use.
+    /// Feeds the next `bytes` of the file and returns the parts that they complete. The reader must
+    /// not be used after an error.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Part>, String> {
         self.buffer.extend_from_slice(bytes);
         let mut parts = Vec::new();
-        let mut begin = 0;
+        let mut start = 0;
+
         if self.at == 0 {
             if !self.has_magic()? {
                 return Ok(parts);
             }
-            begin = MAGIC.len() + 1;
+            start = MAGIC.len() + 1;
         }
+
         while self.last != END {
-            let Some(prefix) = self.buffer[begin..].first_chunk::<PREFIX_BYTES>() else { break };
+            let Some(prefix) = self.buffer[start..].first_chunk::<PREFIX_BYTES>() else { break };
             let [kind, length @ ..] = *prefix;
             let length = u32::from_le_bytes(length) as usize;
             if length > BACKUP_PART_BYTES_MAX {
                 return Err(self.damaged());
             }
-            let end = begin + PREFIX_BYTES + length;
+
+            let end = start + PREFIX_BYTES + length;
             let Some(checksum) = self.buffer.get(end..end + CHECKSUM_BYTES) else { break };
-            // The first part includes the beginning of the file.
-            let from = if self.at == 0 { 0 } else { begin };
-            self.checksum.update(&self.buffer[from..end]);
+
+            // The checksum of the first part also covers the magic bytes and the format version.
+            let checksum_start = if self.at == 0 { 0 } else { start };
+            self.checksum.update(&self.buffer[checksum_start..end]);
             if self.checksum.clone().finalize().to_le_bytes() != checksum {
                 return Err(self.damaged());
             }
             self.checksum.update(checksum);
-            let part = self.part(kind, &self.buffer[begin + PREFIX_BYTES..end])?;
+
+            let part = self.part(kind, &self.buffer[start + PREFIX_BYTES..end])?;
             parts.extend(part);
             self.last = kind;
             self.buffer.drain(..end + CHECKSUM_BYTES);
             self.at += (end + CHECKSUM_BYTES) as u64;
-            begin = 0;
+            start = 0;
         }
+
         let has_more = self.last == END && !self.buffer.is_empty();
         ensure!(!has_more, "other data follows the end of the backup at byte {}", self.at);
         Ok(parts)
     }
 
-    /// Checks that the file ended where it should.
+    /// Checks that the file was complete.
     pub fn finish(&self) -> Result<(), String> {
         if self.last == END {
             return Ok(());
         }
+
         match self.at + self.buffer.len() as u64 {
             0 => Err("the file is empty".to_owned()),
             1..=7 => Err(foreign()),
@@ -85,7 +93,7 @@ impl Reader {
         }
     }
 
-    /// Checks what the file begins with. Returns whether there is enough of it.
+    /// Validates the magic bytes and the format version. Returns `false` if more bytes are needed.
     fn has_magic(&self) -> Result<bool, String> {
         let known = self.buffer.len().min(MAGIC.len());
         if self.buffer[..known] != MAGIC[..known] {
@@ -97,6 +105,7 @@ impl Reader {
                 foreign()
             });
         }
+
         match self.buffer.get(MAGIC.len()) {
             None => Ok(false),
             Some(&FORMAT) => Ok(true),
@@ -106,6 +115,8 @@ impl Reader {
         }
     }
 
+    /// Decodes a part and checks that it may follow the previous one. Returns `None` for the end
+    /// marker.
     fn part(&self, kind: u8, content: &[u8]) -> Result<Option<Part>, String> {
         match (self.last, kind) {
             (0, HEAD) => {
@@ -113,12 +124,16 @@ impl Reader {
                 head.map(|head| Some(Part::Head(head))).map_err(|_| self.damaged())
             }
             (HEAD | DATA, DATA) => {
-                let (znodes, packed) = content.split_first_chunk().ok_or_else(|| self.damaged())?;
-                let size = packed.first_chunk().map_or(0, |size| u32::from_le_bytes(*size));
+                let (znodes, compressed) =
+                    content.split_first_chunk().ok_or_else(|| self.damaged())?;
+
+                // Check the declared size before decompression allocates that much memory.
+                let size = compressed.first_chunk().map_or(0, |size| u32::from_le_bytes(*size));
                 if size as usize > SNAPSHOT_CHUNK_BYTES_MAX {
                     return Err(self.damaged());
                 }
-                let bytes = lz4_flex::block::decompress_size_prepended(packed)
+
+                let bytes = lz4_flex::block::decompress_size_prepended(compressed)
                     .map_err(|_| self.damaged())?;
                 Ok(Some(Part::Data { znodes: u64::from_le_bytes(*znodes), bytes }))
             }
@@ -136,7 +151,7 @@ fn foreign() -> String {
     "the file is not a backup of roost".to_owned()
 }
 
-/// Builds the state that a backup contains.
+/// Rebuilds the state from the bytes of a backup.
 #[derive(Default)]
 pub struct Restorer {
     reader: Reader,
@@ -145,7 +160,8 @@ pub struct Restorer {
 }
 
 impl Restorer {
-    /// Takes the next bytes of the file. Error: as [`Reader::push`].
+    /// Feeds the next `bytes` of the file. Fails if [`Reader::push`] does, or if the snapshot is
+    /// invalid.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
         for part in self.reader.push(bytes)? {
             match part {
@@ -156,13 +172,15 @@ impl Restorer {
         Ok(())
     }
 
-    /// Returns the head of the backup and its state. Error: the file is incomplete, or the state is not the saved one.
+    /// Returns the backup's metadata and state. Fails if the file is incomplete or the state does
+    /// not match the recorded digest.
     pub fn finish(self) -> Result<(Head, Tree), String> {
         self.reader.finish()?;
         let head = self.head.ok_or_else(foreign)?;
         let tree = self.loader.finish()?;
-        let is_whole = tree.digest().to_string() == head.digest;
-        ensure!(is_whole, "the backup is damaged: its state is not the one that it names");
+
+        let digest_matches = tree.digest().to_string() == head.digest;
+        ensure!(digest_matches, "the backup is damaged: its state is not the one that it names");
         Ok((head, tree))
     }
 }

@@ -1,17 +1,19 @@
 use super::{DATA, END, FORMAT, HEAD, Head, MAGIC};
 use crate::tree::{SnapshotWriter, Tree};
 
-/// Writes a backup piece by piece.
+/// Produces a backup incrementally.
 pub struct Writer {
-    /// `None` after the last piece.
+    /// `None` once the end marker has been written.
     chunks: Option<SnapshotWriter>,
+
+    /// `None` once the metadata has been written.
     head: Option<Head>,
     /// The checksum of everything written so far.
     checksum: crc32fast::Hasher,
 }
 
 impl Writer {
-    /// Starts a backup of a state. Give it a clone of the tree.
+    /// Starts a backup of `tree`, which is normally a clone of the live tree.
     pub fn new(tree: Tree, head: Head) -> Writer {
         Writer {
             chunks: Some(SnapshotWriter::new(tree)),
@@ -20,32 +22,38 @@ impl Writer {
         }
     }
 
-    /// Returns the next piece of the file, at most about 64 KiB, or `None` after the last. Cost: some hundred znodes.
+    /// Returns the next chunk of the file (at most about 64 KiB), or `None` at the end. Each call
+    /// encodes a few hundred znodes.
     pub fn next_piece(&mut self) -> Option<Vec<u8>> {
         if let Some(head) = self.head.take() {
-            let mut piece = MAGIC.to_vec();
-            piece.push(FORMAT);
+            let mut out = MAGIC.to_vec();
+            out.push(FORMAT);
             let head = serde_json::to_vec(&head).expect("text and numbers are JSON");
-            return Some(self.part(piece, HEAD, &head));
+            return Some(self.part(out, HEAD, &head));
         }
+
         let chunks = self.chunks.as_mut()?;
         let Some(chunk) = chunks.next_chunk() else {
             self.chunks = None;
             return Some(self.part(Vec::new(), END, &[]));
         };
+
         let mut content = chunks.znodes_written.to_le_bytes().to_vec();
         content.extend(lz4_flex::block::compress_prepend_size(&chunk));
         Some(self.part(Vec::with_capacity(content.len() + 9), DATA, &content))
     }
 
-    fn part(&mut self, mut piece: Vec<u8>, kind: u8, content: &[u8]) -> Vec<u8> {
-        piece.push(kind);
-        piece.extend((content.len() as u32).to_le_bytes());
-        piece.extend(content);
-        self.checksum.update(&piece);
+    /// Appends a part to `out`, and returns `out`. The checksum also covers the bytes that `out`
+    /// already holds.
+    fn part(&mut self, mut out: Vec<u8>, kind: u8, content: &[u8]) -> Vec<u8> {
+        out.push(kind);
+        out.extend((content.len() as u32).to_le_bytes());
+        out.extend(content);
+
+        self.checksum.update(&out);
         let checksum = self.checksum.clone().finalize().to_le_bytes();
         self.checksum.update(&checksum);
-        piece.extend(checksum);
-        piece
+        out.extend(checksum);
+        out
     }
 }

@@ -1,4 +1,4 @@
-//! The calling side: a connection to one remote node for calls, and one more for each stream.
+//! The client side: one connection per remote node for calls, plus one for each stream.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,11 +26,14 @@ use super::net::Net;
 use super::outbox::{Outbox, Queue, outbox};
 use super::stream::{self, StreamReceiver, StreamSender};
 
-/// Decides whether the process that answers is the node that the caller means, by the start that it names. The error says why not.
+/// Checks that the remote process is the intended node, given the start (incarnation) that it
+/// reported in the handshake. Fails with the reason if it is not.
 pub type IdentityCheck = Arc<dyn Fn(Option<u64>) -> Result<(), String> + Send + Sync>;
 
-/// A handle for calls to another node. Clones share one connection. The first call opens it, a call after its loss opens it again, and
-/// dropping the last clone closes it.
+/// A handle for making calls to another node.
+///
+/// Clones share one connection. It is opened by the first call, reopened by the next call after it
+/// is lost, and closed when the last clone is dropped.
 #[derive(Clone)]
 pub struct Peer {
     shared: Arc<Shared>,
@@ -39,17 +42,24 @@ pub struct Peer {
 struct Shared {
     dialer: Dialer,
     link: Arc<Mutex<Link>>,
+
+    /// Limits the number of calls in flight.
     slots: Arc<Semaphore>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
+
+    /// Closes the connection for calls when the last handle is dropped. Streams stay open.
     calls: DropGuard,
 }
 
 opaque!(Peer);
 
 impl Peer {
-    /// Returns a handle for node `to` (0: any node) at this address. The first call connects. `check` examines the process that answers, when
-    /// a connection opens and again with each answer. The token closes all connections.
+    /// Creates a handle for node `to` (0 for any node) at `addr`. Does not connect until the first
+    /// call.
+    ///
+    /// `check` verifies the remote process when a connection opens, and again for every response.
+    /// Cancelling `shutdown` closes all connections.
     pub fn new(
         net: Arc<dyn Net>,
         identity: NodeIdentity,
@@ -70,9 +80,12 @@ impl Peer {
         Peer { shared: Arc::new(shared) }
     }
 
-    /// Sends a request and waits for the answer, at most `timeout` in all. The payload has at most `PEER_PAYLOAD_BYTES_MAX` bytes. The answer is
-    /// a slice of a read buffer, so copy it to keep it for long. After a failure to connect, further calls fail with the same error for a
-    /// while. The other node may carry out a call that is dropped or times out.
+    /// Sends a request and waits for the response, for at most `timeout` in total.
+    ///
+    /// `payload` may be at most `PEER_PAYLOAD_BYTES_MAX` bytes. The response is a slice of the read
+    /// buffer, so copy it before storing it for long. After a failed connection attempt, calls fail
+    /// with the same error during a backoff period. The remote node may still execute a call that
+    /// was dropped or timed out.
     pub async fn call(
         &self,
         kind: CallKind,
@@ -83,8 +96,9 @@ impl Peer {
         tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(PeerError::Timeout))
     }
 
-    /// Like [`Peer::call`], but returns as soon as the request is queued, with a future that waits for the answer. The requests are sent in
-    /// this order. Sending and waiting may each take `timeout`.
+    /// Like [`Peer::call`], but returns a future for the response as soon as the request is queued.
+    /// Requests are sent in the order in which they were queued. `timeout` applies separately to
+    /// queuing and to waiting for the response.
     pub async fn begin(
         &self,
         kind: CallKind,
@@ -92,25 +106,26 @@ impl Peer {
         timeout: Duration,
     ) -> Result<impl Future<Output = Result<Bytes, PeerError>> + use<>, PeerError> {
         let sending = tokio::time::timeout(timeout, self.shared.send(kind, payload));
-        let sent = sending.await.unwrap_or(Err(PeerError::Timeout))?;
-        let answer = tokio::time::timeout(timeout, sent.answer());
-        Ok(async { answer.await.unwrap_or(Err(PeerError::Timeout)) })
+        let pending = sending.await.unwrap_or(Err(PeerError::Timeout))?;
+        let response = tokio::time::timeout(timeout, pending.answer());
+        Ok(async { response.await.unwrap_or(Err(PeerError::Timeout)) })
     }
 
-    /// Connects once more, and returns whether no process listens at the address. A process that listens logs this connection, so ask only
-    /// after a call has failed.
+    /// Opens a new connection to check whether nothing is listening at the address. A live node
+    /// logs the connection, so only use this after a call has failed.
     pub async fn is_refused(&self) -> bool {
         let Dialer { net, addr, .. } = &self.shared.dialer;
         let refusals = [io::ErrorKind::ConnectionRefused, io::ErrorKind::ConnectionReset];
         net.reach(addr).await.is_err_and(|error| refusals.contains(&error.kind()))
     }
 
-    /// Connects once more and returns which start of the node answers; `None` for versions before 0.4.0.
+    /// Opens a new connection and returns the start (incarnation) of the node that responds.
+    /// Versions before 0.4.0 report `None`.
     pub async fn answering(&self) -> Result<Option<u64>, PeerError> {
         Ok(self.shared.dialer.dial(None).await?.start)
     }
 
-    /// Opens a stream, which has its own connection. It can outlive this handle.
+    /// Opens a stream on a dedicated connection. The stream can outlive this handle.
     pub async fn open_stream(
         &self,
         kind: CallKind,
@@ -121,7 +136,7 @@ impl Peer {
         Ok(stream::start(opened, tasks, shutdown.clone()))
     }
 
-    /// Closes all connections.
+    /// Closes all connections and waits for their tasks to exit.
     #[cfg(test)]
     pub async fn close(&self) {
         self.shared.shutdown.cancel();
@@ -140,6 +155,8 @@ struct Dialer {
 }
 
 impl Dialer {
+    /// Connects and performs the handshake. `stream` is the kind of stream to open, or `None` for a
+    /// connection that carries calls.
     async fn dial(&self, stream: Option<CallKind>) -> Result<Opened, PeerError> {
         let io = self.net.connect(&self.addr).await?;
         let opened = call_out(io, &self.identity, self.to, stream).await?;
@@ -152,25 +169,30 @@ impl Dialer {
     }
 }
 
-/// The connection for calls, while there is one.
+/// The current connection for calls, and the reconnect backoff.
 #[derive(Default)]
 struct Link {
     connection: Option<Arc<Connection>>,
-    /// Failures to connect in a row.
+    /// The number of consecutive failed connection attempts.
     failures: u32,
-    /// After a failure, the error of further calls, and until when.
+    /// After a failed attempt: when the backoff ends, and the error that calls return until then.
     pause: Option<(Instant, PeerError)>,
 }
 
 impl Link {
+    /// Records that the connection ended, and backs off exponentially if it never opened.
     fn lost(&mut self, error: &PeerError, was_open: bool) {
         self.connection = None;
-        self.failures = if was_open { 0 } else { self.failures + 1 };
-        self.pause = (!was_open).then(|| {
-            let doublings = (self.failures - 1).min(16);
-            let ms = (PEER_BACKOFF_MS_MIN << doublings).min(PEER_BACKOFF_MS_MAX);
-            (Instant::now() + Duration::from_millis(ms), error.clone())
-        });
+        if was_open {
+            self.failures = 0;
+            self.pause = None;
+            return;
+        }
+
+        self.failures += 1;
+        let doublings = (self.failures - 1).min(16);
+        let backoff_ms = (PEER_BACKOFF_MS_MIN << doublings).min(PEER_BACKOFF_MS_MAX);
+        self.pause = Some((Instant::now() + Duration::from_millis(backoff_ms), error.clone()));
     }
 }
 
@@ -179,20 +201,24 @@ impl Shared {
         if payload.len() > PEER_PAYLOAD_BYTES_MAX {
             return Err(PeerError::TooLarge(payload.len()));
         }
+
         let slot = self.slots.clone().acquire_owned().await.expect("nobody closes it");
         let connection = self.connection()?;
-        let waiting = connection.enter(slot)?;
-        let message = Message::Call { kind: kind.number(), id: waiting.id, payload };
+        let pending = connection.enter(slot)?;
+
+        let message = Message::Call { kind: kind.number(), id: pending.id, payload };
         connection.outbox.push(message).await.ok_or_else(|| connection.failure())?;
-        Ok(waiting)
+        Ok(pending)
     }
 
-    /// Returns the connection. A new one accepts calls before it is open.
+    /// Returns the current connection, or starts a new one. Calls can be queued on a connection
+    /// while it is still being established.
     fn connection(&self) -> Result<Arc<Connection>, PeerError> {
         let mut link = self.link.lock();
         if let Some(connection) = &link.connection {
             return Ok(connection.clone());
         }
+
         if self.shutdown.is_cancelled() {
             return Err(PeerError::Stopping);
         }
@@ -201,9 +227,11 @@ impl Shared {
         {
             return Err(error.clone());
         }
+
         let (outbox, queue) = outbox();
         let connection = Arc::new(Connection { outbox, calls: Mutex::default() });
         link.connection = Some(connection.clone());
+
         let stop = self.calls.token().clone();
         let (dialer, link) = (self.dialer.clone(), self.link.clone());
         let task = drive(dialer, link, connection.clone(), queue, stop);
@@ -212,6 +240,8 @@ impl Shared {
     }
 }
 
+/// The connection task: connects, then reads and writes until the connection fails or `stop` is
+/// cancelled.
 async fn drive(
     dialer: Dialer,
     link: Arc<Mutex<Link>>,
@@ -220,19 +250,21 @@ async fn drive(
     stop: CancellationToken,
 ) {
     let mut was_open = false;
-    let life = async {
+    let run = async {
         let Opened { mut reader, mut writer, start } = dialer.dial(None).await?;
         was_open = true;
         let write = async { Ok(writer.drain(&mut queue).await?) };
         tokio::try_join!(connection.read(&mut reader, || dialer.check(start)), write)
     };
-    let error = match stop.run_until_cancelled(life).await {
+
+    let error = match stop.run_until_cancelled(run).await {
         None => PeerError::Stopping,
         Some(Err(error)) => error,
         Some(Ok(_)) => PeerError::closed(),
     };
     tracing::debug!(node = dialer.to, addr = dialer.addr, %error, "the connection to another node ended");
-    // In this order, so that a caller can call again as soon as its call has failed.
+
+    // Clear the link before failing the calls, so that a caller can retry immediately.
     link.lock().lost(&error, was_open);
     connection.fail(error);
 }
@@ -245,13 +277,14 @@ struct Connection {
 #[derive(Default)]
 struct Calls {
     last_id: u64,
-    /// In their order, because a lost connection wakes all of them, and a simulation repeats itself.
+    /// An ordered map, because a lost connection wakes all callers and simulations must be
+    /// deterministic.
     waiting: BTreeMap<u64, oneshot::Sender<Result<Bytes, PeerError>>>,
-    /// Why the connection was lost. Then no call waits.
+    /// Why the connection was lost. Once this is set, `waiting` stays empty.
     failure: Option<PeerError>,
 }
 
-/// A call that waits for its answer, until this is dropped.
+/// A call that is waiting for its response. Dropping it abandons the call.
 struct PendingCall {
     connection: Arc<Connection>,
     id: u64,
@@ -272,11 +305,13 @@ impl Drop for PendingCall {
 }
 
 impl Connection {
+    /// Assigns an id to a new call and registers it. Fails if the connection is already lost.
     fn enter(self: &Arc<Self>, slot: OwnedSemaphorePermit) -> Result<PendingCall, PeerError> {
         let mut calls = self.calls.lock();
         if let Some(failure) = &calls.failure {
             return Err(failure.clone());
         }
+
         calls.last_id += 1;
         let id = calls.last_id;
         let (sender, answer) = oneshot::channel();
@@ -287,7 +322,7 @@ impl Connection {
     fn fail(&self, error: PeerError) {
         let mut calls = self.calls.lock();
         calls.failure = Some(error);
-        // Each waiting call notices that its sender is dropped.
+        // Dropping the senders wakes every pending call.
         calls.waiting.clear();
     }
 
@@ -296,6 +331,7 @@ impl Connection {
         failure.unwrap_or_else(PeerError::closed)
     }
 
+    /// Delivers responses to their callers until the connection fails.
     async fn read<R: AsyncRead + Unpin>(
         &self,
         reader: &mut FrameReader<R>,
@@ -304,15 +340,17 @@ impl Connection {
         loop {
             let message = Message::decode(reader.next().await?);
             check()?;
-            let (id, outcome) = match message {
+
+            let (id, result) = match message {
                 Some(Message::Answer { id, payload }) => (id, Ok(payload)),
                 Some(Message::Failure { id, reason }) => (id, Err(PeerError::Failed(reason))),
                 Some(Message::Ping) => continue,
                 _ => return Err(PeerError::misplaced()),
             };
-            // The caller may have given up.
+
+            // The caller may have timed out or been dropped.
             if let Some(waiting) = self.calls.lock().waiting.remove(&id) {
-                waiting.send(outcome).ok();
+                waiting.send(result).ok();
             }
         }
     }

@@ -1,20 +1,23 @@
-//! The handshake: four frames in which both nodes identify and authenticate themselves, before anything else is sent.
+//! The handshake: four frames in which both nodes identify and authenticate each other before
+//! anything else is sent.
 //!
 //! ```text
 //! hello      caller → acceptor   magic, version, cluster, from, to, purpose, nonce
-//! challenge  caller ← acceptor   nonce, or a refusal (version)
+//! challenge  caller ← acceptor   nonce, or a rejection (wrong version)
 //! proof      caller → acceptor   HMAC(secret, "caller" hello challenge)
 //! welcome    caller ← acceptor   cluster, node, HMAC(secret, "acceptor" hello challenge cluster node);
-//!                                or a refusal
+//!                                or a rejection
 //! ```
 //!
-//! The caller proves itself first, so a stranger never receives anything that is derived from the secret. The acceptor may know two
-//! secrets while they are replaced, and answers with the one that the caller has used. Each proof covers
-//! both nonces and all earlier frames, and names its side, so it cannot be replayed, altered or reflected. In every version, a
-//! hello begins with magic and version, and a refusal is 0 and a text.
+//! The caller authenticates first, so an unauthenticated client never receives anything derived
+//! from the secret. During a secret rotation the acceptor knows two secrets, and responds with the
+//! one that the caller used. Each proof covers both nonces, all earlier frames and the sender's
+//! role, so it cannot be replayed, altered or reflected. In every protocol version, a hello starts
+//! with the magic bytes and the version, and a rejection is a zero byte followed by a message.
 //!
-//! Since version 0.4.0, each nonce also names the *start* of its node, by which others tell two processes with one id apart. Earlier
-//! versions send 32 random bytes, and do not interpret the received ones.
+//! Since version 0.4.0, each nonce also carries the *start* (incarnation) of its node, which lets
+//! peers tell apart two processes with the same node id. Earlier versions send 32 random bytes and
+//! treat the nonces that they receive as opaque.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,19 +39,20 @@ use super::message::{CallKind, PeerError, one_line};
 use super::outbox::FrameWriter;
 use super::secret::Secret;
 
-/// The version of everything that travels between nodes. Nodes of different versions refuse each other.
+/// The version of the peer protocol. Nodes with different versions reject each other.
 pub const PROTOCOL_VERSION: u16 = 1;
 
 pub(super) const MAGIC: [u8; 8] = *b"ROOST\0PR";
 const NONCE_BYTES: usize = 32;
 const PROOF_BYTES: usize = 32;
-/// The beginning of a nonce that names a start. The start follows, and then random bytes.
+/// The prefix of a nonce that carries a start. It is followed by the start and then by random
+/// bytes.
 const NAMES_START: [u8; 8] = *b"ROOST\0ST";
 const ANSWER_REFUSED: u8 = 0;
 const ANSWER_ACCEPTED: u8 = 1;
 const PURPOSE_CALLS: u8 = 0;
 
-/// The identity of this node in handshakes. Clones share the cluster.
+/// The identity that this node presents in handshakes. Clones share the cluster id.
 #[derive(Clone, Debug)]
 pub struct NodeIdentity {
     node: NodeId,
@@ -58,12 +62,12 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// Returns the identity of a node. A node without an id or a cluster has 0.
+    /// Creates an identity. Pass 0 for `node` or `cluster` if the node has no id or no cluster yet.
     pub fn new(node: NodeId, cluster: u128, secret: Secret) -> NodeIdentity {
         NodeIdentity { node, cluster: Arc::new(Mutex::new(cluster)), secret, start: None }
     }
 
-    /// Returns the identity of this start of the node.
+    /// Sets the start (incarnation) that this node reports.
     pub fn with_start(self, start: u64) -> NodeIdentity {
         NodeIdentity { start: Some(start), ..self }
     }
@@ -73,17 +77,17 @@ impl NodeIdentity {
         self.node
     }
 
-    /// Returns the cluster of this node, or 0.
+    /// Returns this node's cluster id, or 0 if it has none.
     pub fn cluster(&self) -> u128 {
         *self.cluster.lock()
     }
 
-    /// Returns the secret of the cluster.
+    /// Returns the cluster secret.
     pub fn secret(&self) -> &Secret {
         &self.secret
     }
 
-    /// Sets the cluster for all later handshakes.
+    /// Sets the cluster id for all future handshakes.
     pub fn set_cluster(&self, cluster: u128) {
         *self.cluster.lock() = cluster;
     }
@@ -98,39 +102,40 @@ impl NodeIdentity {
     }
 }
 
+/// Extracts the start from a nonce. Returns `None` for nodes older than 0.4.0.
 fn start_in(nonce: &[u8]) -> Option<u64> {
     let start = nonce.strip_prefix(&NAMES_START)?.first_chunk()?;
     Some(u64::from_le_bytes(*start))
 }
 
-/// A caller that has proved that it knows the secret.
+/// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Its cluster, or 0.
+    /// The caller's cluster id, or 0 if it has none.
     pub cluster: u128,
-    /// Its node id, or 0.
+    /// The caller's node id, or 0 if it has none.
     pub from: NodeId,
-    /// The start of that node. `None` for versions before 0.4.0.
+    /// The caller's start (incarnation). `None` for versions before 0.4.0.
     pub start: Option<u64>,
-    /// The stream that the connection is for. `None` if it is for calls.
+    /// The kind of stream that the connection carries, or `None` if it carries calls.
     pub stream: Option<CallKind>,
-    /// Its address, for people. Empty until it is admitted.
+    /// The caller's address, for log messages. Empty until the caller is admitted.
     pub remote: String,
 }
 
 impl Hello {
-    /// Returns its address without the port, which differs for each connection.
+    /// Returns the caller's address without the ephemeral port.
     pub fn host(&self) -> String {
         let address = self.remote.parse().map(|remote: SocketAddr| remote.ip().to_string());
         address.unwrap_or_else(|_| self.remote.clone())
     }
 }
 
-/// A connection after its handshake.
+/// A connection that has completed its handshake.
 pub(super) struct Opened {
     pub(super) reader: FrameReader<ReadHalf<Box<dyn Duplex>>>,
     pub(super) writer: FrameWriter<WriteHalf<Box<dyn Duplex>>>,
-    /// The start of the node that has answered. `None` on the acceptor's side.
+    /// The start that the acceptor reported. Always `None` on the acceptor's side.
     pub(super) start: Option<u64>,
 }
 
@@ -150,7 +155,8 @@ struct WelcomeFrame {
     proof: [u8; PROOF_BYTES],
 }
 
-/// Does the caller's part of the handshake, for a stream or for calls. `to` is the node that must answer; 0 for any node.
+/// Performs the caller's side of the handshake. `to` is the expected node id, or 0 for any node.
+/// `stream` is `None` for a connection that carries calls.
 pub(super) async fn call_out(
     io: Box<dyn Duplex>,
     identity: &NodeIdentity,
@@ -164,24 +170,31 @@ pub(super) async fn call_out(
         let hello = HelloFrame { cluster, from, to, purpose, nonce: identity.nonce() };
         let hello = hello_body(PROTOCOL_VERSION, &hello);
         opened.writer.write_body(&hello).await?;
+
+        // Prove that this node knows the secret.
         let challenge = opened.answer().await?;
         let proof =
             identity.secret.own().mac(&[b"caller", &hello, &challenge]).finalize().into_bytes();
         opened.writer.write_body(&proof).await?;
+
+        // Verify the acceptor's proof before trusting its cluster and node ids.
         let welcome = opened.answer().await?;
         let welcome: WelcomeFrame =
             codec::decode(&welcome, PEER_HANDSHAKE_BYTES_MAX).map_err(malformed)?;
-        let said = welcome_said(welcome.cluster, welcome.node);
-        let expected = identity.secret.own().mac(&[b"acceptor", &hello, &challenge, &said]);
+        let welcome_fields = welcome_said(welcome.cluster, welcome.node);
+        let expected =
+            identity.secret.own().mac(&[b"acceptor", &hello, &challenge, &welcome_fields]);
         if expected.verify_slice(&welcome.proof).is_err() {
             return refused("the node that answered does not know the cluster's secret");
         }
+
         if to != 0 && welcome.node != to {
             return refused(format!("node {} answered instead of node {to}", welcome.node));
         }
         if cluster != 0 && welcome.cluster != 0 && welcome.cluster != cluster {
             return refused(format!("node {} belongs to another cluster", welcome.node));
         }
+
         opened.start = start_in(&challenge);
         opened.reader.set_limit(PEER_FRAME_BYTES_MAX);
         Ok(opened)
@@ -189,7 +202,8 @@ pub(super) async fn call_out(
     .await
 }
 
-/// Does the acceptor's part of the handshake, and returns the caller. `admit` decides last.
+/// Performs the acceptor's side of the handshake and returns the authenticated caller. `admit` runs
+/// after all other checks have passed.
 pub(super) async fn take_in(
     io: Box<dyn Duplex>,
     identity: &NodeIdentity,
@@ -215,8 +229,8 @@ pub(super) async fn take_in(
 }
 
 async fn bounded<T>(handshake: impl Future<Output = Result<T, PeerError>>) -> Result<T, PeerError> {
-    let patience = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
-    timeout(patience, handshake)
+    let limit = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
+    timeout(limit, handshake)
         .await
         .unwrap_or_else(|_| Err(PeerError::Unreachable("the handshake took too long".to_owned())))
 }
@@ -233,11 +247,12 @@ pub(super) fn hello_body(version: u16, hello: &HelloFrame) -> Vec<u8> {
     [&MAGIC[..], &version.to_le_bytes(), &codec::encode(hello)].concat()
 }
 
+/// Encodes the fields of the welcome frame that the acceptor's proof covers.
 fn welcome_said(cluster: u128, node: NodeId) -> [u8; 24] {
-    let mut said = [0; 24];
-    said[..16].copy_from_slice(&cluster.to_le_bytes());
-    said[16..].copy_from_slice(&node.to_le_bytes());
-    said
+    let mut fields = [0; 24];
+    fields[..16].copy_from_slice(&cluster.to_le_bytes());
+    fields[16..].copy_from_slice(&node.to_le_bytes());
+    fields
 }
 
 impl Opened {
@@ -247,7 +262,7 @@ impl Opened {
         Opened { reader, writer: FrameWriter::new(writer), start: None }
     }
 
-    /// Reads an answer of the acceptor. Error: a refusal.
+    /// Reads the acceptor's next response. Fails if it is a rejection.
     async fn answer(&mut self) -> Result<Vec<u8>, PeerError> {
         let body = self.reader.next().await?;
         match body.split_first() {
@@ -257,7 +272,8 @@ impl Opened {
         }
     }
 
-    /// Does the acceptor's part without sending a refusal.
+    /// Runs the acceptor's side of the handshake. A rejection is only returned; `accept_handshake`
+    /// sends it.
     async fn examine(
         &mut self,
         identity: &NodeIdentity,
@@ -273,14 +289,17 @@ impl Opened {
                 identity.node
             ));
         }
+
+        // Challenge the caller to prove that it knows the secret.
         let hello: HelloFrame = codec::decode(rest, PEER_HANDSHAKE_BYTES_MAX).map_err(malformed)?;
         let challenge = identity.nonce();
         self.writer.write_body(&[&[ANSWER_ACCEPTED], &challenge[..]].concat()).await?;
         let proof = self.reader.next().await?;
-        let said = [b"caller", &body[..], &challenge];
-        let Some(shared) = identity.secret.proved_by(&said, &proof) else {
+        let transcript = [b"caller", &body[..], &challenge];
+        let Some(key) = identity.secret.proved_by(&transcript, &proof) else {
             return refused("the caller does not know the cluster's secret");
         };
+
         if hello.to != 0 && hello.to != identity.node {
             return refused(format!("this is node {}, not node {}", identity.node, hello.to));
         }
@@ -288,13 +307,15 @@ impl Opened {
         if stream.is_none() && hello.purpose != PURPOSE_CALLS {
             return refused(format!("no stream of kind {} is known here", hello.purpose));
         }
+
         let (cluster, from, start) = (hello.cluster, hello.from, start_in(&hello.nonce));
         let caller = Hello { cluster, from, start, stream, remote: String::new() };
         admit(&caller).map_err(PeerError::Refused)?;
-        // Read after the admission, which may have changed the cluster of this node.
+
+        // Read the cluster id only now, because `admit` may have changed it.
         let (cluster, node) = (identity.cluster(), identity.node);
-        let said = welcome_said(cluster, node);
-        let proof = shared.mac(&[b"acceptor", &body, &challenge, &said]);
+        let welcome_fields = welcome_said(cluster, node);
+        let proof = key.mac(&[b"acceptor", &body, &challenge, &welcome_fields]);
         let welcome = WelcomeFrame { cluster, node, proof: proof.finalize().into_bytes().into() };
         self.writer
             .write_body(&[&[ANSWER_ACCEPTED], &codec::encode(&welcome)[..]].concat())

@@ -1,4 +1,5 @@
-//! Frame bodies to messages: one tag byte, then what the tag says, then the payload to the end of the frame.
+//! Message encoding. A frame body is a tag byte, the fields for that tag, and a payload that
+//! extends to the end of the frame.
 
 use std::fmt;
 
@@ -15,62 +16,63 @@ table! {
         Append = 1,
         /// A request for a vote.
         Vote = 2,
-        /// Asks whether an election could succeed, before a new term begins.
+        /// Asks whether an election could succeed, without starting a new term.
         PreVote = 3,
         /// A snapshot of the state.
         Snapshot = 4,
         /// Asks the receiver to become the leader.
         TransferLeader = 5,
-        /// Transactions for the leader.
+        /// Transactions forwarded to the leader.
         Submit = 6,
-        /// Sessions that were heard from.
+        /// Reports the sessions that have sent heartbeats.
         Touch = 7,
         /// Asks for the log index that a node must have applied before a linearizable read.
         ReadIndex = 8,
-        /// A request to the leader about the members of the cluster.
+        /// A request to the leader about cluster membership.
         Status = 9,
-        /// Invites a node to the cluster.
+        /// Invites a node to join the cluster.
         Join = 10,
         /// Reports sessions whose clients have closed their connections.
         Lost = 11,
         /// Asks how many consumers have been notified of a drain.
         DrainProgress = 12,
-        /// Asks for the clients that follow the children of a znode.
+        /// Asks for the clients that subscribe to the children of a znode.
         Followers = 13,
-        /// Asks which suspect sessions are still silent.
+        /// Asks which suspect sessions are still unresponsive.
         Silent = 14,
-        /// Asks for the version and the clock of a node.
+        /// Asks for a node's version and clock.
         About = 15,
-        /// Asks whether the caller still belongs to the cluster, and what it has acknowledged.
+        /// Asks whether the caller is still a member of the cluster, and what it has acknowledged.
         Standing = 16,
-        /// Asks for facts about a node, to find the problems of the cluster.
+        /// Asks for a node's diagnostics, which are used to detect cluster problems.
         Facts = 17,
-        /// Reports how long a node could not hear its clients.
+        /// Reports for how long a node was unable to receive heartbeats from its clients.
         Deaf = 18,
-        /// Asks for the clients of a node that have not logged in.
+        /// Asks for a node's anonymous clients.
         Strangers = 19,
-        /// Asks for the clients that watch the children or the data of a znode, with their addresses.
+        /// Asks for the clients that watch the children or the data of a znode, with their
+        /// addresses.
         Watchers = 20,
-        /// Reports the addresses of clients whose connections have ended.
+        /// Reports the addresses of clients whose connections have closed.
         Gone = 21,
-        /// Asks for the clients of a node that would lose registrations by a change of permissions.
+        /// Asks which of a node's clients would lose registrations if permissions changed.
         Dependents = 22,
-        /// Asks for what clients have deleted before a transaction.
+        /// Asks what clients deleted before a given transaction.
         Deletions = 23,
-        /// Asks which of some instances the connections of a node have registered.
+        /// Asks which of the given instances were registered over a node's connections.
         Owned = 24,
-        /// Asks the leader how long a session has left.
+        /// Asks the leader for a session's remaining time to live.
         TimeLeft = 25,
-        /// Like `Deletions`, with the sequence counters of the deleted znodes.
+        /// Like `Deletions`, but includes the sequence counters of the deleted znodes.
         DetailedDeletions = 26,
     }
 
-    /// Returns the byte on the wire.
+    /// Returns the byte that identifies this kind on the wire.
     pub fn number(self) -> u8;
 }
 
 impl CallKind {
-    /// Returns the kind with this number. `None` if this version does not know it.
+    /// Returns the kind for a wire byte, or `None` if this version does not know it.
     pub fn from_number(number: u8) -> Option<CallKind> {
         CallKind::ALL.into_iter().find(|kind| kind.number() == number)
     }
@@ -86,13 +88,13 @@ const TAG_END: u8 = 5;
 /// A message on a connection after the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
-    /// The sender is alive and has no other message.
+    /// A keepalive, sent when there is nothing else to send.
     Ping,
-    /// A request. The receiver may not know its kind.
+    /// A request. `kind` is a raw byte because the receiver may not know it.
     Call { kind: u8, id: u64, payload: Bytes },
-    /// The answer to the request with this id.
+    /// The response to request `id`.
     Answer { id: u64, payload: Bytes },
-    /// The request with this id has failed for this reason.
+    /// Request `id` failed.
     Failure { id: u64, reason: String },
     /// The next item of a stream.
     Item(Bytes),
@@ -101,7 +103,8 @@ pub(super) enum Message {
 }
 
 impl Message {
-    /// Appends the message without its payload to the buffer, and returns the payload.
+    /// Appends the tag and fields to `header`, and returns the payload separately so that it need
+    /// not be copied.
     pub(super) fn split(self, header: &mut BytesMut) -> Bytes {
         match self {
             Message::Ping => {
@@ -135,10 +138,12 @@ impl Message {
         }
     }
 
-    /// Decodes the body of a frame. The payload is a slice of the body.
+    /// Decodes a frame body, or returns `None` if it is malformed. The payload is a slice of
+    /// `body`.
     pub(super) fn decode(body: Bytes) -> Option<Message> {
         let (&tag, rest) = body.split_first()?;
-        let id = |at: usize| Some(u64::from_le_bytes(*rest.get(at..)?.first_chunk()?));
+        let id = |offset: usize| Some(u64::from_le_bytes(*rest.get(offset..)?.first_chunk()?));
+
         Some(match tag {
             TAG_PING if rest.is_empty() => Message::Ping,
             TAG_CALL => {
@@ -166,20 +171,21 @@ impl Message {
     }
 }
 
-/// Why a call or a stream has failed.
+/// The error of a failed call or stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerError {
-    /// There is no connection for this reason, or it was lost. The other node may have carried out the request.
+    /// The connection could not be established, or was lost. The remote node may have executed the
+    /// request.
     Unreachable(String),
-    /// One side has refused the handshake for this reason. An operator has to correct something.
+    /// One side rejected the handshake. This needs an operator's attention.
     Refused(String),
-    /// The other node has answered with this error.
+    /// The remote node responded with an error.
     Failed(String),
-    /// There was no answer in time. The other node may have carried out the request.
+    /// No response arrived in time. The remote node may have executed the request.
     Timeout,
-    /// The payload has this many bytes, which is more than `PEER_PAYLOAD_BYTES_MAX`.
+    /// The payload exceeds `PEER_PAYLOAD_BYTES_MAX`. Holds its size in bytes.
     TooLarge(usize),
-    /// This node is stopping.
+    /// This node is shutting down.
     Stopping,
 }
 
@@ -196,9 +202,9 @@ impl PeerError {
 impl fmt::Display for PeerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            PeerError::Unreachable(why) => write!(f, "unreachable: {why}"),
-            PeerError::Refused(why) => write!(f, "refused: {why}"),
-            PeerError::Failed(why) => write!(f, "failed on the remote node: {why}"),
+            PeerError::Unreachable(reason) => write!(f, "unreachable: {reason}"),
+            PeerError::Refused(reason) => write!(f, "refused: {reason}"),
+            PeerError::Failed(reason) => write!(f, "failed on the remote node: {reason}"),
             PeerError::Timeout => f.write_str("no answer in time"),
             PeerError::TooLarge(bytes) => {
                 write!(
@@ -225,7 +231,8 @@ impl From<PeerError> for String {
     }
 }
 
-/// Returns the text as one line of limited length, so that a text from another node cannot forge log lines.
+/// Truncates `text` and replaces its control characters, so that a string from another node cannot
+/// forge log lines.
 pub(super) fn one_line(text: &str) -> String {
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().take(PEER_REASON_CHARS_MAX).map(printable).collect()

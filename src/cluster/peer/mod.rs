@@ -1,4 +1,4 @@
-//! Connections between nodes: frames, authentication, and on top of them calls and streams of bytes.
+//! Connections between nodes: framing and authentication, with calls and byte streams on top.
 //!
 //! ```text
 //! Peer::call ─┐                                   ┌─ Handler::call
@@ -6,24 +6,27 @@
 //! open_stream ┘        (handshake first)          └─ Handler::stream
 //! ```
 //!
-//! [`Net`] is the transport: TCP in production, memory in tests and simulations. After its handshake, a connection has one purpose: many
-//! concurrent calls, or one stream of frames in each direction.
+//! [`Net`] is the transport: TCP in production, in-memory in tests and simulations. After the
+//! handshake, a connection carries either many concurrent calls or a single bidirectional stream of
+//! frames.
 //!
 //! Rules:
 //!
-//! - Invalid input is refused and never causes a panic. Memory is allocated only for bytes that have arrived, and one read
-//!   buffer. Without the secret, a client can make a node keep one handshake frame per connection, for as long as a handshake
-//!   may take.
-//! - Each connection is one task, which owns the socket. When it ends, all its waiting calls fail at once. No call waits for
-//!   longer than its own timeout.
-//! - A node that has nothing to send sends a ping each second. So a connection through a network that drops packets is replaced
-//!   within seconds, while TCP alone would take minutes. Pings do not wait for handlers.
-//! - Every queue is bounded (`limits.rs`). If one is full, the sender waits, also on the other node.
-//! - All time comes from tokio, so tests can pause it.
+//! - Invalid input is rejected and never causes a panic. Apart from one read buffer, memory is only
+//!   allocated for bytes that have arrived. A client without the secret can make a node buffer at
+//!   most one handshake frame per connection, until the handshake times out.
+//! - Each connection is driven by one task, which owns the socket. When the task exits, all pending
+//!   calls on the connection fail immediately. No call waits longer than its own timeout.
+//! - An idle node sends a ping every second, so a connection whose packets are being dropped is
+//!   replaced within seconds. TCP alone would take minutes. Pings never wait for handlers.
+//! - Every queue is bounded (see `limits.rs`). A full queue applies backpressure to the sender,
+//!   even across the network.
+//! - All timers use tokio's clock, so tests can pause time.
 //!
-//! This module does not interpret payloads and does not retry: only the caller knows whether that is safe, since a failed call may
-//! have been carried out. The checksum of a frame detects damage, and the handshake keeps out strangers and misconfigured nodes.
-//! Only TLS protects against attackers who can read or change packets.
+//! This module does not interpret payloads and does not retry. A failed call may still have been
+//! executed, so only the caller knows whether a retry is safe. Frame checksums detect corruption,
+//! and the handshake keeps out unauthenticated clients and misconfigured nodes. Only TLS protects
+//! against attackers who can read or modify packets.
 
 mod client;
 mod frame;

@@ -1,4 +1,4 @@
-//! The interface to the transport: TCP in production, memory in tests and simulations.
+//! The transport abstraction: TCP in production, in-memory in tests and simulations.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,76 +18,85 @@ use crate::limits::{PEER_CONNECT_MS_MAX, PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS
 use crate::process::Holder;
 use crate::tls::{Duplex, Port, Tls, TlsMode};
 
-/// How long a node that did not use TLS is called without it, before it is tried again.
+/// How long to keep using plaintext with a node after a failed TLS handshake, before trying TLS
+/// again.
 const PLAIN_KEPT: Duration = Duration::from_secs(10);
 
-/// A way to reach other nodes.
+/// A transport for connections between nodes.
 pub trait Net: Send + Sync + 'static {
-    /// Connects to a listener's address. Takes at most `PEER_CONNECT_MS_MAX`.
+    /// Connects to `addr`. Takes at most `PEER_CONNECT_MS_MAX`.
     fn connect(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 
-    /// Finds out whether a process listens at an address. Takes at most `PEER_CONNECT_MS_MAX`.
+    /// Checks whether a process is listening at `addr`. Takes at most `PEER_CONNECT_MS_MAX`.
     fn reach(&self, addr: &str) -> BoxFuture<'static, io::Result<()>> {
         self.connect(addr).map(|connected| connected.map(drop)).boxed()
     }
 
-    /// Returns the IP addresses of a host.
+    /// Resolves `host` to its IP addresses.
     fn resolve(&self, host: &str) -> BoxFuture<'static, Vec<IpAddr>> {
         std::future::ready(host.parse().into_iter().collect()).boxed()
     }
 
-    /// Listens on an address until the acceptor is dropped.
+    /// Listens on `addr` until the acceptor is dropped.
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>>;
 }
 
-/// A listener.
+/// A listener for connections from other nodes.
 pub trait Acceptor: Send + 'static {
-    /// Waits for the next connection, and returns it with the address of the caller. Cancel safe.
+    /// Waits for the next connection and returns it with the remote address. Cancel safe.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Duplex>, String)>>;
 
-    /// Returns the address, with the port that the system has chosen for port 0.
+    /// Returns the bound address. If port 0 was requested, this has the port that the OS chose.
     fn addr(&self) -> String;
 }
 
-/// TCP, with or without TLS. Addresses are `host:port`, resolved again for each connection.
+/// The TCP transport, with or without TLS. Addresses are `host:port`, and are resolved again for
+/// every connection.
 ///
-/// While TLS is optional, connections without it are accepted, and nodes that do not use it are called without it: so the nodes of a
-/// running cluster can change one after the other.
+/// When TLS is optional, plaintext connections are accepted, and outgoing connections fall back to
+/// plaintext if the TLS handshake fails. This allows TLS to be enabled with a rolling restart.
 #[derive(Clone, Default)]
 pub struct TcpNet {
     tls: Option<Arc<Tls>>,
     is_required: bool,
-    /// The nodes that did not use TLS the last time, and when that was. There are as many as the cluster has addresses.
+    /// When the TLS handshake last failed, by address. Bounded by the number of addresses in the
+    /// cluster.
     plain: Arc<Mutex<HashMap<String, Instant>>>,
 }
 
 impl TcpNet {
-    /// Returns the net of a node with these certificates, if it has any.
+    /// Creates the transport. `tls` holds the node's certificates, if it has any.
     pub fn new(tls: Option<Arc<Tls>>, mode: TlsMode) -> TcpNet {
         let tls = tls.filter(|_| mode != TlsMode::Off);
         TcpNet { tls, is_required: mode == TlsMode::Required, plain: Arc::default() }
     }
 
+    /// Connects to `addr`, with TLS if possible.
     async fn call(&self, addr: &str) -> io::Result<Box<dyn Duplex>> {
         let socket = dial(addr).await?;
-        let was_plain = self.plain.lock().get(addr).is_some_and(|at| at.elapsed() < PLAIN_KEPT);
+        let was_plain =
+            self.plain.lock().get(addr).is_some_and(|since| since.elapsed() < PLAIN_KEPT);
         let Some(tls) = self.tls.as_ref().filter(|_| self.is_required || !was_plain) else {
             return Ok(Box::new(socket));
         };
-        let patience = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
-        // A node that is silent is not one without TLS.
-        let why = match timeout(patience, tls.call_node(addr, socket)).await? {
+
+        let handshake_timeout = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
+        // A timeout is an error. It does not show that the node lacks TLS, so there is no fallback.
+        let why = match timeout(handshake_timeout, tls.call_node(addr, socket)).await? {
             Ok(stream) => return Ok(Box::new(stream)),
-            Err(why) => why,
+            Err(reason) => reason,
         };
+
         if self.is_required {
-            // Not the kind of the cause: that would say that nobody listens there.
+            // Do not keep the original error kind, which callers would take to mean that nothing is
+            // listening.
             return Err(io::Error::other(format!("TLS with {addr} failed: {why}")));
         }
+
         tracing::warn!(addr, why, "connecting to another node without TLS");
         {
             let mut plain = self.plain.lock();
-            plain.retain(|_, at| at.elapsed() < PLAIN_KEPT);
+            plain.retain(|_, since| since.elapsed() < PLAIN_KEPT);
             plain.insert(addr.to_owned(), Instant::now());
         }
         Ok(Box::new(dial(addr).await?))
@@ -107,11 +116,11 @@ impl Net for TcpNet {
 
     fn resolve(&self, host: &str) -> BoxFuture<'static, Vec<IpAddr>> {
         let host = host.to_owned();
-        let patience = Duration::from_millis(PEER_CONNECT_MS_MAX);
+        let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
         async move {
-            let found = timeout(patience, lookup_host((host, 0))).await;
-            let found = found.ok().and_then(Result::ok).into_iter().flatten();
-            found.map(|address| address.ip().to_canonical()).collect()
+            let addresses = timeout(connect_timeout, lookup_host((host, 0))).await;
+            let addresses = addresses.ok().and_then(Result::ok).into_iter().flatten();
+            addresses.map(|address| address.ip().to_canonical()).collect()
         }
         .boxed()
     }
@@ -123,17 +132,18 @@ impl Net for TcpNet {
         async move {
             let listener = TcpListener::bind(addr).await?;
             let addr = listener.local_addr()?.to_string();
-            let (opening, places) = (JoinSet::new(), FairLimit::new(PEER_CONNECTIONS_MAX));
-            Ok(Box::new(TcpAcceptor { listener, addr, port, opening, places }) as Box<dyn Acceptor>)
+            let (handshakes, limit) = (JoinSet::new(), FairLimit::new(PEER_CONNECTIONS_MAX));
+            Ok(Box::new(TcpAcceptor { listener, addr, port, opening: handshakes, places: limit })
+                as Box<dyn Acceptor>)
         }
         .boxed()
     }
 }
 
 async fn dial(addr: &str) -> io::Result<TcpStream> {
-    let patience = Duration::from_millis(PEER_CONNECT_MS_MAX);
-    let stream = timeout(patience, TcpStream::connect(addr)).await??;
-    // Frames are already written together.
+    let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
+    let stream = timeout(connect_timeout, TcpStream::connect(addr)).await??;
+    // Frames are already batched, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     Ok(stream)
 }
@@ -142,27 +152,30 @@ struct TcpAcceptor {
     listener: TcpListener,
     addr: String,
     port: Port,
-    /// Connections whose handshake is not complete, at most [`PEER_CONNECTIONS_MAX`].
+    /// Connections whose TLS handshake is in progress, at most [`PEER_CONNECTIONS_MAX`].
     opening: JoinSet<Option<(Box<dyn Duplex>, String)>>,
     places: FairLimit,
 }
 
 impl TcpAcceptor {
+    /// Starts the TLS handshake of an accepted socket in the background.
     fn open(&mut self, socket: TcpStream, remote: SocketAddr) -> io::Result<()> {
         if !Holder::Peer.may_keep(&socket) {
-            let why = "too few file descriptors are left: raise the hard limit of open files";
-            return Err(io::Error::other(why));
+            let reason = "too few file descriptors are left: raise the hard limit of open files";
+            return Err(io::Error::other(reason));
         }
+
         socket.set_nodelay(true)?;
         let port = self.port.clone();
-        // A connection without a place is closed.
-        let Some(place) = self.places.take(ClientNetwork::of(remote.ip()), 1) else {
+        // Over the limit: drop the socket, which closes the connection.
+        let Some(permit) = self.places.take(ClientNetwork::of(remote.ip()), 1) else {
             return Ok(());
         };
+
         self.opening.spawn(async move {
-            let _place = place;
-            let patience = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
-            let stream = port.open(socket, remote, patience).await?;
+            let _permit = permit;
+            let handshake_timeout = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
+            let stream = port.open(socket, remote, handshake_timeout).await?;
             Some((Box::new(stream) as Box<dyn Duplex>, remote.to_string()))
         });
         Ok(())
@@ -173,7 +186,7 @@ impl Acceptor for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Duplex>, String)>> {
         async move {
             loop {
-                let has_room = self.opening.len() < PEER_CONNECTIONS_MAX;
+                let has_capacity = self.opening.len() < PEER_CONNECTIONS_MAX;
                 tokio::select! {
                     biased;
                     Some(opened) = self.opening.join_next() => {
@@ -181,7 +194,7 @@ impl Acceptor for TcpAcceptor {
                             return Ok(connection);
                         }
                     }
-                    accepted = self.listener.accept(), if has_room => {
+                    accepted = self.listener.accept(), if has_capacity => {
                         let (socket, remote) = accepted?;
                         self.open(socket, remote)?;
                     }
@@ -207,7 +220,8 @@ mod tests {
     use crate::clock::Clock;
     use crate::tls::{Authority, Files, Subject};
 
-    /// Returns a node's TLS with a certificate for this host, by the authority in this directory.
+    /// Returns a TLS configuration with a certificate for `host`, issued by the CA in `dir`.
+    /// Creates the CA if necessary.
     fn tls(dir: &Path, host: &str) -> Arc<Tls> {
         let now_s = Clock::system().wall_ms() / 1_000;
         let path = |name: &str| dir.join(name);
@@ -216,21 +230,23 @@ mod tests {
             fs::write(path("ca.crt"), root.certificate).unwrap();
             fs::write(path("ca.key"), root.key).unwrap();
         }
+
         let read = |name| fs::read_to_string(path(name)).unwrap();
         let authority = Authority::read(&read("ca.crt"), &read("ca.key")).unwrap();
         let node = authority.issue(Subject::Node(&[host.to_owned()]), 1, now_s).unwrap();
         let (certificate, key) = (path(&format!("{host}.crt")), path(&format!("{host}.key")));
         fs::write(&certificate, node.certificate).unwrap();
         fs::write(&key, node.key).unwrap();
+
         let ca = Some(path("ca.crt"));
         Tls::start(Files { certificate, key, ca, ..Files::default() }).unwrap()
     }
 
-    /// Sends a greeting to a node that listens, and returns why it is not answered.
+    /// Sends a greeting from `caller` to `listener`. Fails with the reason if there is no response.
     async fn greet(caller: &dyn Net, listener: &dyn Net) -> Result<(), String> {
         let mut acceptor = listener.listen("127.0.0.1:0").await.unwrap();
         let addr = acceptor.addr();
-        let answering = tokio::spawn(async move {
+        let server = tokio::spawn(async move {
             while let Ok((mut io, _)) = acceptor.accept().await {
                 let mut text = [0; 5];
                 if io.read_exact(&mut text).await.is_ok() && &text == b"hello" {
@@ -239,45 +255,48 @@ mod tests {
                 }
             }
         });
-        let calling = async {
+
+        let exchange = async {
             let mut io = caller.connect(&addr).await?;
             io.write_all(b"hello").await?;
             io.flush().await?;
             io.read_u8().await
         };
-        let called = calling.await;
-        answering.abort();
-        called.map(drop).map_err(|err| err.to_string())
+
+        let result = exchange.await;
+        server.abort();
+        result.map(drop).map_err(|err| err.to_string())
     }
 
     #[tokio::test]
-    async fn nodes_with_and_without_tls_meet_until_it_is_required() {
+    async fn plaintext_and_tls_nodes_interoperate_unless_tls_is_required() {
         let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let (here, elsewhere) = (tls(ours.path(), "127.0.0.1"), tls(ours.path(), "roost-1"));
-        let stranger = tls(theirs.path(), "127.0.0.1");
+        let untrusted = tls(theirs.path(), "127.0.0.1");
         let optional = |tls: &Arc<Tls>| TcpNet::new(Some(tls.clone()), TlsMode::Optional);
         let required = |tls: &Arc<Tls>| TcpNet::new(Some(tls.clone()), TlsMode::Required);
 
-        for met in [
+        for result in [
             greet(&required(&here), &required(&here)).await,
             greet(&required(&here), &optional(&here)).await,
             greet(&optional(&here), &required(&here)).await,
             greet(&optional(&here), &TcpNet::default()).await,
             greet(&TcpNet::default(), &optional(&here)).await,
             // Nodes that do not trust each other connect without TLS.
-            greet(&optional(&stranger), &optional(&here)).await,
+            greet(&optional(&untrusted), &optional(&here)).await,
         ] {
-            assert_eq!(met, Ok(()));
+            assert_eq!(result, Ok(()));
         }
+
         assert!(greet(&TcpNet::default(), &required(&here)).await.is_err());
         for (listener, reason) in [
             (None, "does not use TLS"),
             (Some(&elsewhere), "not valid for 127.0.0.1, only for roost-1"),
-            (Some(&stranger), "unknown authority"),
+            (Some(&untrusted), "unknown authority"),
         ] {
             let listener = listener.map_or_else(TcpNet::default, required);
-            let why = greet(&required(&here), &listener).await.unwrap_err();
-            assert!(why.contains(reason), "{why}");
+            let message = greet(&required(&here), &listener).await.unwrap_err();
+            assert!(message.contains(reason), "{message}");
         }
     }
 }

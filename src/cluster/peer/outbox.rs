@@ -1,4 +1,5 @@
-//! The bounded queue in front of a connection, and the only place that writes to the connection.
+//! The bounded send queue of a connection, and the writer that drains it. Nothing else writes to
+//! the connection.
 
 use std::io;
 use std::sync::Arc;
@@ -14,45 +15,52 @@ use crate::limits::{PEER_PING_MS, PEER_QUEUE_BYTES_MAX};
 use super::frame::{FRAME_HEADER_BYTES, frame_header};
 use super::message::Message;
 
-/// The approximate size of a queued message without its payload, bytes.
+/// The approximate size in bytes of a queued message, excluding its payload.
 const MESSAGE_BYTES: usize = 64;
-/// The size from which on a write takes no more messages, bytes.
+/// A batch stops taking more messages once it reaches this many bytes.
 const WRITE_BYTES: usize = 64 << 10;
-/// Larger payloads are written without copying them first, bytes.
+/// Payloads of at least this many bytes are written directly, without being copied into the buffer.
 const PAYLOAD_BYTES_COPIED_MAX: usize = 16 << 10;
 
-/// The sending end of a connection's queue, bounded by bytes. The queue ends when the last clone is dropped.
+/// The sending end of a connection's queue, which is bounded by bytes. The queue closes when the
+/// last clone is dropped.
 #[derive(Clone)]
 pub(super) struct Outbox {
     messages: mpsc::UnboundedSender<Message>,
     room: Arc<Semaphore>,
 }
 
-/// The connection's end of the queue. After it is dropped, nothing can be queued.
+/// The receiving end of the queue. Dropping it makes all further pushes fail.
 pub(super) struct Queue {
     messages: mpsc::UnboundedReceiver<Message>,
     room: Arc<Semaphore>,
 }
 
-/// Returns both ends of a queue for at most `PEER_QUEUE_BYTES_MAX` bytes.
+/// Creates a queue that holds at most `PEER_QUEUE_BYTES_MAX` bytes.
 pub(super) fn outbox() -> (Outbox, Queue) {
-    // The semaphore limits the channel.
+    // The channel can be unbounded because the semaphore bounds it.
     let (sender, receiver) = mpsc::unbounded_channel();
-    let room = Arc::new(Semaphore::new(PEER_QUEUE_BYTES_MAX));
-    (Outbox { messages: sender, room: room.clone() }, Queue { messages: receiver, room })
+    let capacity = Arc::new(Semaphore::new(PEER_QUEUE_BYTES_MAX));
+    (
+        Outbox { messages: sender, room: capacity.clone() },
+        Queue { messages: receiver, room: capacity },
+    )
 }
 
+/// Returns the capacity that `message` takes up. It is capped so that any message fits into an
+/// empty queue.
 fn cost(message: &Message) -> usize {
     (message.payload_bytes() + MESSAGE_BYTES).min(PEER_QUEUE_BYTES_MAX)
 }
 
 impl Outbox {
-    /// Waits for room, and queues a message. `None` if the connection is gone. Cancel safe.
+    /// Waits for capacity and queues `message`. Returns `None` if the connection is closed. Cancel
+    /// safe.
     pub(super) async fn push(&self, message: Message) -> Option<()> {
-        let room = self.room.acquire_many(cost(&message) as u32).await.ok()?;
+        let permit = self.room.acquire_many(cost(&message) as u32).await.ok()?;
         self.messages.send(message).ok()?;
-        // The writer returns it after it has written the message.
-        room.forget();
+        // The writer releases the capacity after it has written the message.
+        permit.forget();
         Some(())
     }
 }
@@ -63,7 +71,7 @@ impl Drop for Queue {
     }
 }
 
-/// Writes frames, many small ones at once.
+/// Writes frames, batching small ones into a single write.
 pub(super) struct FrameWriter<W> {
     pub(super) io: W,
     buffer: BytesMut,
@@ -85,7 +93,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.flush(Bytes::new()).await
     }
 
-    /// Writes the messages of a queue until its end, and pings while it is empty.
+    /// Writes the messages from `queue` until it closes, and sends pings while it is empty.
     pub(super) async fn drain(&mut self, queue: &mut Queue) -> io::Result<()> {
         loop {
             let idle = Duration::from_millis(PEER_PING_MS);
@@ -93,7 +101,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
                 Err(_) => self.write(Message::Ping).await?,
                 Ok(None) => return Ok(()),
                 Ok(Some(first)) => {
-                    // Each call that is under way has a sender of its own, and its answer can join this write.
+                    // Every call in flight holds a sender. If there are others, yield so that their
+                    // responses can join this write.
                     if queue.messages.sender_strong_count() > 1 {
                         tokio::task::yield_now().await;
                     }
@@ -103,6 +112,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         }
     }
 
+    /// Sends pings until a write fails, and returns that error.
     pub(super) async fn idle(&mut self) -> io::Error {
         loop {
             tokio::time::sleep(Duration::from_millis(PEER_PING_MS)).await;
@@ -116,6 +126,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.io.shutdown().await
     }
 
+    /// Writes `first` together with the messages already queued behind it, then releases their
+    /// capacity.
     async fn write_batch(&mut self, first: Message, queue: &mut Queue) -> io::Result<()> {
         let mut spent = 0;
         let mut next = Some(first);
@@ -127,19 +139,23 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
             }
             next = queue.messages.try_recv().ok();
         }
+
         self.flush(Bytes::new()).await?;
         queue.room.add_permits(spent);
         Ok(())
     }
 
-    /// Adds a message to the buffer. A large payload is written at once.
+    /// Appends a message to the buffer. A large payload is instead written immediately, together
+    /// with the buffer.
     async fn gather(&mut self, message: Message) -> io::Result<()> {
+        // Reserve space for the frame header, which depends on the encoded message.
         let start = self.buffer.len();
         self.buffer.put_bytes(0, FRAME_HEADER_BYTES);
         let payload = message.split(&mut self.buffer);
         let (_, frame) = self.buffer.split_at_mut(start);
-        let (header, opening) = frame.split_at_mut(FRAME_HEADER_BYTES);
-        header.copy_from_slice(&frame_header([opening, &payload]));
+        let (header, fields) = frame.split_at_mut(FRAME_HEADER_BYTES);
+        header.copy_from_slice(&frame_header([fields, &payload]));
+
         if payload.len() < PAYLOAD_BYTES_COPIED_MAX {
             self.buffer.extend_from_slice(&payload);
             return Ok(());
@@ -147,7 +163,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.flush(payload).await
     }
 
-    /// Writes the buffer and what follows it, with one system call, because the other node may wake up for each.
+    /// Writes the buffer followed by `payload` in a single vectored write, because each system call
+    /// may wake up the remote node.
     async fn flush(&mut self, payload: Bytes) -> io::Result<()> {
         self.io.write_all_buf(&mut self.buffer.chunk().chain(payload)).await?;
         self.buffer.clear();
@@ -163,7 +180,7 @@ mod tests {
 
     use super::*;
 
-    /// Counts the writes to it, and takes all bytes of each.
+    /// A sink that counts its writes and accepts all bytes.
     #[derive(Clone, Default)]
     struct Writes(Arc<AtomicUsize>);
 
@@ -199,35 +216,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_large_payload_is_written_together_with_what_is_before_it() {
+    async fn a_large_payload_shares_a_write_with_earlier_messages() {
         let writes = Writes::default();
         let (outbox, mut queue) = outbox();
         outbox.push(Message::Item(Bytes::from("small"))).await.unwrap();
         let large = Bytes::from(vec![0; PAYLOAD_BYTES_COPIED_MAX]);
         outbox.push(Message::Item(large)).await.unwrap();
         drop(outbox);
+
         FrameWriter::new(writes.clone()).drain(&mut queue).await.unwrap();
         assert_eq!(writes.0.load(Relaxed), 1);
     }
 
     #[tokio::test]
-    async fn an_answer_waits_for_others_only_if_more_calls_are_under_way() {
+    async fn a_response_is_batched_only_while_other_calls_are_in_flight() {
         let writes = Writes::default();
         let (outbox, mut queue) = outbox();
         let mut writer = FrameWriter::new(writes.clone());
         let mut writing = std::pin::pin!(writer.drain(&mut queue));
-        let answer = |id| Message::Answer { id, payload: Bytes::new() };
+        let response = |id| Message::Answer { id, payload: Bytes::new() };
         let (first, second) = (outbox.clone(), outbox.clone());
 
-        first.push(answer(1)).await.unwrap();
+        first.push(response(1)).await.unwrap();
         assert!(futures::poll!(writing.as_mut()).is_pending());
         assert_eq!(writes.0.load(Relaxed), 0);
-        second.push(answer(2)).await.unwrap();
+        second.push(response(2)).await.unwrap();
         drop((first, second));
         assert!(futures::poll!(writing.as_mut()).is_pending());
         assert_eq!(writes.0.load(Relaxed), 1);
 
-        outbox.push(answer(3)).await.unwrap();
+        outbox.push(response(3)).await.unwrap();
         assert!(futures::poll!(writing.as_mut()).is_pending());
         assert_eq!(writes.0.load(Relaxed), 2);
     }

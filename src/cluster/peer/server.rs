@@ -1,4 +1,5 @@
-//! The answering side: accepts and authenticates connections, and passes calls and streams to a handler.
+//! The server side: accepts and authenticates connections, and dispatches their calls and streams
+//! to a handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,21 +24,29 @@ use super::net::Acceptor;
 use super::outbox::{Outbox, outbox};
 use super::stream::{self, StreamReceiver, StreamSender};
 
-/// The pause after a failed accept. Usually the process has no more file descriptors.
+/// The delay after a failed accept, which usually means that the process has run out of file
+/// descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Handles calls and streams. Only the end of the server cancels its futures, not a lost connection or a caller that gives up.
+/// Handles incoming calls and streams.
+///
+/// The returned futures are only cancelled when the server shuts down, not when the connection is
+/// lost or the caller times out.
 pub trait Handler: Send + Sync + 'static {
-    /// Admits a caller, after all other checks of the handshake and before each call. Error: the reason, in one line, which the caller gets.
+    /// Decides whether to admit a caller. Runs as the last check of the handshake, and again before
+    /// each call. Fails with a one-line reason, which the handshake sends to the caller.
     fn admit(&self, _caller: &Hello) -> Result<(), String> {
         Ok(())
     }
 
-    /// Notes that a caller has connected, after its handshake.
+    /// Called when a caller has completed its handshake.
     fn connected(&self, _caller: &Hello) {}
 
-    /// Answers a call. The caller gets the text of an error. The calls of a connection begin in their order, and at most
-    /// `PEER_IN_FLIGHT_MAX` run at the same time. The payload is a slice of a read buffer, so copy it to keep it for long.
+    /// Handles a call. An error message is sent to the caller.
+    ///
+    /// The calls on a connection start in order, and at most `PEER_IN_FLIGHT_MAX` of them run
+    /// concurrently. `payload` is a slice of the read buffer, so copy it before storing it for
+    /// long.
     fn call(
         &self,
         caller: &Hello,
@@ -45,7 +54,7 @@ pub trait Handler: Send + Sync + 'static {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, String>>;
 
-    /// Handles a stream that a peer has opened. It ends when both halves are dropped.
+    /// Handles a stream that a peer has opened. The stream closes when both halves are dropped.
     fn stream(
         &self,
         caller: &Hello,
@@ -62,7 +71,8 @@ struct Server {
     shutdown: CancellationToken,
 }
 
-/// Serves peers until the token is cancelled, and returns when all connections and handlers have ended.
+/// Serves peers until `shutdown` is cancelled, then waits for all connections and handlers to
+/// finish.
 pub async fn serve(
     mut acceptor: Box<dyn Acceptor>,
     identity: NodeIdentity,
@@ -71,19 +81,21 @@ pub async fn serve(
 ) {
     let tasks = TaskTracker::new();
     let server = Arc::new(Server { identity, handler, tasks: tasks.clone(), shutdown });
-    let places = FairLimit::new(PEER_CONNECTIONS_MAX);
+    let connection_limit = FairLimit::new(PEER_CONNECTIONS_MAX);
+
     while let Some(accepted) = server.shutdown.run_until_cancelled(acceptor.accept()).await {
-        // Otherwise a stranger could keep out all nodes.
-        let site = accepted
+        // Limit connections per client network, so that one unauthenticated client cannot lock out
+        // all nodes.
+        let network = accepted
             .as_ref()
             .map_or_else(|_| ClientNetwork::named(""), |(_, remote)| site_of(remote));
-        match (accepted, places.take(site, 1)) {
-            (Ok((io, remote)), Some(place)) => {
+        match (accepted, connection_limit.take(network, 1)) {
+            (Ok((io, remote)), Some(permit)) => {
                 let server = server.clone();
                 tasks.spawn(boxed(async move {
                     let connection = server.connection(io, &remote);
                     server.shutdown.run_until_cancelled(connection).await;
-                    drop(place);
+                    drop(permit);
                 }));
             }
             (Ok((_, remote)), None) => {
@@ -99,12 +111,14 @@ pub async fn serve(
             }
         }
     }
-    // Otherwise new callers would wait in its backlog.
+
+    // Close the listener first, so that new callers fail instead of waiting in its backlog.
     drop(acceptor);
     tasks.close();
     tasks.wait().await;
 }
 
+/// Returns the client network of a `host:port` address.
 fn site_of(remote: &str) -> ClientNetwork {
     ClientNetwork::named(
         remote.rsplit_once(':').map_or(remote, |(host, _)| host.trim_matches(['[', ']'])),
@@ -113,16 +127,18 @@ fn site_of(remote: &str) -> ClientNetwork {
 
 impl Server {
     async fn connection(&self, io: Box<dyn Duplex>, remote: &str) {
-        // Until then, the caller may not belong to the cluster.
-        let taking_in = take_in(io, &self.identity, |hello| self.handler.admit(hello));
-        let (hello, opened) = match for_one_client(taking_in).await {
+        // The caller is untrusted until the handshake completes, so treat it like any other client.
+        let handshake = take_in(io, &self.identity, |hello| self.handler.admit(hello));
+        let (hello, opened) = match for_one_client(handshake).await {
             Ok((hello, opened)) => (Hello { remote: remote.to_owned(), ..hello }, opened),
             Err(error) => {
                 return tracing::warn!(remote, %error, "refused a connection to the peer port");
             }
         };
+
         tracing::debug!(remote, node = hello.from, stream = ?hello.stream, "another node connected");
         self.handler.connected(&hello);
+
         match hello.stream {
             None => {
                 let error = self.calls(opened, &hello).await;
@@ -135,7 +151,7 @@ impl Server {
         }
     }
 
-    /// Serves the calls of a connection until it is lost, and returns the reason.
+    /// Serves calls until the connection is lost, and returns the reason.
     async fn calls(&self, opened: Opened, caller: &Hello) -> PeerError {
         let Opened { mut reader, mut writer, .. } = opened;
         let (outbox, mut queue) = outbox();
@@ -146,6 +162,7 @@ impl Server {
         }
     }
 
+    /// Reads calls and spawns a task for each, which queues its response in `outbox`.
     async fn read<R: AsyncRead + Unpin>(
         &self,
         reader: &mut FrameReader<R>,
@@ -160,30 +177,33 @@ impl Server {
                 _ => return Err(PeerError::misplaced()),
             };
             let slot = slots.clone().acquire_owned().await.expect("nobody closes it");
-            // A node without a cluster accepts all callers. After it has joined one, it refuses callers that belong to another cluster, or
-            // that had no cluster when they connected: they have to reconnect.
+
+            // A node without a cluster admits everyone, so check again on every call. Once the node
+            // has joined a cluster, it rejects callers from another cluster, and callers that had
+            // no cluster when they connected. Those have to reconnect.
             self.handler.admit(caller).map_err(PeerError::Refused)?;
+
             let work =
                 CallKind::from_number(kind).map(|kind| self.handler.call(caller, kind, payload));
             let (outbox, shutdown) = (outbox.clone(), self.shutdown.clone());
             self.tasks.spawn(async move {
-                let answer = async {
-                    let outcome = match work {
+                let respond = async {
+                    let result = match work {
                         Some(work) => work.await,
                         None => Err(format!("no call of kind {kind} is known here")),
                     };
-                    // The connection may be lost.
-                    outbox.push(answer(id, outcome)).await;
+                    // If the connection was lost, the response is discarded.
+                    outbox.push(answer(id, result)).await;
                 };
-                shutdown.run_until_cancelled(answer).await;
+                shutdown.run_until_cancelled(respond).await;
                 drop(slot);
             });
         }
     }
 }
 
-fn answer(id: u64, outcome: Result<Bytes, String>) -> Message {
-    match outcome {
+fn answer(id: u64, result: Result<Bytes, String>) -> Message {
+    match result {
         Ok(payload) if payload.len() > PEER_PAYLOAD_BYTES_MAX => {
             let reason = format!("the answer has {} bytes, which is too large", payload.len());
             Message::Failure { id, reason }

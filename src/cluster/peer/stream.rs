@@ -1,8 +1,8 @@
-//! A stream of frames in each direction, over a connection of its own.
+//! A bidirectional stream of frames over a dedicated connection.
 //!
-//! Each direction ends separately: when its sender is dropped, an end message is sent. The connection stays open until both
-//! directions have ended. If one node has dropped both of its halves, it stays open for a moment, so that the last item
-//! arrives.
+//! Each direction closes independently: dropping its sender sends an end message. The connection
+//! stays open until both directions have closed. If a node drops both of its halves, the connection
+//! lingers briefly so that the last item can arrive.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,18 +23,21 @@ use super::handshake::Opened;
 use super::message::{Message, PeerError};
 use super::outbox::{FrameWriter, Outbox, Queue, outbox};
 
-/// How many reads of the socket can wait for the receiver. Beyond that, the sender has to wait.
+/// The number of socket reads that are buffered for the receiver before backpressure reaches the
+/// sender.
 const BATCHES_MAX: usize = 2;
 
-/// The sending half of a stream. Dropping it ends this direction.
+/// The sending half of a stream. Dropping it closes this direction.
 pub struct StreamSender {
     outbox: Outbox,
     failure: Arc<OnceLock<PeerError>>,
 }
 
 impl StreamSender {
-    /// Waits for room, and queues the next item, which may still be lost. The payload has at most `PEER_PAYLOAD_BYTES_MAX` bytes. Error: the
-    /// connection is lost, or the other side has dropped both of its halves. Cancel safe.
+    /// Waits for capacity and queues an item of at most `PEER_PAYLOAD_BYTES_MAX` bytes. A queued
+    /// item can still be lost. Cancel safe.
+    ///
+    /// Fails if the connection is lost or the remote side has dropped both of its halves.
     pub async fn send(&self, payload: Bytes) -> Result<(), PeerError> {
         if payload.len() > PEER_PAYLOAD_BYTES_MAX {
             return Err(PeerError::TooLarge(payload.len()));
@@ -57,8 +60,10 @@ enum Arrival {
 }
 
 impl StreamReceiver {
-    /// Waits for the next item. `None` after the last one. Error: the connection was lost before that. Items are slices of a read buffer, so
-    /// copy them to keep them for long. Cancel safe.
+    /// Waits for the next item. Returns `None` at the end of the stream, or an error if the
+    /// connection was lost first. Cancel safe.
+    ///
+    /// Items are slices of the read buffer, so copy them before storing them for long.
     pub async fn next(&mut self) -> Option<Result<Bytes, PeerError>> {
         while self.arrived.is_empty() && !self.over {
             match self.arriving.recv().await {
@@ -78,29 +83,32 @@ fn lost(failure: &OnceLock<PeerError>) -> PeerError {
     failure.get().cloned().unwrap_or(PeerError::Unreachable("the stream is closed".to_owned()))
 }
 
-/// Uses a connection for a stream. Its task ends with the stream or the token.
+/// Turns a connection into a stream. The connection's task runs until the stream closes or
+/// `shutdown` is cancelled.
 pub(super) fn start(
     opened: Opened,
     tasks: &TaskTracker,
     shutdown: CancellationToken,
 ) -> (StreamSender, StreamReceiver) {
     let (outbox, queue) = outbox();
-    let (arrivals, arriving) = mpsc::channel(BATCHES_MAX);
+    let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
     let sender = StreamSender { outbox, failure: failure.clone() };
     let receiver = StreamReceiver {
-        arriving,
+        arriving: incoming,
         arrived: VecDeque::new(),
         over: false,
         failure: failure.clone(),
     };
+
     tasks.spawn(boxed(async move {
-        // The halves notice when these are dropped. Then the reason must be known.
-        let (mut queue, arrivals) = (queue, arrivals);
+        // Keep both channel ends alive until `failure` is set. The stream's halves read it as soon
+        // as they see a channel close.
+        let (mut queue, events) = (queue, events);
         let error = tokio::select! {
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),
-            outcome = run(opened, &mut queue, &arrivals) => outcome.err(),
+            result = run(opened, &mut queue, &events) => result.err(),
         };
         if let Some(error) = error {
             failure.get_or_init(|| error);
@@ -112,21 +120,19 @@ pub(super) fn start(
 async fn run(
     opened: Opened,
     queue: &mut Queue,
-    arrivals: &mpsc::Sender<Arrival>,
+    events: &mpsc::Sender<Arrival>,
 ) -> Result<(), PeerError> {
     let Opened { mut reader, mut writer, .. } = opened;
     let ended = CancellationToken::new();
-    tokio::try_join!(
-        read(&mut reader, arrivals, &ended),
-        write(&mut writer, queue, arrivals, &ended)
-    )?;
+    tokio::try_join!(read(&mut reader, events, &ended), write(&mut writer, queue, events, &ended))?;
     Ok(())
 }
 
-/// Delivers all items, notes the end of this direction, and waits until the other side closes the connection.
+/// Delivers incoming items, cancels `ended` at the end message, and returns once the remote side
+/// closes the connection.
 async fn read<R: AsyncRead + Unpin>(
     reader: &mut FrameReader<R>,
-    arrivals: &mpsc::Sender<Arrival>,
+    events: &mpsc::Sender<Arrival>,
     ended: &CancellationToken,
 ) -> Result<(), PeerError> {
     loop {
@@ -136,6 +142,8 @@ async fn read<R: AsyncRead + Unpin>(
             }
             body => Some(body?),
         };
+
+        // Collect every frame that is already buffered into one batch.
         let mut items = Vec::new();
         while let Some(frame) = body {
             match Message::decode(frame) {
@@ -146,32 +154,38 @@ async fn read<R: AsyncRead + Unpin>(
             }
             body = reader.next_arrived()?;
         }
-        let end = ended.is_cancelled().then_some(Arrival::End);
-        let items = Some(items).filter(|items| !items.is_empty()).map(Arrival::Items);
-        for arrival in items.into_iter().chain(end) {
-            // The receiver may have been dropped.
-            arrivals.send(arrival).await.ok();
+
+        // Sending fails if the receiver was dropped, in which case the items are discarded.
+        let has_ended = ended.is_cancelled();
+        if !items.is_empty() {
+            events.send(Arrival::Items(items)).await.ok();
+        }
+        if has_ended {
+            events.send(Arrival::End).await.ok();
         }
     }
 }
 
-/// Writes all items and the end, and closes the connection when the other direction has ended too.
+/// Writes all items and the end message, then closes the connection once the other direction has
+/// ended too.
 async fn write<W: AsyncWrite + Unpin>(
     writer: &mut FrameWriter<W>,
     queue: &mut Queue,
-    arrivals: &mpsc::Sender<Arrival>,
+    events: &mpsc::Sender<Arrival>,
     ended: &CancellationToken,
 ) -> Result<(), PeerError> {
     writer.drain(queue).await?;
     writer.write(Message::End).await?;
-    let deserted = async {
-        arrivals.closed().await;
+
+    // If the receiver is dropped too, linger briefly so that the last item arrives.
+    let abandoned = async {
+        events.closed().await;
         tokio::time::sleep(Duration::from_millis(PEER_PING_MS)).await;
     };
     tokio::select! {
         biased;
         () = ended.cancelled() => Ok(writer.shutdown().await?),
         err = writer.idle() => Err(err.into()),
-        () = deserted => Err(PeerError::Unreachable("both halves of the stream were dropped".to_owned())),
+        () = abandoned => Err(PeerError::Unreachable("both halves of the stream were dropped".to_owned())),
     }
 }

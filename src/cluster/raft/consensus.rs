@@ -1,7 +1,11 @@
-//! The handle to consensus: proposes entries, confirms reads, and reports terms, indexes and members.
+//! The handle to Raft: proposes entries, confirms reads, and reports terms, indexes and members.
 //!
-//! Errors of its methods: `NoLeader` if this node does not lead, or is not sure, so that the request may have been carried out; `Stopping`
-//! if consensus has stopped on this node; `Refused` with the reason if the request is invalid.
+//! Its methods fail with:
+//!
+//! - `NoLeader` if this node is not the leader, or is not sure. The request may still have been
+//!   executed.
+//! - `Stopping` if Raft has stopped on this node.
+//! - `Refused`, with a reason, if the request is invalid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,16 +31,19 @@ use crate::ordered_watch;
 use crate::threads::spawn;
 use crate::types::{ClusterStatus, Error, Member, MemberStatus, NodeId};
 
-/// Timing of consensus.
+/// Raft timing and log retention settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The interval of heartbeats, ms.
+    /// The heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
-    /// The minimum time between a failed election and the next one, ms. Each follower draws a random time.
+    /// The minimum delay between a failed election and the next, in milliseconds. Each follower
+    /// picks a random delay.
     pub election_ms_min: u64,
-    /// The maximum of that time, ms. It is also the duration of a leader's lease.
+    /// The maximum delay between elections, in milliseconds. This is also the length of the leader
+    /// lease.
     pub election_ms_max: u64,
-    /// Entries that stay in the log behind a snapshot, for followers that are only a little behind.
+    /// The number of entries to keep after a snapshot covers them, so that slightly lagging
+    /// followers can catch up from the log.
     pub log_entries_kept: u64,
     /// Whether a restarted leader resumes leadership without an election. Only tests set this.
     pub restore_leader: bool,
@@ -54,45 +61,49 @@ impl Default for Options {
     }
 }
 
-/// Who leads, as this node knows it.
+/// This node's view of the current leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// The term.
+    /// The current term.
     pub term: u64,
     /// The leader of that term, once known.
     pub leader: Option<NodeId>,
 }
 
-/// How current this node's state is.
+/// Tracks how stale this node's state may be.
 #[derive(Default)]
 struct LeaderContact {
-    /// When a quorum last acknowledged a leader that this node follows.
+    /// When a quorum last acknowledged a leader that this node was following.
     led_at_ms: Option<u64>,
-    /// When a quorum last acknowledged a leader, and the commit index in that leader's message.
+    /// A time at which a quorum acknowledged the leader, with the commit index from that leader's
+    /// message. Cleared once this node has applied that index.
     heard: Option<(u64, u64)>,
-    /// The latest such time whose index this node has applied.
+    /// The latest `pending` time whose commit index this node has applied.
     fresh_at_ms: Option<u64>,
 }
 
 /// See [`Consensus::quorum_ack_age_ms`].
 pub(super) fn quorum_ack_age_ms(raft: &Raft) -> Option<u64> {
-    // A sole voter is its own quorum. Nobody acknowledges it, so openraft notes nothing while nothing is proposed.
+    // A sole voter is its own quorum. It receives no acknowledgements, so openraft's timestamp does
+    // not advance while it is idle.
     let node = raft.node_id();
     if raft.is_leader() && raft.voter_ids().all(|voter| voter == *node) {
         return Some(0);
     }
+
     let metrics = raft.data_metrics();
     let metrics = metrics.borrow_watched();
-    metrics.last_quorum_acked.as_ref().map(|at| at.elapsed().as_millis() as u64)
+    metrics.last_quorum_acked.as_ref().map(|acked_at| acked_at.elapsed().as_millis() as u64)
 }
 
-/// Returns whether a node leads and has applied an entry of its own term. Only then does it know what earlier leaders have committed.
+/// Returns whether the node is the leader and has applied an entry from its own term. Only then
+/// does it know everything that earlier leaders committed.
 pub(super) fn leads_with_all(metrics: &RaftMetrics<TypeConfig>) -> bool {
     let applied = metrics.last_applied.as_ref().map(|id| id.committed_leader_id().term);
     metrics.state.is_leader() && applied == Some(metrics.current_term)
 }
 
-/// A running Raft node. Clones are the same node.
+/// A handle to a running Raft node. Clones refer to the same node.
 #[derive(Clone)]
 pub struct Consensus {
     pub(super) raft: Raft,
@@ -103,7 +114,8 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// Starts consensus with a recovered store. Returns when the state is rebuilt from the snapshot and the committed log.
+    /// Starts Raft on a recovered store. Returns once the state has been rebuilt from the snapshot
+    /// and the committed log.
     pub async fn start(
         node: NodeId,
         options: &Options,
@@ -127,15 +139,20 @@ impl Consensus {
         };
         let config =
             config.validate().map_err(|err| Error::Refused(format!("raft timing: {err}")))?;
+
         let started = Arc::default();
         let network = Network { dial: dial.clone(), raft: Arc::clone(&started) };
         let raft = Raft::new(node, Arc::new(config), network, log, state_machine)
             .await
             .map_err(not_started)?;
-        // The network lives no longer than the node's core, which ends with `shutdown`.
+        // Give the network its handle to Raft. The reference cycle is broken by `shutdown`, which
+        // stops the core that owns the network.
         drop(started.set(raft.clone()));
-        // Before its task has run once, its metrics say that the node is in no cluster. This call waits for the task.
+
+        // Until the core task has run once, the metrics claim that the node is in no cluster. This
+        // call waits for the task.
         raft.is_initialized().await.map_err(not_started)?;
+
         let leadership = follow_leadership(&raft);
         let leader_watch = Arc::new(LeaderWatch::new(options, clock.clone()));
         let contact = Arc::default();
@@ -144,27 +161,31 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Returns the present leadership.
+    /// Returns the current term and leader.
     pub fn present_leadership(&self) -> Leadership {
         *self.leadership.borrow()
     }
 
-    /// Returns how long a leader may be silent before it is replaced.
+    /// Returns the leader lease: how long a leader may go without heartbeats before it is replaced.
     pub fn lease(&self) -> Duration {
         self.leader_watch.lease
     }
 
-    /// Returns a receiver that always holds the present leadership.
+    /// Returns a receiver that tracks the current term and leader.
     pub fn leadership(&self) -> ordered_watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// Adds a batch to the log if this node leads. The order of the batches is that in which these calls return. The returned future ends
-    /// when this node has applied the batch, or when it may be lost.
+    /// Appends `batch` to the log if this node is the leader. Batches are ordered as these calls
+    /// return.
+    ///
+    /// The returned future completes when this node has applied the batch, or fails when the batch
+    /// may have been lost.
     pub async fn propose(&self, batch: Bytes) -> impl Future<Output = Result<(), Error>> + use<> {
         let (responder, outcome) = OneshotResponder::new_pair();
-        // If consensus has stopped, this drops the responder.
+        // If Raft has stopped, this drops the responder, which is reported as `Stopping` below.
         drop(self.raft.client_write_ff(EncodedBatch(batch), Some(responder)).await);
+
         async move {
             match outcome.await {
                 Ok(Ok(_applied)) => Ok(()),
@@ -174,8 +195,9 @@ impl Consensus {
         }
     }
 
-    /// Returns the log index that this leader had committed. A quorum confirms the leader during the call, so reads are linearizable on a
-    /// node that has applied the log up to this index. Source: Raft thesis §6.4.
+    /// Returns the leader's commit index, after confirming its leadership with a quorum. Reads are
+    /// linearizable on any node that has applied the log up to this index. See section 6.4 of the
+    /// Raft thesis.
     pub async fn read_index(&self) -> Result<u64, Error> {
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((read, _)) => Ok(read.index()),
@@ -184,39 +206,52 @@ impl Consensus {
         }
     }
 
-    /// Notes that this node follows a leader that a quorum has acknowledged `age_ms` ago, and its commit index if this node has its log.
+    /// Records a message from a leader that a quorum acknowledged `age_ms` ago. `commit` is the
+    /// leader's commit index, if this node's log matches the leader's.
     pub(super) fn heard_from_leader(&self, age_ms: u64, commit: Option<u64>) {
         let at_ms = self.clock.now_ms().saturating_sub(age_ms);
         let mut contact = self.contact.lock();
         contact.led_at_ms = contact.led_at_ms.max(Some(at_ms));
         self.settle(&mut contact);
+
+        // Do not replace a pending commit index. On a lagging node, it would keep moving out of
+        // reach.
         if let Some(commit) = commit.filter(|_| contact.heard.is_none()) {
             contact.heard = Some((at_ms, commit));
             self.settle(&mut contact);
         }
     }
 
+    /// Advances `fresh_at_ms` if the pending commit index has been applied.
     fn settle(&self, contact: &mut LeaderContact) {
         if let Some((at_ms, commit)) = contact.heard
             && self.last_applied().map(|id| id.index) >= Some(commit)
         {
             contact.fresh_at_ms = contact.fresh_at_ms.max(Some(at_ms));
             contact.heard = None;
+            debug_assert!(
+                contact.fresh_at_ms <= contact.led_at_ms,
+                "the state cannot be fresher than the last contact with a leader"
+            );
         }
     }
 
-    /// Returns the maximum age of this node's state, ms: the time since a quorum has acknowledged this node as the leader, or the leader
-    /// whose commit index this node has applied. `None` if that never happened.
+    /// Returns an upper bound on the staleness of this node's state, in milliseconds.
+    ///
+    /// This is the time since a quorum acknowledged either this node as leader, or the leader whose
+    /// commit index this node has applied. Returns `None` if neither has happened.
     pub fn age_ms(&self) -> Option<u64> {
         if leads_with_all(&self.raft.metrics().borrow_watched()) {
             return self.quorum_ack_age_ms();
         }
+
         let mut contact = self.contact.lock();
         self.settle(&mut contact);
         contact.fresh_at_ms.map(|at_ms| self.clock.now_ms().saturating_sub(at_ms))
     }
 
-    /// Waits until this node leads and has applied all that earlier leaders have committed.
+    /// Waits until this node is the leader and has applied everything that earlier leaders
+    /// committed.
     #[cfg(any(test, feature = "testing"))]
     pub async fn led_with_all(&self) {
         let mut metrics = self.raft.metrics();
@@ -225,8 +260,11 @@ impl Consensus {
         }
     }
 
-    /// Returns how long ago, ms, a quorum last acknowledged this node as leader, or a leader that this node has heard. `None` if that
-    /// never happened. Unlike [`age_ms`](Consensus::age_ms), it does not depend on how far this node has applied the log.
+    /// Returns the milliseconds since a quorum last acknowledged this node as leader, or a leader
+    /// that this node has heard from. Returns `None` if neither has happened.
+    ///
+    /// Unlike [`age_ms`](Consensus::age_ms), this does not depend on how much of the log this node
+    /// has applied.
     pub fn leader_age_ms(&self) -> Option<u64> {
         if self.raft.is_leader() {
             return self.quorum_ack_age_ms();
@@ -235,7 +273,8 @@ impl Consensus {
         led_at_ms.map(|at_ms| self.clock.now_ms().saturating_sub(at_ms))
     }
 
-    /// Returns how long ago a quorum last acknowledged this node as the leader, ms. `None` if it does not lead.
+    /// Returns the milliseconds since a quorum last acknowledged this node as leader, or `None` if
+    /// it is not the leader.
     pub fn quorum_ack_age_ms(&self) -> Option<u64> {
         quorum_ack_age_ms(&self.raft)
     }
@@ -244,23 +283,24 @@ impl Consensus {
         self.raft.data_metrics().borrow_watched().last_applied
     }
 
-    /// Returns the term of the last entry that is applied here.
+    /// Returns the term of the last entry that this node applied.
     pub fn applied_term(&self) -> Option<u64> {
         self.last_applied().map(|id| id.committed_leader_id().term)
     }
 
-    /// Returns how to reach a member, if the membership that this node knows has it.
+    /// Returns the addresses of `node`, if it is in the membership that this node knows.
     pub fn member(&self, node: NodeId) -> Option<Member> {
         let metrics = self.raft.server_metrics();
         metrics.borrow_watched().membership_config.get_node(&node).cloned()
     }
 
-    /// Returns the status of the cluster as this node knows it. Only a leader knows `matched` and `lag`. The fields that do not come from
-    /// consensus are empty.
+    /// Returns this node's view of the cluster. Only the leader knows `matched` and `lag`. Fields
+    /// that do not come from Raft keep their defaults.
     pub fn status(&self) -> ClusterStatus {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+
         let members = membership
             .nodes()
             .map(|(node, member)| {
@@ -274,6 +314,7 @@ impl Consensus {
                 MemberStatus { member: member.clone(), voter: voters.contains(node), matched, lag }
             })
             .collect();
+
         ClusterStatus {
             node: metrics.id,
             leader: metrics.current_leader,
@@ -302,7 +343,7 @@ impl Consensus {
         self.raft.is_initialized().await.map_err(|_| Error::Stopping)
     }
 
-    /// Creates a cluster of these voters. Call it once, on one of them.
+    /// Bootstraps a cluster with `members` as its voters. Call this once, on one of them.
     pub async fn initialize(&self, members: BTreeMap<NodeId, Member>) -> Result<(), Error> {
         match self.raft.initialize(members).await {
             Ok(()) => Ok(()),
@@ -311,18 +352,18 @@ impl Consensus {
         }
     }
 
-    /// Starts to write a snapshot in the background.
+    /// Starts writing a snapshot in the background.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.raft.trigger().snapshot().await.map_err(|_| Error::Stopping)
     }
 
-    /// Stops consensus on this node and waits for it.
+    /// Stops Raft on this node and waits until it has stopped.
     pub async fn shutdown(&self) {
-        // After a fatal error, its tasks have already ended.
+        // Ignore the error: after a fatal error, the tasks have already exited.
         let _ = self.raft.shutdown().await;
     }
 
-    /// Returns why consensus has stopped by itself, if it has.
+    /// Returns the fatal error that stopped Raft, if any.
     pub fn fatal(&self) -> Option<String> {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
@@ -348,18 +389,20 @@ pub(super) fn refused(err: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>)
     }
 }
 
-/// Returns the leadership from openraft's metrics, and keeps it up to date.
+/// Spawns a task that mirrors the term and leader from openraft's metrics into the returned
+/// channel.
 fn follow_leadership(raft: &Raft) -> ordered_watch::Receiver<Leadership> {
     let mut metrics = raft.server_metrics();
     let read = |metrics: &openraft::metrics::RaftServerMetrics<TypeConfig>| Leadership {
         term: metrics.vote.leader_id.term,
         leader: metrics.current_leader,
     };
-    let (present, leadership) = ordered_watch::channel(read(&metrics.borrow_watched()));
+    let (sender, leadership) = ordered_watch::channel(read(&metrics.borrow_watched()));
+
     spawn(async move {
         while metrics.changed().await.is_ok() {
-            let now = read(&metrics.borrow_watched());
-            present.send_if_modified(|old| std::mem::replace(old, now) != now);
+            let current = read(&metrics.borrow_watched());
+            sender.send_if_modified(|old| std::mem::replace(old, current) != current);
         }
     });
     leadership

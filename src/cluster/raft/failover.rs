@@ -1,28 +1,33 @@
-//! How the cluster gets its next leader without waiting for election timeouts.
+//! Fast failover: electing the next leader without waiting for election timeouts.
 //!
-//! openraft's followers wait for the end of the leader's lease, and then for a random election timeout. That is right when nothing
-//! is known of the leader. Usually something is:
+//! openraft's followers wait for the leader's lease to expire, and then for a random election
+//! timeout. That is the right behaviour when nothing is known about the leader, but usually
+//! something is:
 //!
-//! - *A leader that stops* transfers leadership first ([`Consensus::hand_over`]).
-//! - *A leader that died* sends no heartbeats, and its address refuses connections. A follower that finds both ends the lease on
-//!   its own node and stands for election. A process that answers at that address but does not lead counts as well: the leader was
-//!   restarted.
-//! - *A leader that is only silent* keeps its lease. Followers stand for election right after it.
+//! - *A leader that shuts down* transfers leadership first ([`Consensus::hand_over`]).
+//! - *A dead leader* sends no heartbeats, and its port refuses connections. A follower that
+//!   observes both expires the lease locally and campaigns. The same happens if a process responds
+//!   at that address but is not the leader, which means that the leader was restarted.
+//! - *A leader that is merely unresponsive* keeps its lease. Followers campaign as soon as the
+//!   lease expires.
 //!
-//! Followers stand in turn, by id, so that they do not split the votes. openraft's own timeouts remain for elections that fail.
+//! Followers campaign in turn, ordered by id, to avoid split votes. openraft's own timeouts remain
+//! as the fallback for failed elections.
 //!
 //! # Why this is safe
 //!
-//! No guarantee rests on the lease, so a leader that is replaced while it lives can do no harm. Linearizable reads and renewals of
-//! sessions are confirmed by a majority that was asked after they began. An expiry has to be committed, and counts in its own term
-//! only; the next leader gives every session its full timeout again.
+//! No guarantee depends on the lease, so deposing a live leader does no harm. Linearizable reads
+//! and session renewals are confirmed by a quorum that is contacted after they start. A session
+//! expiry must be committed and is only valid in its own term, and the next leader gives every
+//! session its full timeout again.
 //!
-//! A leader that lives is replaced only if a majority agrees. Each election begins with a pre-vote, and a voter that receives
-//! heartbeats does not look whether connections are refused: it keeps the lease and rejects the pre-vote. A lease that was ended in
-//! error stays so on that node for the rest of the term, which can cost one election; the next term begins with new leases.
+//! A live leader is only deposed if a quorum agrees. Every election starts with a pre-vote, and a
+//! voter that still receives heartbeats never probes the leader, so it keeps the lease and rejects
+//! the pre-vote. A lease that a node expired by mistake stays expired on that node for the rest of
+//! the term, which can cost one election. The next term starts with fresh leases.
 //!
-//! All messages are as old as the cluster protocol. A voter of an older version rejects the pre-vote until the lease is over,
-//! and is asked again.
+//! Failover only uses messages that every version of the peer protocol knows. A voter that runs an
+//! older version rejects the pre-vote until the lease expires, and is then asked again.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -41,20 +46,28 @@ use crate::ordered_watch;
 use crate::peer::{CallKind, PeerError};
 use crate::types::NodeId;
 
+/// A follower's failure detector for the leader.
 pub(super) struct LeaderWatch {
     clock: Clock,
     heartbeat: Duration,
     pub(super) election_min: Duration,
     pub(super) lease: Duration,
+
+    /// When the last message from the leader arrived.
     heard_ms: AtomicU64,
-    /// The last term whose leader this node has found dead.
+    /// The latest term whose leader this node has found dead.
     dead: ordered_watch::Sender<Option<u64>>,
+
+    /// Whether this node is allowed to campaign.
     pub(super) may_stand: AtomicBool,
 }
 
+/// The result of probing a leader whose heartbeats have stopped.
 enum SilentLeader {
-    /// It leads, and a majority confirms it: only its heartbeats are late.
+    /// The node is still the leader and a quorum confirms it. Its heartbeats are merely late.
     Leading,
+
+    /// Its port refuses connections, or the process there is not the leader.
     Dead,
     Unknown,
 }
@@ -84,102 +97,119 @@ impl LeaderWatch {
         Duration::from_millis(self.clock.now_ms().saturating_sub(self.heard_ms()))
     }
 
-    /// Returns the silence after which a heartbeat is missing.
+    /// Returns how long to wait before a heartbeat counts as missed.
     fn suspicious(&self) -> Duration {
         self.heartbeat * 3 / 2
     }
 }
 
 impl Consensus {
-    /// Notes a message of the leader of this term.
+    /// Records a message from the leader of `term`. Messages from earlier terms are ignored.
     pub(super) fn hear(&self, term: u64) {
         if term >= self.present_leadership().term {
             self.leader_watch.hear();
         }
     }
 
-    fn followed(&self, now: Leadership) -> Option<NodeId> {
-        now.leader.filter(|leader| leader != self.raft.node_id())
+    /// Returns the leader, unless there is none or it is this node.
+    fn followed(&self, leadership: Leadership) -> Option<NodeId> {
+        leadership.leader.filter(|leader| leader != self.raft.node_id())
     }
 
-    /// Waits before a pre-vote is answered: if its candidate has found the leader dead, this node is about to find it too.
+    /// Briefly delays the response to a pre-vote. If the candidate has found the leader dead, this
+    /// node is about to reach the same conclusion, and can then grant the vote.
     pub(super) async fn catch_up_with_candidate(&self) {
-        let now = self.present_leadership();
-        if self.followed(now).is_some() && self.leader_watch.silence() < self.leader_watch.lease {
+        let leadership = self.present_leadership();
+        if self.followed(leadership).is_some()
+            && self.leader_watch.silence() < self.leader_watch.lease
+        {
             let mut dead = self.leader_watch.dead.subscribe();
-            let found = dead.wait_for(|term| *term == Some(now.term));
-            // If it does not, it rejects the candidate.
-            drop(timeout(self.leader_watch.suspicious(), found).await);
+            let declared_dead = dead.wait_for(|term| *term == Some(leadership.term));
+            // On timeout the lease is still in force, so openraft rejects the candidate.
+            drop(timeout(self.leader_watch.suspicious(), declared_dead).await);
         }
     }
 
-    /// Ends the lease of a dead leader on this node. To openraft this is the message by which a leader that transfers leadership
-    /// releases the voters that are not to succeed it.
+    /// Expires a dead leader's lease on this node.
+    ///
+    /// This injects the message that a leader sends during a leadership transfer to release the
+    /// voters that are not its successor.
     async fn end_lease(&self, term: u64, leader: NodeId) {
         let release = TransferLeaderRequest::<TypeConfig>::new(
             Vote::new_committed(term, leader),
             leader,
             None,
         );
-        // It fails only when consensus has stopped, and this task with it.
+        // This only fails once Raft has stopped, which also ends this task.
         drop(self.raft.handle_transfer_leader(release).await);
     }
 
-    /// Stands for election when it is this node's turn, unless the leader is heard from before, and gives the election its time.
-    pub(super) async fn stand(&self, place: u32) {
+    /// Waits for this node's turn and campaigns, unless a heartbeat arrives first. Then waits for
+    /// the election to play out.
+    pub(super) async fn stand(&self, rank: u32) {
         let heard_ms = self.leader_watch.heard_ms();
-        sleep(self.leader_watch.heartbeat * place).await;
+        sleep(self.leader_watch.heartbeat * rank).await;
+
         if !self.leader_watch.may_stand.load(Ordering::Relaxed) {
-            // It would be elected before it has found out whether its disk has forgotten something.
+            // This node must not be elected before it has checked whether its disk lost data.
             sleep(self.leader_watch.election_min).await;
         } else if self.leader_watch.heard_ms() == heard_ms {
-            // With a pre-vote: this node may be wrong. It fails only when consensus has stopped.
+            // Use a pre-vote, because this node may be wrong. This only fails once Raft has
+            // stopped.
             drop(self.raft.trigger().elect(true).await);
             sleep(self.leader_watch.election_min).await;
         }
     }
 
-    /// Transfers leadership to the voter that has most of the log, and waits until it leads, but not longer than the shortest
-    /// election timeout. Returns at once if this node does not lead, or if no other voter answers it.
+    /// Transfers leadership to the most up-to-date voter, and waits up to the minimum election
+    /// timeout for a new leader.
+    ///
+    /// Returns immediately if this node is not the leader or no other voter is responsive.
     pub async fn hand_over(&self) {
-        let Some(heir) = self.heir() else { return };
-        tracing::info!(to = heir, "transferring leadership before this node stops");
-        if self.raft.trigger().transfer_leader(heir).await.is_err() {
+        let Some(successor) = self.heir() else { return };
+        tracing::info!(to = successor, "transferring leadership before this node stops");
+        if self.raft.trigger().transfer_leader(successor).await.is_err() {
             return;
         }
+
         let mut leadership = self.leadership();
-        let is_done = leadership.wait_for(|now| self.followed(*now).is_some());
-        if timeout(self.leader_watch.election_min, is_done).await.is_err() {
+        let transferred = leadership.wait_for(|current| self.followed(*current).is_some());
+        if timeout(self.leader_watch.election_min, transferred).await.is_err() {
             tracing::warn!(
-                to = heir,
+                to = successor,
                 "leadership was not transferred in time: the other nodes will elect a leader after this node has stopped"
             );
         }
     }
 
+    /// Returns the responsive voter with the longest replicated log, or `None` if this node is not
+    /// the leader.
     fn heir(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
-        let answers = |voter: &NodeId| {
-            let last = heard.get(voter).and_then(Option::as_ref);
-            last.is_some_and(|at| at.elapsed() < self.leader_watch.lease)
+        let (matched, heartbeats) = (metrics.replication?, metrics.heartbeat?);
+        let is_responsive = |voter: &NodeId| {
+            let last = heartbeats.get(voter).and_then(Option::as_ref);
+            last.is_some_and(|acked_at| acked_at.elapsed() < self.leader_watch.lease)
         };
+
         let voters = metrics.membership_config.membership().voter_ids();
-        let others = voters.filter(|voter| *voter != metrics.id && answers(voter));
+        let others = voters.filter(|voter| *voter != metrics.id && is_responsive(voter));
         others.max_by_key(|voter| matched.get(voter).cloned().flatten())
     }
 }
 
+/// Monitors each successive leader until Raft stops.
 pub(super) async fn run(consensus: Consensus, dial: Dial) {
     let mut leadership = consensus.leadership();
     loop {
-        let now = *leadership.borrow_and_update();
+        let current = *leadership.borrow_and_update();
         let watching = async {
-            match consensus.followed(now) {
-                Some(leader) => watch(&consensus, &dial, now.term, leader).await,
+            match consensus.followed(current) {
+                Some(leader) => watch(&consensus, &dial, current.term, leader).await,
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             biased;
             changed = leadership.changed() => if changed.is_err() { return },
@@ -188,31 +218,38 @@ pub(super) async fn run(consensus: Consensus, dial: Dial) {
     }
 }
 
-/// Waits for the death of a leader, and stands for election then, until it is cancelled by another leadership.
+/// Monitors `leader` and campaigns when it fails. Never returns: the caller cancels it when the
+/// term or leader changes.
 async fn watch(consensus: &Consensus, dial: &Dial, term: u64, leader: NodeId) {
     let leader_watch = &consensus.leader_watch;
     leader_watch.hear();
+
     loop {
         let silence = leader_watch.silence();
         if silence < leader_watch.suspicious() {
             sleep(leader_watch.suspicious() - silence).await;
             continue;
         }
-        let Some(place) = place(consensus.raft.voter_ids(), leader, *consensus.raft.node_id())
+
+        let Some(rank) = place(consensus.raft.voter_ids(), leader, *consensus.raft.node_id())
         else {
-            // A learner. It may be promoted.
+            // Learners do not campaign, but this one may be promoted later.
             sleep(leader_watch.lease).await;
             continue;
         };
+
         if silence >= leader_watch.lease {
-            // If this node itself was paused, it now receives what the leader has sent meanwhile.
+            // The lease has expired. Wait a moment first: if this node itself was paused, the
+            // leader's heartbeats are still queued.
             let heard_ms = leader_watch.heard_ms();
             sleep(leader_watch.heartbeat / 2).await;
             if leader_watch.heard_ms() == heard_ms {
-                consensus.stand(place).await;
+                consensus.stand(rank).await;
             }
             continue;
         }
+
+        // A heartbeat is overdue but the lease still holds. Probe the leader.
         match timeout(leader_watch.lease - silence, ask(consensus, dial, leader)).await {
             Ok(SilentLeader::Leading) => leader_watch.hear(),
             Ok(SilentLeader::Dead) if leader_watch.silence() >= leader_watch.suspicious() => {
@@ -225,33 +262,36 @@ async fn watch(consensus: &Consensus, dial: &Dial, term: u64, leader: NodeId) {
                     consensus.end_lease(term, leader).await;
                     leader_watch.dead.set(Some(term));
                 }
-                consensus.stand(place).await;
+                consensus.stand(rank).await;
             }
             Ok(_) => sleep(leader_watch.heartbeat).await,
-            // The lease is over.
+            // The lease expired during the probe.
             Err(_) => {}
         }
     }
 }
 
-/// Asks a silent leader whether it leads. The question is one that every version answers.
+/// Checks whether an unresponsive `leader` still leads. Uses `ReadIndex`, which every version
+/// supports.
 async fn ask(consensus: &Consensus, dial: &Dial, leader: NodeId) -> SilentLeader {
     let Some(member) = consensus.member(leader) else { return SilentLeader::Unknown };
     let peer = dial(leader, &member.peer_addr);
     match peer.call(CallKind::ReadIndex, Bytes::new(), consensus.leader_watch.lease).await {
         Ok(_) => SilentLeader::Leading,
-        // A leader that has lost its majority says so too, but not before its lease is over.
+        // A leader that has lost its quorum fails the call too, but only after its lease has
+        // expired.
         Err(PeerError::Failed(_)) => SilentLeader::Dead,
         Err(PeerError::Unreachable(_)) if peer.is_refused().await => SilentLeader::Dead,
         Err(_) => SilentLeader::Unknown,
     }
 }
 
-/// Returns how many voters stand for election before this one, in a circle that begins behind the leader. `None` if it is no voter.
+/// Returns how many voters campaign before `own`. Voters are ordered by id, starting after the
+/// leader and wrapping around. Returns `None` for a non-voter and for the leader.
 fn place(voters: impl Iterator<Item = NodeId>, leader: NodeId, own: NodeId) -> Option<u32> {
-    let mut heirs: Vec<NodeId> = voters.filter(|voter| *voter != leader).collect();
-    heirs.sort_unstable_by_key(|voter| (*voter < leader, *voter));
-    heirs.iter().position(|voter| *voter == own).map(|place| place as u32)
+    let mut successors: Vec<NodeId> = voters.filter(|voter| *voter != leader).collect();
+    successors.sort_unstable_by_key(|voter| (*voter < leader, *voter));
+    successors.iter().position(|voter| *voter == own).map(|rank| rank as u32)
 }
 
 #[cfg(test)]
@@ -259,14 +299,14 @@ mod tests {
     use super::place;
 
     #[test]
-    fn every_voter_but_the_leader_has_a_turn_of_its_own() {
-        let places =
+    fn every_voter_except_the_leader_has_a_distinct_rank() {
+        let ranks =
             |leader| [1, 2, 3, 4, 9].map(|own| place([3, 1, 2, 4].into_iter(), leader, own));
-        assert_eq!(places(1), [None, Some(0), Some(1), Some(2), None]);
-        assert_eq!(places(3), [Some(1), Some(2), None, Some(0), None]);
-        assert_eq!(places(4), [Some(0), Some(1), Some(2), None, None]);
+        assert_eq!(ranks(1), [None, Some(0), Some(1), Some(2), None]);
+        assert_eq!(ranks(3), [Some(1), Some(2), None, Some(0), None]);
+        assert_eq!(ranks(4), [Some(0), Some(1), Some(2), None, None]);
         assert_eq!(
-            places(7),
+            ranks(7),
             [Some(0), Some(1), Some(2), Some(3), None],
             "a leader that was removed"
         );

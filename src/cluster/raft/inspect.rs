@@ -1,4 +1,4 @@
-//! Reads the log and the records of a stopped node, for `roost dump` and `roost backup --offline`.
+//! Reads the log and records of a stopped node, for `roost dump` and `roost backup --offline`.
 
 use std::io;
 
@@ -12,18 +12,18 @@ use crate::storage::{LogEntry, Recovered, SnapshotStore};
 use crate::tree::Tree;
 use crate::types::{Member, NodeId};
 
-/// The content of an entry in the log of a stopped node.
+/// The content of a log entry on a stopped node.
 #[derive(Clone, Debug)]
 pub enum Content {
-    /// Nothing. Each leader begins with such an entry.
+    /// A no-op entry, which every leader appends at the start of its term.
     Blank,
-    /// A membership, as text, and its voters.
+    /// A membership change: its description and its voters.
     Membership(String, Vec<Member>),
     /// A [batch](crate::batch) of transactions.
     Batch(Bytes),
 }
 
-/// Decodes a stored entry: its term and content.
+/// Decodes a stored entry into its term and content.
 pub fn inspect_entry(entry: &LogEntry) -> Result<(u64, Content), String> {
     let decoded =
         decode_entry(&entry.bytes).map_err(|err| format!("log entry {}: {err}", entry.index))?;
@@ -42,15 +42,15 @@ fn voters(membership: &Membership<NodeId, Member>) -> Vec<Member> {
     ids.filter_map(|id| membership.get_node(&id).cloned()).collect()
 }
 
-/// Returns the last index that a stopped node knew to be committed. Its snapshot can reach further.
+/// Returns the last index that a stopped node knew to be committed. Its snapshot may be newer.
 pub fn inspect_committed(recovered: &Recovered) -> Result<Option<u64>, String> {
     Ok(committed(recovered)?.map(|id| id.index))
 }
 
-/// A state, the term and the index of the last entry in it, and the voters.
+/// A stopped node's tree, the term and index of the last entry applied to it, and the voters.
 pub type StoppedState = (Tree, Option<(u64, u64)>, Vec<Member>);
 
-/// Returns the newest snapshot of a stopped node.
+/// Loads the newest snapshot of a stopped node, or an empty state if it has none.
 pub fn inspect_snapshot(recovered: &Recovered, store: &SnapshotStore) -> io::Result<StoppedState> {
     let Some(pointer) = recovered.snapshot()? else { return Ok((Tree::new(), None, Vec::new())) };
     let Meta { last_log_id, membership } = Meta::decode(&pointer)?;

@@ -17,12 +17,14 @@ use crate::codec;
 use crate::limits::{APPEND_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use crate::storage::{self, LogEntry, LogRecord, Recovered, WalHandle, Write};
 
-/// The number of [`EntryPayload::Normal`] in an encoded entry.
+/// The variant index of [`EntryPayload::Normal`] in an encoded entry.
 const BATCH: u32 = 1;
-/// Where the batch begins in such an entry: after the log id (two numbers), [`BATCH`], and its length.
+/// The offset of the batch in an encoded entry. It follows the log id (term and index), [`BATCH`]
+/// and the batch length.
 const BATCH_AT: usize = 8 + 8 + 4 + 8;
 
-/// openraft's log in the node's store. Entries are readable as soon as they are appended, and acknowledged when they are durable.
+/// openraft's log, backed by the node's WAL. Entries are readable as soon as they are appended, and
+/// acknowledged once they are durable.
 #[derive(Clone)]
 pub struct LogStore {
     wal: WalHandle,
@@ -32,7 +34,7 @@ pub struct LogStore {
 }
 
 impl LogStore {
-    /// Returns the log in a store that was just opened. Error: a record cannot be decoded.
+    /// Creates the log on top of a freshly opened store. Fails if a record cannot be decoded.
     pub fn new(wal: WalHandle, recovered: &Recovered) -> Result<LogStore, String> {
         let purged =
             recovered.purged.as_ref().map(|(_, marker)| decode("purged", marker)).transpose()?;
@@ -41,54 +43,59 @@ impl LogStore {
 
     async fn read(&self, range: std::ops::Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let reader = self.reader.clone();
-        let entries = match reader.is_cached(range.start) {
-            true => reader.read(range, bytes_max)?,
-            // Only followers that are far behind need this.
-            false => on_disk(move || reader.read(range, bytes_max)).await?,
+        let entries = if reader.is_cached(range.start) {
+            reader.read(range, bytes_max)?
+        } else {
+            // Only followers that are far behind need entries from disk.
+            on_disk(move || reader.read(range, bytes_max)).await?
         };
         entries.iter().map(|entry| decode_entry(&entry.bytes)).collect()
     }
 }
 
-/// Returns the last entry that was known to be committed.
+/// Returns the id of the last entry that was known to be committed.
 pub(super) fn committed(recovered: &Recovered) -> Result<Option<LogId>, String> {
     let committed = recovered.records.get(&LogRecord::Committed);
     committed.map(|bytes| decode("commit index", bytes)).transpose()
 }
 
+/// Runs disk I/O off the async runtime.
 pub(super) async fn on_disk<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     blocking::run(work).await.map_err(io::Error::other)?
 }
 
-/// Returns when this write is durable.
+/// Submits `write` and waits until it is durable.
 pub(crate) async fn store(wal: &WalHandle, write: Write) -> io::Result<()> {
     let (done, stored) = oneshot::channel();
-    // The receiver is below, unless the caller has left.
-    wal.submit(vec![write], Box::new(move |outcome| drop(done.send(outcome))));
-    let ended = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the log's writer has ended");
-    stored.await.map_err(ended)?
+    // Sending only fails if the caller was cancelled.
+    wal.submit(vec![write], Box::new(move |result| drop(done.send(result))));
+    let writer_exited = |_| io::Error::new(io::ErrorKind::BrokenPipe, "the log's writer has ended");
+    stored.await.map_err(writer_exited)?
 }
 
-/// Decodes an entry. A batch shares the memory of `bytes`, because the leader reads each entry for itself and for every follower.
+/// Decodes an entry. A batch borrows from `bytes` instead of being copied, because the leader reads
+/// each entry once for itself and once per follower.
 pub(crate) fn decode_entry(bytes: &Bytes) -> io::Result<Entry> {
     let decoded = decode_batch(bytes).map_or_else(|| decode("log entry", bytes), Ok);
-    decoded.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    decoded.map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))
 }
 
-/// Decodes an entry with a batch, which is its last field. `None` if it has another payload.
+/// Decodes an entry whose payload is a batch, without copying. The batch is the entry's last field.
+/// Returns `None` for any other payload.
 fn decode_batch(bytes: &Bytes) -> Option<Entry> {
     let (head, batch) = (bytes.get(..BATCH_AT)?, bytes.slice(BATCH_AT..));
     let (log_id, kind, length): (LogId, u32, u64) = codec::decode(head, BATCH_AT).ok()?;
-    let payload = EntryPayload::Normal(EncodedBatch(batch));
-    (kind == BATCH && length == (bytes.len() - BATCH_AT) as u64)
-        .then_some(Entry { log_id, payload })
+    if kind != BATCH || length != (bytes.len() - BATCH_AT) as u64 {
+        return None;
+    }
+    Some(Entry { log_id, payload: EntryPayload::Normal(EncodedBatch(batch)) })
 }
 
 fn decode<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
     codec::decode(bytes, PEER_FRAME_BYTES_MAX)
-        .map_err(|why| format!("cannot decode the stored {what}: {why}"))
+        .map_err(|reason| format!("cannot decode the stored {what}: {reason}"))
 }
 
 fn encode<T: serde::Serialize>(value: &T) -> Bytes {
@@ -97,13 +104,13 @@ fn encode<T: serde::Serialize>(value: &T) -> Bytes {
 
 fn to_range(range: impl RangeBounds<u64>) -> std::ops::Range<u64> {
     let start = match range.start_bound() {
-        Bound::Included(at) => *at,
-        Bound::Excluded(at) => at + 1,
+        Bound::Included(index) => *index,
+        Bound::Excluded(index) => index + 1,
         Bound::Unbounded => 0,
     };
     let end = match range.end_bound() {
-        Bound::Included(at) => at + 1,
-        Bound::Excluded(at) => *at,
+        Bound::Included(index) => index + 1,
+        Bound::Excluded(index) => *index,
         Bound::Unbounded => u64::MAX,
     };
     start..end
@@ -121,7 +128,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start..end, APPEND_BYTES_MAX).await
     }
 
-    /// Apply reads a long range in pieces, to save memory.
+    /// Reads a long range in chunks, which bounds the memory needed to apply it.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -130,17 +137,19 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let store = self.clone();
-        let pieces = stream::try_unfold((store, to_range(range)), |(store, rest)| async move {
+        let chunks = stream::try_unfold((store, to_range(range)), |(store, rest)| async move {
             if rest.is_empty() {
                 return Ok(None);
             }
+
             let entries = store.read(rest.clone(), APPEND_BYTES_MAX).await?;
-            // The range may be longer than the log.
+            // The range may extend past the end of the log.
             let Some(last) = entries.last() else { return Ok(None) };
             let next = last.log_id.index + 1;
             Ok(Some((stream::iter(entries.into_iter().map(Ok)), (store, next..rest.end))))
         });
-        Box::pin(pieces.flat_map(|piece: io::Result<_>| match piece {
+
+        Box::pin(chunks.flat_map(|chunk: io::Result<_>| match chunk {
             Ok(entries) => entries.boxed(),
             Err(err) => stream::iter([Err(err)]).boxed(),
         }))
@@ -148,7 +157,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         let vote = self.reader.vote().map(|bytes| decode("vote", &bytes));
-        vote.transpose().map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+        vote.transpose().map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 }
 
@@ -171,7 +180,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         store(&self.wal, Write::Put(LogRecord::Vote, encode(vote))).await
     }
 
-    /// A restarted node learns this again, so it costs no commit.
+    /// Does not force a sync, because a restarted node can learn the commit index again.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.committed = committed;
         if let Some(committed) = &committed {
@@ -195,7 +204,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .collect();
         self.wal.submit(
             vec![Write::Append(entries)],
-            Box::new(move |outcome| callback.io_completed(outcome)),
+            Box::new(move |result| callback.io_completed(result)),
         );
         Ok(())
     }
@@ -228,6 +237,7 @@ mod tests {
             assert!(encoded.as_ptr_range().contains(&batch.as_ptr()) || length == 0);
             assert!(decode_entry(&encoded.slice(..encoded.len() - 1)).is_err(), "it is cut off");
         }
+
         let blank = Entry { log_id: log_id(3, 7), payload: EntryPayload::Blank };
         assert_eq!(decode_entry(&encode(&blank)).unwrap(), blank);
     }

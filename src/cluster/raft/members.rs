@@ -1,13 +1,16 @@
-//! What consensus knows about the members, and changes of the members and of the leader.
+//! Membership queries, membership changes and leadership transfers.
 //!
-//! A change of the voters is committed by a majority of the new voters. openraft cannot withdraw a change that does not get
-//! this majority, and the cluster would accept no writes until enough nodes are back. So:
+//! A change to the voter set is committed by a quorum of the new voters. openraft cannot roll back
+//! a change that fails to reach this quorum, so the cluster would reject writes until enough nodes
+//! came back. Three rules prevent that:
 //!
-//! - A change is proposed only if a majority of the present voters, and of the future ones, has just answered this leader and
-//!   has its whole log.
-//! - Each log entry adds or removes one voter. Any majority before the change shares a node with any majority after it, so no
-//!   joint configuration is needed, in which a cluster could get stuck. Source: Raft thesis §4.1.
-//! - A node gets a vote, or leadership, only if it has the log. Before that it could confirm nothing.
+//! - A change is only proposed if a quorum of both the current and the future voters has just
+//!   responded to this leader and has its entire log.
+//! - Each log entry adds or removes a single voter. Every quorum before the change overlaps every
+//!   quorum after it, so there is no joint configuration for the cluster to get stuck in. See
+//!   section 4.1 of the Raft thesis.
+//! - A node only becomes a voter, or the leader, once it has caught up. Until then it could not
+//!   acknowledge anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -25,27 +28,30 @@ use super::snapshot::NOBODY;
 use super::typ::{LogId, TypeConfig, Vote};
 use crate::types::{Error, Member, NodeId};
 
-/// How long a node that receives the log may be silent before it counts as down. It may be installing a large snapshot.
+/// How long a node that is catching up may be unresponsive before it counts as down. It may be busy
+/// installing a large snapshot.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The maximum number of rounds in which a new voter catches up. Source: Raft thesis §4.2.1.
+/// The maximum number of catch-up rounds for a new voter. See section 4.2.1 of the Raft thesis.
 const ROUNDS_MAX: u32 = 10;
 const RETRY: Duration = Duration::from_millis(200);
 
 type Metrics = RaftMetrics<TypeConfig>;
 
-/// Returns whether a node has answered the leader between two moments.
+/// Returns whether `node` responded to the leader between the metrics `before` and `now`.
 fn has_answered(before: &Metrics, now: &Metrics, node: NodeId) -> bool {
-    let sent = |at: &Metrics| at.heartbeat.as_ref()?.get(&node).copied()?;
-    node == now.id || sent(now).is_some() && sent(now) != sent(before)
+    let last_ack = |metrics: &Metrics| metrics.heartbeat.as_ref()?.get(&node).copied()?;
+    node == now.id || last_ack(now).is_some() && last_ack(now) != last_ack(before)
 }
 
-/// Returns whether a node has everything that was in the leader's log at a moment.
+/// Returns whether `node` has now replicated everything that was in the leader's log at `before`.
 fn has_log_of(before: &Metrics, now: &Metrics, node: NodeId) -> bool {
-    let matched = |at: &Metrics| at.replication.as_ref()?.get(&node)?.as_ref().map(|id| id.index);
+    let matched =
+        |metrics: &Metrics| metrics.replication.as_ref()?.get(&node)?.as_ref().map(|id| id.index);
     node == now.id || matched(now) >= before.last_log_index
 }
 
-/// Returns whether a change has failed only because of another change.
+/// Returns whether a membership change only failed because it raced with another change, so that it
+/// can be retried.
 fn is_overtaken(err: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> bool {
     let RaftError::APIError(err) = err else { return false };
     matches!(
@@ -59,46 +65,56 @@ fn is_overtaken(err: &RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> bo
 }
 
 impl Consensus {
-    /// Changes the membership if this node leads. Returns when the change is committed and a new node has caught up. If the change removes
-    /// this node, it transfers leadership first, and returns `NoLeader`.
+    /// Changes the membership if this node is the leader. Returns once the change is committed and
+    /// any new node has caught up.
+    ///
+    /// If the change removes this node, it transfers leadership instead and returns `NoLeader`, so
+    /// that the caller retries on the new leader.
     pub async fn change(&self, change: &MembershipChange) -> Result<(), Error> {
         loop {
-            let (present, at) = self.settled().await?;
-            let next = present.after(change).map_err(Error::Refused)?;
+            let (current, log_id) = self.settled().await?;
+            let next = current.after(change).map_err(Error::Refused)?;
             if let MembershipChange::Promote(node) = change {
                 self.catch_up(*node).await?;
             }
             let Some(next) = next else { break };
-            let silent = self.ask_majority(&present, &next).await?;
+
+            let unresponsive = self.ask_majority(&current, &next).await?;
             if *change == MembershipChange::Remove(self.id()) {
-                return Err(self.hand_over_before_removal(&next, &silent).await);
+                return Err(self.hand_over_before_removal(&next, &unresponsive).await);
             }
+
+            // The precondition fails if another change got in first. Start over in that case.
             let membership = Membership::new(vec![next.voters], next.members)
                 .map_err(|err| Error::Refused(err.to_string()))?;
-            let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: at };
+            let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: log_id };
             match self.raft.append_membership(membership, EntryPayload::Blank, [unchanged]).await {
                 Ok(_) => break,
                 Err(err) if is_overtaken(&err) => {}
                 Err(err) => return Err(refused(&err)),
             }
         }
+
         match change {
             MembershipChange::AddLearner(member) => self.catch_up(member.node).await,
             _ => Ok(()),
         }
     }
 
-    /// Checks whether [`Consensus::change`] would succeed.
+    /// Checks whether [`Consensus::change`] would succeed, without changing anything.
     pub async fn check(&self, change: &MembershipChange) -> Result<(), Error> {
-        let (present, _) = self.settled().await?;
-        match present.after(change).map_err(Error::Refused)? {
-            Some(next) => self.ask_majority(&present, &next).await.map(drop),
+        let (current, _) = self.settled().await?;
+        match current.after(change).map_err(Error::Refused)? {
+            Some(next) => self.ask_majority(&current, &next).await.map(drop),
             None => Ok(()),
         }
     }
 
-    /// Transfers leadership from this node to a voter, and waits until that leads. The error names the present leader. openraft accepts no
-    /// writes during a transfer, so this begins one only if the voter can lead.
+    /// Transfers leadership to the voter `node` and waits until it is the leader. An error message
+    /// names the current leader.
+    ///
+    /// openraft rejects writes during a transfer, so one is only started if `node` is able to take
+    /// over.
     pub async fn transfer(&self, node: NodeId) -> Result<(), Error> {
         let mut leadership = self.leadership();
         let before = *leadership.borrow();
@@ -108,28 +124,33 @@ impl Consensus {
         if node == self.id() {
             return Ok(());
         }
-        let refuse = |why: &str| {
-            let still = format!("node {node} {why}: node {} still leads", self.id());
-            Err(Error::Refused(still))
+
+        let reject = |reason: &str| {
+            let message = format!("node {node} {reason}: node {} still leads", self.id());
+            Err(Error::Refused(message))
         };
         if !self.raft.voter_ids().any(|voter| voter == node) {
-            return refuse("is not a voter of this cluster");
+            return reject("is not a voter of this cluster");
         }
-        let (begun, mut answers) = (self.metrics(), false);
+
+        // Wait until the node is responsive and has the entire log.
+        let (start, mut has_responded_yet) = (self.metrics(), false);
         let ready = self.observe(self.patience(), |now| {
-            answers = has_answered(&begun, now, node);
-            (answers && has_log_of(&begun, now, node)).then_some(())
+            has_responded_yet = has_answered(&start, now, node);
+            (has_responded_yet && has_log_of(&start, now, node)).then_some(())
         });
         if ready.await?.is_none() {
-            return refuse(if answers {
+            return reject(if has_responded_yet {
                 "does not have the whole log yet"
             } else {
                 "does not answer"
             });
         }
+
         let electing = async {
             loop {
-                // The node ignores this until it has received the last writes. If it fails now, the others elect another leader.
+                // The node ignores the request until it has the last writes, so keep repeating it.
+                // If the node fails now, the others elect a different leader.
                 self.raft.trigger().transfer_leader(node).await.map_err(|_| Error::Stopping)?;
                 let elected =
                     leadership.wait_for(|now| now.term > before.term && now.leader.is_some());
@@ -138,14 +159,15 @@ impl Consensus {
                 }
             }
         };
+
         let elected = tokio::time::timeout(self.patience() * 4, electing).await;
         let leader = self.present_leadership().leader;
         match (elected, leader) {
-            (Ok(Err(refused)), _) => Err(refused),
+            (Ok(Err(err)), _) => Err(err),
             (Ok(Ok(())), Some(leader)) if leader == node => Ok(()),
             (Ok(Ok(())), Some(leader)) => {
-                let other = format!("node {node} did not become the leader: node {leader} did");
-                Err(Error::Refused(other))
+                let message = format!("node {node} did not become the leader: node {leader} did");
+                Err(Error::Refused(message))
             }
             _ => Err(Error::Refused(format!(
                 "node {node} did not become the leader, and no other node has yet: see `roost status`"
@@ -153,24 +175,27 @@ impl Consensus {
         }
     }
 
-    /// While this node leads, completes changes that leaders of earlier versions have begun. Runs until consensus stops.
+    /// Completes joint configurations that leaders running earlier versions left behind, whenever
+    /// this node is the leader. Runs until Raft stops.
     pub async fn finish_changes(self) {
         let mut metrics = self.raft.server_metrics();
         loop {
-            let is_half_done = {
+            let is_stuck_in_joint = {
                 let now = metrics.borrow_and_update();
                 now.state == ServerState::Leader
                     && now.membership_config.get_joint_config().len() > 1
                     && now.membership_config == now.committed_membership_config
             };
-            if !is_half_done {
+            if !is_stuck_in_joint {
                 match metrics.changed().await {
                     Ok(()) => continue,
                     Err(_) => return,
                 }
             }
-            let rest = ChangeMembers::AddVoterIds(BTreeSet::new());
-            match self.raft.change_membership(rest, false).await {
+
+            // An empty change makes openraft leave the joint configuration.
+            let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+            match self.raft.change_membership(no_change, false).await {
                 Ok(_) => tracing::info!("finished an interrupted membership change"),
                 Err(RaftError::Fatal(_)) => return,
                 Err(_) => tokio::time::sleep(RETRY).await,
@@ -178,43 +203,48 @@ impl Consensus {
         }
     }
 
-    /// Sets whether this node may stand for election.
-    pub fn let_stand(&self, may: bool) {
-        self.leader_watch.may_stand.store(may, Ordering::Relaxed);
-        self.raft.runtime_config().elect(may);
+    /// Sets whether this node may campaign.
+    pub fn let_stand(&self, allowed: bool) {
+        self.leader_watch.may_stand.store(allowed, Ordering::Relaxed);
+        self.raft.runtime_config().elect(allowed);
     }
 
-    /// Returns the term of this node.
+    /// Returns this node's current term.
     pub fn term(&self) -> u64 {
         self.raft.server_metrics().borrow_watched().vote.leader_id.term
     }
 
-    /// Keeps this node from voting in any term up to this one, in which an earlier process of it may have voted. It still follows
-    /// the leaders of these terms. Returns when that is durable.
+    /// Prevents this node from voting in any term up to and including `term`, because an earlier
+    /// incarnation may already have voted in them. The node still follows the leaders of those
+    /// terms. Returns once this is durable.
     pub async fn abstain(&self, term: u64) -> Result<(), Error> {
         if term <= self.term() {
             return Ok(());
         }
-        // It has voted for a node that does not exist, whose log is longer than any other.
+
+        // Vote for a nonexistent node whose log is longer than any other.
         let last_log_id = Some(LogId::new_term_index(term, u64::MAX));
         let vote = Vote::new(term, NOBODY);
         let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
         self.raft.vote(request).await.map(drop).map_err(|_| Error::Stopping)
     }
 
-    /// Returns the log index of the last membership that this node knows to be committed, and whether another node belongs
-    /// to the cluster. One that is just being added or removed does.
+    /// Returns the log index of the last membership that this node knows to be committed, and
+    /// whether `node` is a member. A node that is being added or removed counts as a member.
     pub fn belongs(&self, node: NodeId) -> (Option<u64>, bool) {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let (committed, effective) =
             (&metrics.committed_membership_config, &metrics.membership_config);
-        let is_member = [committed, effective].iter().any(|it| it.get_node(&node).is_some());
+        let is_member =
+            [committed, effective].iter().any(|config| config.get_node(&node).is_some());
         (committed.log_id().map(|id| id.index), is_member)
     }
 
-    /// Returns the last committed index that each member has on its disk, as far as this leader knows. Empty if this node does not lead. A
-    /// later leader can remove entries that are not committed, so they do not count.
+    /// Returns the highest committed index that each member has on disk, as far as this leader
+    /// knows. Empty if this node is not the leader.
+    ///
+    /// Uncommitted entries do not count, because a later leader may truncate them.
     pub fn on_disk(&self) -> Vec<(NodeId, u64)> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
@@ -222,15 +252,18 @@ impl Consensus {
         else {
             return Vec::new();
         };
-        let this = *self.raft.node_id();
-        // The leader can commit an entry before its own disk has it.
-        let own = self.raft.watch_log_progress().get().and_then(|it| it.last_log_id);
-        let others = replication.iter().filter(|(node, _)| **node != this);
-        let matched = others.map(|(node, matched)| (*node, *matched)).chain([(this, own)]);
+
+        let own_id = *self.raft.node_id();
+        // Use the leader's flushed index, because it can commit an entry before its own disk has
+        // it.
+        let own = self.raft.watch_log_progress().get().and_then(|progress| progress.last_log_id);
+        let others = replication.iter().filter(|(node, _)| **node != own_id);
+        let matched = others.map(|(node, matched)| (*node, *matched)).chain([(own_id, own)]);
         matched.filter_map(|(node, id)| Some((node, id?.index.min(committed.index)))).collect()
     }
 
-    /// Returns the log index of the last membership in this node's log, committed or not, and whether this node is in it.
+    /// Returns the log index of the latest membership in this node's log, committed or not, and
+    /// whether it includes this node.
     pub fn own_membership(&self) -> (Option<u64>, bool) {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
@@ -238,10 +271,10 @@ impl Consensus {
         (last.log_id().map(|id| id.index), last.get_node(self.raft.node_id()).is_some())
     }
 
-    /// Changes the addresses of a member after the last change is complete and a majority answers.
+    /// Updates a member's addresses, once the previous change is complete and a quorum responds.
     pub async fn set_addresses(&self, member: Member) -> Result<(), Error> {
-        let (present, _) = self.settled().await?;
-        self.ask_majority(&present, &present).await?;
+        let (current, _) = self.settled().await?;
+        self.ask_majority(&current, &current).await?;
         let change = ChangeMembers::SetNodes(BTreeMap::from([(member.node, member)]));
         self.raft.change_membership(change, true).await.map(drop).map_err(|err| refused(&err))
     }
@@ -254,26 +287,27 @@ impl Consensus {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// Returns how long a voter may take to answer before it counts as down.
+    /// Returns how long a voter may take to respond before it counts as down.
     fn patience(&self) -> Duration {
         self.leader_watch.lease * 3
     }
 
-    /// Waits until `look` finds something in the leader's metrics. `None` if that takes too long. Error: this node does not lead.
+    /// Waits until `check` returns `Some` for the leader's metrics. Returns `None` if `limit`
+    /// elapses first, and fails if this node is not the leader.
     async fn observe<T>(
         &self,
-        patience: Duration,
-        mut look: impl FnMut(&Metrics) -> Option<T>,
+        limit: Duration,
+        mut check: impl FnMut(&Metrics) -> Option<T>,
     ) -> Result<Option<T>, Error> {
         let mut metrics = self.raft.metrics();
-        let looking = async {
+        let waiting = async {
             loop {
                 let found = {
                     let now = metrics.borrow_and_update();
                     if now.state != ServerState::Leader {
                         return Err(Error::NoLeader);
                     }
-                    look(&now)
+                    check(&now)
                 };
                 match found {
                     Some(found) => return Ok(found),
@@ -281,56 +315,65 @@ impl Consensus {
                 }
             }
         };
-        tokio::time::timeout(patience, looking).await.ok().transpose()
+
+        tokio::time::timeout(limit, waiting).await.ok().transpose()
     }
 
-    /// Waits until the last change is complete. Returns the members and their position in the log.
+    /// Waits until the previous membership change is complete. Returns the membership and its log
+    /// id.
     pub(super) async fn settled(&self) -> Result<(Roster, Option<LogId>), Error> {
         let settled = self.observe(self.patience(), |now| {
             let (effective, committed) = (&now.membership_config, &now.committed_membership_config);
             let is_settled = unfinished(effective, committed).is_none();
             is_settled.then(|| (Roster::of(effective), *effective.log_id()))
         });
+
         settled.await?.ok_or_else(|| {
             let now = self.metrics();
-            let what = unfinished(&now.membership_config, &now.committed_membership_config);
-            let what = what.unwrap_or_else(|| "the members change".into());
-            Error::Refused(format!("an earlier change is not finished: {what}"))
+            let description = unfinished(&now.membership_config, &now.committed_membership_config);
+            let description = description.unwrap_or_else(|| "the members change".into());
+            Error::Refused(format!("an earlier change is not finished: {description}"))
         })
     }
 
-    /// Waits until voters that have this leader's log are a majority before and after a change. Returns the other voters.
+    /// Waits until the responsive, caught-up voters form a quorum in both `current` and `next`.
+    /// Returns the remaining voters.
     pub(super) async fn ask_majority(
         &self,
-        present: &Roster,
+        current: &Roster,
         next: &Roster,
     ) -> Result<BTreeSet<NodeId>, Error> {
-        let begun = self.metrics();
-        let voters: BTreeSet<NodeId> = present.voters.union(&next.voters).copied().collect();
-        let mut silent = voters.clone();
-        let asked = self.observe(self.patience(), |now| {
-            let confirms =
-                |node: &NodeId| has_answered(&begun, now, *node) && has_log_of(&begun, now, *node);
-            silent = voters.iter().copied().filter(|node| !confirms(node)).collect();
-            obstacle(present, next, &silent).is_none().then_some(())
+        let start = self.metrics();
+        let voters: BTreeSet<NodeId> = current.voters.union(&next.voters).copied().collect();
+        let mut unresponsive = voters.clone();
+
+        let waiting = self.observe(self.patience(), |now| {
+            let is_ready =
+                |node: &NodeId| has_answered(&start, now, *node) && has_log_of(&start, now, *node);
+            unresponsive = voters.iter().copied().filter(|node| !is_ready(node)).collect();
+            obstacle(current, next, &unresponsive).is_none().then_some(())
         });
-        asked.await?;
-        match obstacle(present, next, &silent) {
-            Some(why) => Err(Error::Refused(why)),
-            None => Ok(silent),
+        waiting.await?;
+
+        match obstacle(current, next, &unresponsive) {
+            Some(reason) => Err(Error::Refused(reason)),
+            None => Ok(unresponsive),
         }
     }
 
-    /// Waits until a member has caught up: it has received the log of some moment within the shortest election timeout.
+    /// Waits until `node` has caught up.
+    ///
+    /// Each round waits until the node has the log as of the start of that round. The node has
+    /// caught up once a round takes less than the minimum election timeout.
     async fn catch_up(&self, node: NodeId) -> Result<(), Error> {
         for _ in 0..ROUNDS_MAX {
-            let (begun, begun_ms) = (self.metrics(), self.clock.now_ms());
+            let (start, start_ms) = (self.metrics(), self.clock.now_ms());
             loop {
                 let before = self.metrics();
-                let answer = self.observe(SILENCE_MAX, |now| {
-                    has_answered(&before, now, node).then(|| has_log_of(&begun, now, node))
+                let progress = self.observe(SILENCE_MAX, |now| {
+                    has_answered(&before, now, node).then(|| has_log_of(&start, now, node))
                 });
-                match answer.await? {
+                match progress.await? {
                     Some(true) => break,
                     Some(false) => {}
                     None => {
@@ -341,21 +384,35 @@ impl Consensus {
                     }
                 }
             }
-            let took = Duration::from_millis(self.clock.now_ms() - begun_ms);
-            if took < self.leader_watch.election_min {
+
+            let elapsed = Duration::from_millis(self.clock.now_ms() - start_ms);
+            if elapsed < self.leader_watch.election_min {
                 return Ok(());
             }
         }
+
         Err(Error::Refused(format!(
             "node {node} receives the log more slowly than it grows: try again when there are fewer writes"
         )))
     }
 
-    /// Transfers leadership to one of these voters, which then removes this node.
-    async fn hand_over_before_removal(&self, next: &Roster, silent: &BTreeSet<NodeId>) -> Error {
-        let heir = next.voters.difference(silent).next().expect("a majority of them has answered");
-        match self.transfer(*heir).await {
-            Err(refused) if self.present_leadership().leader == Some(self.id()) => refused,
+    /// Transfers leadership to a responsive voter in `next`, which can then remove this node.
+    /// Returns the error for the caller.
+    async fn hand_over_before_removal(
+        &self,
+        next: &Roster,
+        unresponsive: &BTreeSet<NodeId>,
+    ) -> Error {
+        let successor =
+            next.voters.difference(unresponsive).next().expect("a majority of them has answered");
+        debug_assert_ne!(
+            *successor,
+            self.id(),
+            "a leader that is being removed cannot succeed itself"
+        );
+
+        match self.transfer(*successor).await {
+            Err(err) if self.present_leadership().leader == Some(self.id()) => err,
             _ => Error::NoLeader,
         }
     }
@@ -363,7 +420,8 @@ impl Consensus {
 
 #[cfg(test)]
 impl Consensus {
-    /// Leaves a joint configuration behind, as a leader of an earlier version does that is gone in the middle of a change.
+    /// Leaves the cluster in a joint configuration, like a leader of an earlier version that failed
+    /// in the middle of a change.
     pub(crate) async fn leave_half_done(&self) {
         let now = self.metrics();
         let Roster { voters, members } = Roster::of(&now.membership_config);

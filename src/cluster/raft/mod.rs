@@ -1,17 +1,21 @@
-//! Consensus: the only module that uses openraft.
+//! Consensus. This is the only module that uses openraft.
 //!
-//! It adapts the store (`log_store`) and the connections between nodes (`network`) for openraft, and offers [`Consensus`],
-//! which works with bytes, log indexes, terms and members. openraft also drives the replicated state (`state_machine`): it
-//! applies batches to the [`Tree`](crate::tree::Tree) and tells an [`ApplySink`] about each, synchronously and in log order.
+//! It adapts the store (`log_store`) and the peer connections (`network`) to openraft, and exposes
+//! [`Consensus`], whose API deals in bytes, log indexes, terms and members. openraft also drives
+//! the replicated state (`state_machine`), which applies batches to the [`Tree`](crate::tree::Tree)
+//! and reports each one to an [`ApplySink`], synchronously and in log order.
 //!
-//! Settings and their reasons:
+//! Notable settings:
 //!
-//! - *A restarted leader does not resume leadership.* It must win an election and commit an entry of its new term first.
-//!   Otherwise it could answer linearizable reads from a state that is behind (openraft issue 1511).
-//! - *Pre-vote*: a node that returns from a partition does not replace a working leader.
-//! - *Snapshots are triggered by the size of the log*, not by the number of entries, because an entry can have one write or a
-//!   thousand.
-//! - *Heartbeats and snapshots have their own connections*, so that they do not wait behind a large append.
+//! - *A restarted leader does not resume leadership.* It must first win an election and commit an
+//!   entry in its new term. Otherwise it could serve linearizable reads from stale state (openraft
+//!   issue 1511).
+//! - *Pre-vote is enabled*, so a node that returns from a partition does not depose a healthy
+//!   leader.
+//! - *Snapshots are triggered by log size*, not by entry count, because an entry can hold one write
+//!   or a thousand.
+//! - *Heartbeats and snapshots use their own connections*, so that they do not queue behind a large
+//!   append.
 
 mod consensus;
 mod failover;
@@ -27,7 +31,7 @@ mod state_machine;
 mod tests;
 mod typ;
 
-/// A leader does not log each heartbeat that a dead node does not answer.
+/// A log filter that stops the leader from logging every failed heartbeat to a dead node.
 pub const QUIET: (&str, tracing::Level) = ("openraft::core::heartbeat", tracing::Level::ERROR);
 
 pub use consensus::{Consensus, Leadership, Options};

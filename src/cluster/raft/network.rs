@@ -1,4 +1,4 @@
-//! Sends openraft's messages to the other nodes, and passes theirs to consensus on this node.
+//! Sends openraft's messages to other nodes, and delivers theirs to the local Raft node.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -27,23 +27,23 @@ use crate::limits::{APPENDS_IN_FLIGHT_MAX, PEER_FRAME_BYTES_MAX};
 use crate::peer::{CallKind, Peer};
 use crate::types::{Member, NodeId};
 
-/// How long a follower may take to store entries. With openraft's limit of one heartbeat interval, a slow disk or link would never
-/// acknowledge anything.
+/// How long a follower may take to persist entries. With openraft's default of one heartbeat
+/// interval, a slow disk or link would never acknowledge anything.
 const APPEND_PATIENCE: Duration = Duration::from_secs(10);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Returns a new connection to another member.
+/// Creates a connection to a member, given its id and address.
 pub type Dial = Arc<dyn Fn(NodeId, &str) -> Peer + Send + Sync>;
 
 pub(super) struct Network {
     pub(super) dial: Dial,
-    /// This node after its start.
+    /// The local Raft node, set once it has started.
     pub(super) raft: Arc<OnceLock<Raft>>,
 }
 
-/// A leader's message to a follower, and how long ago a quorum last acknowledged that leader, ms. So a follower that is cut off together with
-/// its leader knows that its state is old.
+/// An append request, preceded by the milliseconds since a quorum last acknowledged its sender. The
+/// age tells a follower that is partitioned together with its leader that its state is stale.
 type Append = (Option<u64>, AppendEntriesRequest<TypeConfig>);
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -56,16 +56,19 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// A connection to a member. openraft has one for replication, one for heartbeats and one for snapshots.
+/// A connection to a member. openraft uses one each for replication, heartbeats and snapshots.
 pub(super) struct Link {
     target: NodeId,
     dial: Dial,
+
+    /// The connection, and the address that it was created for.
     peer: Mutex<(Peer, String)>,
     raft: Arc<OnceLock<Raft>>,
 }
 
 impl Link {
-    /// Returns the connection to the present address of the member, which can change.
+    /// Returns the connection to the member, replacing it first if the member's address has
+    /// changed.
     fn peer(&self) -> Peer {
         let mut peer = self.peer.lock();
         if let Some(raft) = self.raft.get() {
@@ -85,53 +88,59 @@ impl Link {
         &self,
         kind: CallKind,
         rpc: &impl Serialize,
-        patience: Duration,
+        timeout: Duration,
     ) -> Rpc<A> {
         let payload = codec::encode(rpc).into();
-        let answer = self.peer().call(kind, payload, patience).await.map_err(unreachable)?;
-        read(&answer)
+        let response = self.peer().call(kind, payload, timeout).await.map_err(unreachable)?;
+        read(&response)
     }
 
     fn message(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Append {
         (self.raft.get().and_then(quorum_ack_age_ms), rpc)
     }
 
-    /// Sends a message to a follower. The returned future waits for the answer.
+    /// Queues an append request and returns a future for the response.
     async fn begin_append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> impl Future<Output = Rpc<StreamAppendResult<TypeConfig>>> + use<> {
         if rpc.entries.is_empty() {
-            // The writes that have waited for a commit often follow at once. Then one system call sends both messages.
+            // Writes that were waiting for this commit often follow immediately. Yield so that one
+            // system call can send both messages.
             tokio::task::yield_now().await;
         }
-        let range = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
+
+        let log_ids = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
         let message = codec::encode(&self.message(rpc)).into();
         let sent = self.peer().begin(CallKind::Append, message, APPEND_PATIENCE).await;
+
         async move {
-            let answer = sent.map_err(unreachable)?.await.map_err(unreachable)?;
-            let answer: AppendEntriesResponse<TypeConfig> = read(&answer)?;
-            let (before, last) = range;
-            Ok(answer.into_stream_result(before, last.or(before)))
+            let response = sent.map_err(unreachable)?.await.map_err(unreachable)?;
+            let response: AppendEntriesResponse<TypeConfig> = read(&response)?;
+            let (prev, last) = log_ids;
+            Ok(response.into_stream_result(prev, last.or(prev)))
         }
     }
 }
 
-fn read<A: DeserializeOwned>(answer: &Bytes) -> Rpc<A> {
-    codec::decode(answer, PEER_FRAME_BYTES_MAX).map_err(|why| Unreachable::from_string(why).into())
+fn read<A: DeserializeOwned>(response: &Bytes) -> Rpc<A> {
+    codec::decode(response, PEER_FRAME_BYTES_MAX)
+        .map_err(|reason| Unreachable::from_string(reason).into())
 }
 
-/// Each failure counts as unreachable, because openraft then pauses before the next attempt.
+/// Reports every failure as unreachable, which makes openraft back off before it retries.
 fn unreachable(err: crate::peer::PeerError) -> RPCError<TypeConfig> {
     Unreachable::from_string(err).into()
 }
 
-/// Sends messages with `begin`, several at once, and yields the answers in order. It ends with the first failure, because openraft sends the
-/// later messages again.
+/// Pipelines append requests through `begin` and yields the responses in order. The stream ends at
+/// the first failure, because openraft resends the later requests.
 ///
-/// openraft takes an answer for the answer to all messages up to the same log entry, and believes that the follower has acknowledged the
-/// leader since the last one was sent. So if a later message ends with the same entry, only the answer to that one counts. Otherwise an old
-/// answer, which a partition has held up, would confirm a leader that has been replaced, and its clients would read an old state.
+/// openraft treats a response as acknowledging every request that ends at or before the same log
+/// entry, and assumes that the follower accepted the leader after the last of them was sent. So
+/// when a later request ends with the same entry, only the response to that later request may be
+/// reported. Otherwise an old response that a partition delayed could confirm a deposed leader,
+/// whose clients would then read stale state.
 fn answers<'s, S, B, A>(
     input: S,
     begin: impl Fn(AppendEntriesRequest<TypeConfig>) -> B + Send + 's,
@@ -141,22 +150,26 @@ where
     B: Future<Output = A> + Send + 's,
     A: Future<Output = Rpc<StreamAppendResult<TypeConfig>>> + Send + 's,
 {
-    let mut before = (None, Arc::<AtomicBool>::default());
+    // Mark a request as outdated when the next one ends with the same entry.
+    let mut previous = (None, Arc::<AtomicBool>::default());
     let sent = input.then(move |rpc| {
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         let is_outdated = Arc::<AtomicBool>::default();
-        let (last_before, earlier) = std::mem::replace(&mut before, (last, is_outdated.clone()));
-        earlier.store(last_before == last, Relaxed);
-        begin(rpc).map(|answer| answer.map(|answer| (answer, is_outdated)))
+        let (previous_last, previous_is_outdated) =
+            std::mem::replace(&mut previous, (last, is_outdated.clone()));
+        previous_is_outdated.store(previous_last == last, Relaxed);
+        begin(rpc).map(|response| response.map(|response| (response, is_outdated)))
     });
-    let answers = sent.buffered(APPENDS_IN_FLIGHT_MAX).boxed();
-    stream::unfold(Some(answers), |answers| async {
-        let mut answers = answers?;
+
+    // Skip successful responses to outdated requests.
+    let responses = sent.buffered(APPENDS_IN_FLIGHT_MAX).boxed();
+    stream::unfold(Some(responses), |responses| async {
+        let mut responses = responses?;
         loop {
-            let (answer, is_outdated) = answers.next().await?;
-            let is_success = matches!(answer, Ok(Ok(_)));
+            let (response, is_outdated) = responses.next().await?;
+            let is_success = matches!(response, Ok(Ok(_)));
             if !is_success || !is_outdated.load(Relaxed) {
-                return Some((answer, is_success.then_some(answers)));
+                return Some((response, is_success.then_some(responses)));
             }
         }
     })
@@ -170,12 +183,13 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let patience = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
-        self.call(CallKind::Append, &self.message(rpc), patience).await
+        let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_PATIENCE };
+        self.call(CallKind::Append, &self.message(rpc), timeout).await
     }
 
-    /// Several messages are under way at once. So neither later entries nor the index of the last commit, for which the follower's clients
-    /// wait, have to wait until the follower has synced the earlier entries.
+    /// Keeps several requests in flight. Later entries and the commit index, which the follower's
+    /// clients are waiting for, then do not have to wait until the follower has synced earlier
+    /// entries.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -221,73 +235,83 @@ impl RaftNetworkV2<TypeConfig> for Link {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let peer = self.peer();
         let sent = snapshot::send(&peer, vote, snapshot);
-        let answer: Bytes = tokio::select! {
+        let response: Bytes = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            answer = sent => answer.map_err(|why| StreamingError::Unreachable(Unreachable::from_string(why)))?,
+            response = sent => response.map_err(|reason| StreamingError::Unreachable(Unreachable::from_string(reason)))?,
         };
-        codec::decode(&answer, PEER_FRAME_BYTES_MAX)
-            .map_err(|why| StreamingError::Unreachable(Unreachable::from_string(why)))
+        codec::decode(&response, PEER_FRAME_BYTES_MAX)
+            .map_err(|reason| StreamingError::Unreachable(Unreachable::from_string(reason)))
     }
 }
 
 impl Consensus {
-    /// Answers a leader's message of kind `Append`. Consensus has the message when this returns, so concurrent messages keep their order.
-    /// Otherwise the leader would have to send them again.
+    /// Handles an `Append` call from the leader.
+    ///
+    /// The request has been handed to Raft by the time this returns, so pipelined requests stay in
+    /// order. Otherwise the leader would have to resend them.
     pub fn serve_append(&self, payload: &Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let (age_ms, rpc): Append = match codec::decode(payload, PEER_FRAME_BYTES_MAX) {
             Ok(message) => message,
-            Err(why) => return std::future::ready(Err(why)).boxed(),
+            Err(reason) => return std::future::ready(Err(reason)).boxed(),
         };
         self.hear(rpc.vote.leader_id.term);
+
         let consensus = self.clone();
         let serving = async move {
-            // A new leader does not know all that earlier leaders have committed, until it has committed an entry itself.
+            // A new leader's commit index may be stale until it has committed an entry in its own
+            // term.
             let term = rpc.vote.leader_id.term;
             let commit = rpc.leader_commit.filter(|id| id.committed_leader_id().term == term);
-            let answer = consensus.raft.append_entries(rpc).await.map_err(|err| err.to_string())?;
+
+            let response =
+                consensus.raft.append_entries(rpc).await.map_err(|err| err.to_string())?;
             if let Some(age_ms) = age_ms
-                && !matches!(answer, AppendEntriesResponse::HigherVote(_))
+                && !matches!(response, AppendEntriesResponse::HigherVote(_))
             {
-                let commit = commit.filter(|_| answer.is_success());
+                let commit = commit.filter(|_| response.is_success());
                 consensus.heard_from_leader(age_ms, commit.map(|id| id.index));
             }
-            Ok(codec::encode(&answer).into())
+            Ok(codec::encode(&response).into())
         };
-        // The first step passes it on. It must not wait because the reader of the connection has used up its share.
+
+        // Poll once now, which hands the request to Raft. `unconstrained` keeps that poll from
+        // yielding when the connection's task has used up its cooperative budget.
         let mut serving = tokio::task::unconstrained(serving).boxed();
         match (&mut serving).now_or_never() {
-            Some(answer) => std::future::ready(answer).boxed(),
+            Some(response) => std::future::ready(response).boxed(),
             None => serving,
         }
     }
 
-    /// Answers a message of kind `Vote`, `PreVote` or `TransferLeader`.
+    /// Handles a `Vote`, `PreVote` or `TransferLeader` call.
     pub async fn serve(&self, kind: CallKind, payload: Bytes) -> Result<Bytes, String> {
         match kind {
             CallKind::Vote | CallKind::PreVote => {
                 let rpc: VoteRequest<TypeConfig> = codec::decode(&payload, PEER_FRAME_BYTES_MAX)?;
-                let answer = match kind {
+                let response = match kind {
                     CallKind::Vote => self.raft.vote(rpc).await,
                     _ => {
                         self.catch_up_with_candidate().await;
                         self.raft.pre_vote(rpc).await
                     }
                 };
-                answer.map(|answer| codec::encode(&answer).into()).map_err(|err| err.to_string())
+                response
+                    .map(|response| codec::encode(&response).into())
+                    .map_err(|err| err.to_string())
             }
             CallKind::TransferLeader => {
                 let rpc: TransferLeaderRequest<TypeConfig> =
                     codec::decode(&payload, PEER_FRAME_BYTES_MAX)?;
-                let answer =
+                let response =
                     self.raft.handle_transfer_leader(rpc).await.map_err(|err| err.to_string())?;
-                Ok(codec::encode(&answer).into())
+                Ok(codec::encode(&response).into())
             }
             other => Err(format!("{other:?} is not a message of consensus")),
         }
     }
 
-    /// Installs a snapshot from a leader, and returns the encoded answer.
+    /// Installs a snapshot from the leader and returns the encoded response.
     pub(super) async fn install(
         &self,
         vote: Vote,
@@ -295,9 +319,9 @@ impl Consensus {
         data: SnapshotData,
     ) -> Result<Bytes, String> {
         let snapshot = openraft::storage::Snapshot { meta, snapshot: data };
-        let answer =
+        let response =
             self.raft.install_full_snapshot(vote, snapshot).await.map_err(|err| err.to_string())?;
-        Ok(codec::encode(&answer).into())
+        Ok(codec::encode(&response).into())
     }
 }
 
@@ -308,7 +332,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_old_answer_does_not_confirm_the_leader_after_a_later_message() {
+    async fn a_stale_response_does_not_confirm_the_leader() {
         let (send, input) = mpsc::unbounded();
         let message = || AppendEntriesRequest {
             vote: Vote::new(1, 1),
@@ -323,17 +347,21 @@ mod tests {
             std::future::ready(answered.map(|_| Ok(Ok(None))))
         };
         let mut answers = Box::pin(answers(input, begin));
+
         send.unbounded_send(message()).unwrap();
         assert!(answers.next().now_or_never().is_none());
         let first = begun.next().await.unwrap();
-        // The answer to the first one arrives only after the second one was sent.
+
+        // The first response only arrives after the second request was sent.
         send.unbounded_send(message()).unwrap();
         assert!(answers.next().now_or_never().is_none());
         let second = begun.next().await.unwrap();
+
         first.send(()).unwrap();
         assert!(answers.next().now_or_never().is_none(), "it is older than the second message");
         second.send(()).unwrap();
         assert!(matches!(answers.next().await, Some(Ok(Ok(None)))));
+
         drop(send);
         assert!(answers.next().await.is_none());
     }

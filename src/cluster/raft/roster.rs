@@ -1,21 +1,22 @@
-//! Decides, without consensus, whether a membership change is permitted and what the members are after it.
+//! Pure logic that validates a membership change and computes the resulting membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::typ::StoredMembership;
 use crate::types::{Member, NodeId, ensure, map_of};
 
-/// A change of the membership. Repeating it does no harm.
+/// A membership change. Retrying one is harmless.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// Adds a member without a vote.
+    /// Adds a non-voting member.
     AddLearner(Member),
-    /// Gives a member a vote.
+    /// Promotes a learner to a voter.
     Promote(NodeId),
     /// Removes a member.
     Remove(NodeId),
 }
 
+/// The members of the cluster, and which of them vote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Roster {
     pub(super) voters: BTreeSet<NodeId>,
@@ -28,19 +29,22 @@ impl Roster {
         Roster { voters: stored.voter_ids().collect(), members: map_of(members) }
     }
 
-    /// Returns the members after a change, or `None` if it changes nothing. Error: why it is invalid.
+    /// Returns the membership after `change`, or `None` if it changes nothing. Fails with the
+    /// reason if the change is invalid.
     pub(super) fn after(&self, change: &MembershipChange) -> Result<Option<Roster>, String> {
         let mut next = self.clone();
         match change {
             MembershipChange::AddLearner(member) => match self.members.get(&member.node) {
-                Some(present) if present == member => return Ok(None),
-                Some(present) => {
+                Some(existing) if existing == member => return Ok(None),
+                Some(existing) => {
                     return Err(format!(
                         "node {} is a member already, with the addresses {} and {}",
-                        member.node, present.peer_addr, present.http_addr
+                        member.node, existing.peer_addr, existing.http_addr
                     ));
                 }
-                None => drop(next.members.insert(member.node, member.clone())),
+                None => {
+                    next.members.insert(member.node, member.clone());
+                }
             },
             MembershipChange::Promote(node) if !self.members.contains_key(node) => {
                 return Err(format!("node {node} is not a member: add it as a learner first"));
@@ -58,29 +62,36 @@ impl Roster {
                 ensure!(has_voter, "node {node} is the only voter: it cannot be removed");
             }
         }
+
+        debug_assert!(
+            self.voters.symmetric_difference(&next.voters).count() <= 1,
+            "a change must add or remove at most one voter, so that the quorums overlap"
+        );
         Ok(Some(next))
     }
 
-    /// Returns the voters among these nodes if the others are not a majority.
-    fn stopped_by(&self, silent: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
-        let down: BTreeSet<NodeId> = self.voters.intersection(silent).copied().collect();
+    /// Returns the `unresponsive` voters if the remaining voters do not form a quorum.
+    fn stopped_by(&self, unresponsive: &BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
+        let down: BTreeSet<NodeId> = self.voters.intersection(unresponsive).copied().collect();
         (down.len() * 2 >= self.voters.len()).then_some(down)
     }
 }
 
-/// Returns why this change is not possible while these nodes do not answer, if it is not.
+/// Explains why the membership cannot go from `current` to `next` while the `unresponsive` nodes
+/// are down. Returns `None` if both have a quorum.
 pub(super) fn obstacle(
-    present: &Roster,
+    current: &Roster,
     next: &Roster,
-    silent: &BTreeSet<NodeId>,
+    unresponsive: &BTreeSet<NodeId>,
 ) -> Option<String> {
-    if let Some(down) = present.stopped_by(silent) {
+    if let Some(down) = current.stopped_by(unresponsive) {
         return Some(format!(
             "the cluster has no majority, so its members cannot be changed: {}",
             silence(&down)
         ));
     }
-    let down = next.stopped_by(silent)?;
+
+    let down = next.stopped_by(unresponsive)?;
     Some(format!(
         "this would stop the cluster: {}, and the voters would be {}. First start node {} again, or remove it: roost leave \
          --node {2}",
@@ -101,7 +112,7 @@ fn silence(nodes: &BTreeSet<NodeId>) -> String {
     }
 }
 
-/// Describes a membership change that is not complete, for people. `None` if there is none.
+/// Describes the membership change in progress for operators, or returns `None` if there is none.
 pub(super) fn unfinished(
     effective: &StoredMembership,
     committed: &StoredMembership,
@@ -110,6 +121,7 @@ pub(super) fn unfinished(
     if sets.len() <= 1 && effective.log_id() == committed.log_id() {
         return None;
     }
+
     let next = sets.last().map(list).unwrap_or_default();
     let before = committed.get_joint_config().first().map(list).unwrap_or_default();
     Some(match before == next || before.is_empty() {
@@ -133,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_adds_or_removes_one_member_or_says_why_not() {
+    fn a_change_affects_one_member_or_is_rejected_with_a_reason() {
         let three = roster(&[1, 2, 3], &[4]);
         let after = |change| three.after(&change).unwrap();
         assert_eq!(
@@ -143,18 +155,21 @@ mod tests {
         assert_eq!(after(MembershipChange::Promote(4)), Some(roster(&[1, 2, 3, 4], &[])));
         assert_eq!(after(MembershipChange::Remove(2)), Some(roster(&[1, 3], &[4])));
         assert_eq!(after(MembershipChange::Remove(4)), Some(roster(&[1, 2, 3], &[])));
-        // Repeated.
+
+        // Repeating a change is a no-op.
         assert_eq!(after(MembershipChange::AddLearner(member(4))), None);
         assert_eq!(after(MembershipChange::Promote(3)), None);
+
         let moved = Member { peer_addr: "elsewhere:1".into(), ..member(4) };
-        for (change, why) in [
+        for (change, expected) in [
             (MembershipChange::AddLearner(moved), "n4:1"),
             (MembershipChange::Promote(9), "add it as a learner first"),
             (MembershipChange::Remove(9), "not a member"),
         ] {
-            let refused = three.after(&change).unwrap_err();
-            assert!(refused.contains(why), "{change:?}: {refused}");
+            let err = three.after(&change).unwrap_err();
+            assert!(err.contains(expected), "{change:?}: {err}");
         }
+
         assert!(
             roster(&[1], &[2])
                 .after(&MembershipChange::Remove(1))
@@ -164,23 +179,35 @@ mod tests {
     }
 
     #[test]
-    fn a_change_needs_a_majority_before_and_after_it() {
-        let why = |change, present: &Roster, silent: &[NodeId]| {
-            let next = present.after(&change).unwrap().unwrap();
-            obstacle(present, &next, &silent.iter().copied().collect())
+    fn a_change_needs_a_quorum_before_and_after() {
+        let rejection = |change, current: &Roster, unresponsive: &[NodeId]| {
+            let next = current.after(&change).unwrap().unwrap();
+            obstacle(current, &next, &unresponsive.iter().copied().collect())
         };
+
         let three = roster(&[1, 2, 3], &[4]);
-        assert_eq!(why(MembershipChange::Remove(3), &three, &[3]), None, "the dead one goes");
-        assert_eq!(why(MembershipChange::Promote(4), &three, &[3]), None);
-        let living = why(MembershipChange::Remove(2), &three, &[3]).unwrap();
-        assert!(living.contains("would be 1, 3") && living.contains("leave --node 3"), "{living}");
-        let without_majority = why(MembershipChange::Remove(3), &three, &[2, 3]).unwrap();
+        assert_eq!(rejection(MembershipChange::Remove(3), &three, &[3]), None, "the dead one goes");
+        assert_eq!(rejection(MembershipChange::Promote(4), &three, &[3]), None);
+        let removing_live_node = rejection(MembershipChange::Remove(2), &three, &[3]).unwrap();
+        assert!(
+            removing_live_node.contains("would be 1, 3")
+                && removing_live_node.contains("leave --node 3"),
+            "{removing_live_node}"
+        );
+        let without_majority = rejection(MembershipChange::Remove(3), &three, &[2, 3]).unwrap();
         assert!(without_majority.contains("nodes 2, 3 do not answer"), "{without_majority}");
-        assert!(why(MembershipChange::AddLearner(member(5)), &three, &[2, 3]).is_some());
+        assert!(rejection(MembershipChange::AddLearner(member(5)), &three, &[2, 3]).is_some());
+
         let two = roster(&[1, 2], &[3]);
-        assert_eq!(why(MembershipChange::Remove(2), &two, &[]), None);
-        assert!(why(MembershipChange::Remove(2), &two, &[2]).is_some(), "1 alone cannot decide it");
-        assert!(why(MembershipChange::Promote(3), &two, &[3]).is_none(), "two of three are left");
-        assert!(why(MembershipChange::Promote(2), &roster(&[1], &[2]), &[2]).is_some());
+        assert_eq!(rejection(MembershipChange::Remove(2), &two, &[]), None);
+        assert!(
+            rejection(MembershipChange::Remove(2), &two, &[2]).is_some(),
+            "1 alone cannot decide it"
+        );
+        assert!(
+            rejection(MembershipChange::Promote(3), &two, &[3]).is_none(),
+            "two of three are left"
+        );
+        assert!(rejection(MembershipChange::Promote(2), &roster(&[1], &[2]), &[2]).is_some());
     }
 }

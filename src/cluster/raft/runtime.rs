@@ -1,5 +1,5 @@
-//! The runtime for openraft: tokio, made repeatable for simulations. Election timeouts come from the node's seed, and tasks
-//! that wait for a watched value wake in order.
+//! openraft's async runtime: tokio, made deterministic for simulations. Election timeouts are
+//! derived from the node's seed, and tasks that wait on a watch channel wake in order.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -14,21 +14,22 @@ use openraft_rt_tokio::TokioRuntime;
 use crate::ordered_watch;
 
 tokio::task_local! {
-    /// The seed of the next random number of this task.
+    /// The state of this task's seed generator.
     static SEED: Cell<u64>;
 }
 
-/// Runs a future with random numbers from a seed, also in the tasks that it starts.
+/// Runs `work` with random numbers derived from `seed`, including in the tasks that openraft spawns
+/// from it.
 pub async fn seeded<T>(seed: u64, work: impl Future<Output = T>) -> T {
     SEED.scope(Cell::new(seed), work).await
 }
 
-/// Takes a seed from the task's; `None` outside of [`seeded`].
+/// Draws the next seed from this task's generator. Returns `None` outside [`seeded`].
 fn next_seed() -> Option<u64> {
     SEED.try_with(|seed| {
         let next = seed.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         seed.set(next);
-        // The finalizer of SplitMix64: neighbouring seeds have nothing in common. Source: Vigna, splitmix64.c.
+        // The SplitMix64 finalizer, which decorrelates adjacent seeds. See Vigna's `splitmix64.c`.
         let mixed = (next ^ (next >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
@@ -36,7 +37,7 @@ fn next_seed() -> Option<u64> {
     .ok()
 }
 
-/// See the module.
+/// A deterministic tokio runtime for openraft.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -62,7 +63,8 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // tokio compiles its task code once for each type of future. openraft has many, and all of them are long-lived tasks.
+        // Box the future, because tokio's task code is monomorphized for each future type. openraft
+        // has many types, and all of them are long-lived tasks.
         let task: Task<T::Output> = match next_seed() {
             Some(seed) => Box::pin(SEED.scope(Cell::new(seed), future)),
             None => Box::pin(future),
@@ -99,8 +101,8 @@ impl AsyncRuntime for Runtime {
     /// openraft's own tests call this without a seed.
     fn thread_rng() -> Self::ThreadLocalRng {
         let seed = next_seed().unwrap_or_else(rand::random);
-        let made = Deterministic::scope(seed, async { Deterministic::thread_rng() }).now_or_never();
-        made.expect("nothing in it waits")
+        let rng = Deterministic::scope(seed, async { Deterministic::thread_rng() }).now_or_never();
+        rng.expect("nothing in it waits")
     }
 
     fn new(threads: usize) -> Self {
@@ -119,11 +121,11 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        crate::blocking::run(work).map(|done| done.map_err(std::io::Error::other))
+        crate::blocking::run(work).map(|result| result.map_err(std::io::Error::other))
     }
 }
 
-/// openraft's watched values, as [`ordered_watch`] has them.
+/// openraft's watch channel, implemented with [`ordered_watch`].
 pub struct Latest;
 
 impl Watch for Latest {
@@ -175,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openrafts_own_tests_of_a_runtime_pass() {
+    fn passes_the_openraft_runtime_suite() {
         Suite::<Runtime>::test_all();
     }
 }

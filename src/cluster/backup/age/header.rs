@@ -10,23 +10,25 @@ use crate::types::ensure;
 
 pub(super) type FileKey = [u8; 16];
 
-/// The largest header that is read. One recipient needs about 100 bytes.
+/// The maximum size of a header when reading. Each recipient takes about 100 bytes.
 const HEADER_BYTES_MAX: usize = 1 << 20;
-/// Recipients of one file. Each of them makes the header longer.
+/// The maximum number of recipients per file, which bounds the size of the header.
 const RECIPIENTS_MAX: usize = 1_000;
-/// What the last line begins with. The checksum of the header includes it.
+/// The start of the header's last line. The header MAC covers it.
 const END: &str = "---";
-/// The length of all lines but the last in the body of a stanza.
+/// The length of every line in a stanza's body except the last.
 const COLUMNS: usize = 64;
-/// The purpose of the key that encrypts a file key for a recipient.
+/// The HKDF label of the key that wraps the file key for a recipient.
 const WRAP: &str = "age-encryption.org/v1/X25519";
 
-/// Returns the header of a file for these recipients. Error: they are too many, or the key of one protects nothing.
+/// Builds a header that wraps `file_key` for each of `recipients`. Fails if there are too many
+/// recipients, or if one of the keys is a low-order point and would protect nothing.
 pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<u8>, String> {
     if recipients.len() > RECIPIENTS_MAX {
         let count = recipients.len();
         return Err(format!("{count} recipients are too many: at most {RECIPIENTS_MAX}"));
     }
+
     let mut header = BACKUP_MAGIC.to_vec();
     for recipient in recipients {
         let ephemeral = Identity::random();
@@ -34,24 +36,28 @@ pub(super) fn write(recipients: &[Recipient], file_key: &FileKey) -> Result<Vec<
         let secret = ephemeral
             .shared_secret(recipient.0)
             .ok_or_else(|| format!("{recipient} cannot be used, because it has no secret key"))?;
+
         let mut body = file_key.to_vec();
         wrap_key(&secret, share, *recipient)
             .seal_in_place_append_tag(no_nonce(), Aad::empty(), &mut body)
             .expect("a key is short");
+
         let (share, body) = (BASE64.encode(share.0), BASE64.encode(body));
         header.extend(format!("-> X25519 {share}\n{body}\n").bytes());
     }
+
     header.extend(END.bytes());
-    let checksum = mac::sign(&checksum_key(file_key), &header);
-    header.extend(format!(" {}\n", BASE64.encode(checksum)).bytes());
+    let tag = mac::sign(&checksum_key(file_key), &header);
+    header.extend(format!(" {}\n", BASE64.encode(tag)).bytes());
     Ok(header)
 }
 
+/// Derives the key that wraps the file key from an X25519 shared `secret` and both public keys.
 fn wrap_key(secret: &[u8], share: Recipient, recipient: Recipient) -> ring::aead::LessSafeKey {
     cipher(&derive(secret, &[share.0, recipient.0].concat(), WRAP))
 }
 
-/// The key is used only once.
+/// Returns the all-zero nonce, which is safe because each wrapping key is used only once.
 fn no_nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; 12])
 }
@@ -60,14 +66,15 @@ fn checksum_key(file_key: &FileKey) -> mac::Key {
     mac::Key::new(mac::HMAC_SHA256, &derive(file_key, &[], "header"))
 }
 
+/// A parsed header whose MAC has not been verified yet.
 pub(super) struct Header {
     stanzas: Vec<Stanza>,
-    /// The bytes that the checksum includes.
+    /// The bytes that the MAC covers.
     covered: Vec<u8>,
     checksum: Vec<u8>,
 }
 
-/// What one recipient needs to open a file.
+/// A header entry that holds the wrapped file key for one recipient.
 struct Stanza {
     kind: String,
     arguments: Vec<String>,
@@ -75,10 +82,12 @@ struct Stanza {
 }
 
 impl Header {
-    /// Returns the header that a file begins with, and its length. `None` if the file continues.
+    /// Parses the header at the start of `file`, and returns it with its length. Returns `None` if
+    /// more bytes are needed.
     pub(super) fn read(file: &[u8]) -> Result<Option<(Header, usize)>, String> {
         let known = file.len().min(MAGIC.len());
         ensure!(file[..known] == MAGIC[..known], "the file is not encrypted with age");
+
         let mut lines = Lines { file, at: 0 };
         let Some(version) = lines.next()? else { return Ok(None) };
         let version = &version[MAGIC.len()..];
@@ -86,16 +95,21 @@ impl Header {
             version == "v1",
             "the file is encrypted in the format {version:?} of age, but this program reads v1: decrypt it with `age -d`, and pipe the output to this command with - in place of the file"
         );
+
         let mut stanzas = Vec::new();
         loop {
-            let begin = lines.at;
+            let line_start = lines.at;
             let Some(line) = lines.next()? else { return Ok(None) };
+
             if let Some(checksum) = line.strip_prefix(END) {
                 let checksum = checksum.strip_prefix(' ').ok_or_else(damaged)?;
                 let checksum = BASE64.decode(checksum).map_err(|_| damaged())?;
-                let covered = file[..begin + END.len()].to_vec();
+                let covered = file[..line_start + END.len()].to_vec();
                 return Ok(Some((Header { stanzas, covered, checksum }, lines.at)));
             }
+
+            // A stanza is `-> KIND ARGUMENTS...` followed by a base64 body, which ends with the
+            // first short line.
             let words = line.strip_prefix("-> ").ok_or_else(damaged)?;
             let mut words = words.split(' ').map(str::to_owned);
             let kind = words.next().unwrap_or_default();
@@ -107,21 +121,24 @@ impl Header {
                     break;
                 }
             }
+
             let body = BASE64.decode(body).map_err(|_| damaged())?;
             stanzas.push(Stanza { kind, arguments: words.collect(), body });
         }
     }
 
-    /// Returns the key of the file. Error: none of these identities opens it, or the header is damaged.
+    /// Unwraps the file key and verifies the header's MAC. Fails if none of `identities` matches or
+    /// the header is damaged.
     pub(super) fn open(&self, identities: &[Identity]) -> Result<FileKey, String> {
-        let own = self.stanzas.iter().filter(|stanza| stanza.kind == "X25519");
         let mut keys = Vec::new();
-        for stanza in own {
+        for stanza in self.stanzas.iter().filter(|stanza| stanza.kind == "X25519") {
             keys.push(stanza.wrapped()?);
         }
-        let all =
+
+        // Stanzas do not name their recipient, so try every identity on each of them.
+        let mut candidates =
             keys.iter().flat_map(|key| identities.iter().map(move |identity| (key, identity)));
-        let opened = all.into_iter().find_map(|((share, body), identity)| {
+        let opened = candidates.find_map(|((share, body), identity)| {
             let secret = identity.shared_secret(share.0)?;
             let mut body = *body;
             let key = wrap_key(&secret, *share, identity.recipient());
@@ -129,11 +146,14 @@ impl Header {
             file_key.first_chunk().copied()
         });
         let file_key = opened.ok_or_else(|| self.refusal(identities.is_empty()))?;
+
         mac::verify(&checksum_key(&file_key), &self.covered, &self.checksum)
             .map_err(|_| damaged())?;
         Ok(file_key)
     }
 
+    /// Explains why the file key could not be unwrapped. `is_keyless` means that the user supplied
+    /// no identities.
     fn refusal(&self, is_keyless: bool) -> String {
         let has = |kind: &str| self.stanzas.iter().any(|stanza| stanza.kind == kind);
         if has("X25519") && is_keyless {
@@ -153,6 +173,7 @@ impl Header {
 }
 
 impl Stanza {
+    /// Returns the ephemeral public key and the wrapped file key of an X25519 stanza.
     fn wrapped(&self) -> Result<(Recipient, [u8; 16 + TAG_BYTES]), String> {
         let [share] = &self.arguments[..] else { return Err(damaged()) };
         let share = BASE64.decode(share).ok().and_then(|share| share.try_into().ok());
@@ -167,7 +188,8 @@ struct Lines<'a> {
 }
 
 impl<'a> Lines<'a> {
-    /// Returns the next line; `None` if its end has not arrived. Error: it cannot be part of a header.
+    /// Returns the next line, or `None` if it is not complete yet. Fails if the line is not
+    /// printable ASCII or the header is too long.
     fn next(&mut self) -> Result<Option<&'a str>, String> {
         let rest = &self.file[self.at..self.file.len().min(HEADER_BYTES_MAX)];
         let Some(length) = rest.iter().position(|byte| *byte == b'\n') else {
@@ -175,6 +197,7 @@ impl<'a> Lines<'a> {
             return if is_too_long { Err(damaged()) } else { Ok(None) };
         };
         self.at += length + 1;
+
         let line = str::from_utf8(&rest[..length]).ok();
         let line = line.filter(|line| line.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
         line.map(Some).ok_or_else(damaged)

@@ -7,21 +7,21 @@ use ring::rand::{SecureRandom, SystemRandom};
 use super::bech32;
 use crate::types::opaque;
 
-/// The name in front of a recipient.
+/// The Bech32 prefix of a recipient.
 const RECIPIENT: &str = "age";
-/// The name in front of an identity, in lower case.
+/// The Bech32 prefix of an identity, in lowercase.
 const IDENTITY: &str = "age-secret-key-";
 
-/// A public key. Files are encrypted for it.
+/// A public key that files can be encrypted to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recipient(pub(super) [u8; 32]);
 
-/// A secret key. It opens the files that are encrypted for its [`Recipient`].
+/// A secret key, which decrypts the files that were encrypted to its [`Recipient`].
 #[derive(Clone, PartialEq, Eq)]
 pub struct Identity([u8; 32]);
 
 impl Recipient {
-    /// Reads a recipient, `age1…`; `None` if it is none, or contains a typing mistake.
+    /// Parses an `age1…` string. Returns `None` if it is malformed or its checksum is wrong.
     pub fn parse(text: &str) -> Option<Recipient> {
         bech32::decode(RECIPIENT, text).map(Recipient)
     }
@@ -34,12 +34,13 @@ impl fmt::Display for Recipient {
 }
 
 impl Identity {
-    /// Returns a new random identity.
+    /// Generates a new random identity.
     pub fn random() -> Identity {
         Identity(random())
     }
 
-    /// Reads an identity, `AGE-SECRET-KEY-1…`; `None` if it is none, or contains a typing mistake.
+    /// Parses an `AGE-SECRET-KEY-1…` string. Returns `None` if it is malformed or its checksum is
+    /// wrong.
     pub fn parse(text: &str) -> Option<Identity> {
         if text.bytes().any(|byte| byte.is_ascii_lowercase()) {
             return None;
@@ -47,18 +48,18 @@ impl Identity {
         bech32::decode(IDENTITY, &text.to_ascii_lowercase()).map(Identity)
     }
 
-    /// Returns the text of the identity, which is secret.
+    /// Encodes the identity as an `AGE-SECRET-KEY-1…` string, which must be kept secret.
     pub fn to_secret_text(&self) -> String {
         bech32::encode(IDENTITY, &self.0).to_ascii_uppercase()
     }
 
-    /// Returns the recipient whose files it opens.
+    /// Returns the matching public key.
     pub fn recipient(&self) -> Recipient {
         Recipient(X25519_BASEPOINT.mul_clamped(self.0).to_bytes())
     }
 
-    /// Returns the secret that this identity has in common with the owner of another key. `None` if the other key is one of the few with
-    /// which every identity has the same secret.
+    /// Computes the X25519 shared secret with the public key `other`. Returns `None` if `other` is
+    /// a low-order point, which yields the same secret for every identity.
     pub(super) fn shared_secret(&self, other: [u8; 32]) -> Option<[u8; 32]> {
         let secret = MontgomeryPoint(other).mul_clamped(self.0).to_bytes();
         (secret != [0; 32]).then_some(secret)

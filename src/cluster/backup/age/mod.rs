@@ -1,16 +1,22 @@
-//! Encryption of files in the [age format](https://age-encryption.org/v1), so that the program `age` reads and writes them too.
+//! File encryption in the [age format](https://age-encryption.org/v1), compatible with the `age`
+//! command-line tool.
 //!
-//! A file has a random *file key*. The header contains it once for each *recipient*, encrypted with that recipient's public key.
-//! An *identity* is the secret key of a recipient, and opens the file. The content follows in chunks of 64 KiB, each encrypted and
-//! authenticated with a key derived from the file key. The last chunk is marked, so that a missing end is noticed.
+//! roost has its own implementation of the format because the `age` crate would add 68
+//! dependencies. The cryptographic primitives come from `ring` and `curve25519-dalek`.
+//!
+//! Each file has a random *file key*. The header holds one copy of that key per *recipient*,
+//! encrypted with the recipient's public key. An *identity* is the matching secret key, and
+//! decrypts the file. The content follows in 64 KiB chunks, each encrypted and authenticated with a
+//! key derived from the file key. The last chunk is flagged, so that truncation is detected.
 //!
 //! | file | content |
 //! |---|---|
-//! | `keys`, `bech32` | recipients and identities, and their text |
+//! | `keys`, `bech32` | recipients and identities, and their string encoding |
 //! | `header` | writes and reads the header |
-//! | `payload` | encrypts and decrypts files, piece by piece |
+//! | `payload` | encrypts and decrypts files, incrementally |
 //!
-//! Only keys of the type X25519 are supported, which `age-keygen` creates by default. This module does no I/O.
+//! Only X25519 keys are supported, which is what `age-keygen` creates by default. This module does
+//! no I/O.
 
 mod bech32;
 mod header;
@@ -20,12 +26,12 @@ mod payload;
 pub use keys::{Identity, Recipient};
 pub use payload::{Decryptor, Encryptor};
 
-/// What all files in the age format begin with, before the number of the format.
+/// The first bytes of every age file. The format version follows.
 pub const MAGIC: &[u8] = b"age-encryption.org/";
-/// What an encrypted backup begins with if roost has encrypted it. The second line is a stanza that other programs ignore. It
-/// distinguishes a backup from other encrypted files without a key.
+/// The first bytes of a backup that roost encrypted. The second line is a stanza that other tools
+/// ignore. It lets roost tell a backup from other age files without having a key.
 pub const BACKUP_MAGIC: &[u8] = b"age-encryption.org/v1\n-> roost/backup\n\n";
-/// What a file in the age format begins with if it is stored as text.
+/// The first bytes of an ASCII-armored age file.
 pub const ARMOR: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 
 #[cfg(test)]

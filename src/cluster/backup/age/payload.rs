@@ -4,17 +4,17 @@ use ring::hkdf::{HKDF_SHA256, Salt};
 use super::header::{self, Header};
 use super::keys::{Identity, Recipient, random};
 
-/// Bytes of content in each chunk but the last.
+/// The plaintext size of every chunk except the last.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
-/// Bytes that encryption adds to a chunk.
+/// The size of the authentication tag that encryption appends to a chunk.
 pub(super) const TAG_BYTES: usize = 16;
-/// Bytes between the header and the first chunk.
+/// The size of the nonce between the header and the first chunk.
 const NONCE_BYTES: usize = 16;
 
-/// Bytes of a full chunk in the file.
+/// The size of a full chunk after encryption.
 const SEALED_BYTES: usize = CHUNK_BYTES + TAG_BYTES;
 
-/// Returns the key that follows from a secret for one purpose.
+/// Derives a key from `secret` with HKDF-SHA-256, using `purpose` as the label.
 pub(super) fn derive(secret: &[u8], salt: &[u8], purpose: &str) -> [u8; 32] {
     let (salt, mut key) = (Salt::new(HKDF_SHA256, salt), [0; 32]);
     salt.extract(secret)
@@ -32,6 +32,8 @@ pub(super) fn cipher(key: &[u8; 32]) -> LessSafeKey {
 /// Encrypts or decrypts the chunks of one file in order.
 struct Chunks {
     key: LessSafeKey,
+
+    /// The number of chunks processed so far, which is part of each nonce.
     count: u64,
 }
 
@@ -40,16 +42,18 @@ impl Chunks {
         Chunks { key: cipher(&derive(file_key, nonce, "payload")), count: 0 }
     }
 
+    /// Encrypts `content` as the next chunk and appends it to `out`.
     fn seal(&mut self, content: &[u8], is_last: bool, out: &mut Vec<u8>) {
-        let begin = out.len();
+        let start = out.len();
         out.extend_from_slice(content);
         let nonce = self.nonce(is_last);
-        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut out[begin..]);
+        let tag = self.key.seal_in_place_separate_tag(nonce, Aad::empty(), &mut out[start..]);
         out.extend_from_slice(tag.expect("a chunk is short").as_ref());
         self.count += 1;
     }
 
-    /// Returns the content of the next chunk, which it decrypts in place. `None` if it is not the next chunk of this file.
+    /// Decrypts the next chunk in place and returns its plaintext. Returns `None` if authentication
+    /// fails, for example because the chunk is out of order.
     fn open<'a>(&mut self, sealed: &'a mut [u8], is_last: bool) -> Option<&'a [u8]> {
         let nonce = self.nonce(is_last);
         let content = self.key.open_in_place(nonce, Aad::empty(), sealed).ok()?;
@@ -65,17 +69,18 @@ impl Chunks {
     }
 }
 
-/// Encrypts a file piece by piece.
+/// Encrypts a file incrementally.
 pub struct Encryptor {
     chunks: Chunks,
-    /// The beginning of the file, until the first piece is returned.
+    /// The header and nonce, until they are returned with the first output.
     head: Vec<u8>,
-    /// Content of the next chunk.
+    /// Plaintext that has not been encrypted yet.
     buffer: Vec<u8>,
 }
 
 impl Encryptor {
-    /// Begins a file that each of these recipients can read. Error: one of them cannot be used.
+    /// Starts a file that any of `recipients` can decrypt. Fails if there are too many recipients
+    /// or one of their keys is unusable.
     pub fn new(recipients: &[Recipient]) -> Result<Encryptor, String> {
         let (file_key, nonce) = (random(), random());
         let mut head = header::write(recipients, &file_key)?;
@@ -83,22 +88,24 @@ impl Encryptor {
         Ok(Encryptor { chunks: Chunks::new(&file_key, &nonce), head, buffer: Vec::new() })
     }
 
-    /// Takes the next bytes of the content, and returns the next bytes of the file.
+    /// Feeds more plaintext and returns the encrypted bytes that are ready.
     pub fn push(&mut self, content: &[u8]) -> Vec<u8> {
         let mut file = std::mem::take(&mut self.head);
         self.buffer.extend_from_slice(content);
-        let mut begin = 0;
-        // The last chunk may be a full one, so a full one waits until more follows.
-        while self.buffer.len() - begin > CHUNK_BYTES {
-            let end = begin + CHUNK_BYTES;
-            self.chunks.seal(&self.buffer[begin..end], false, &mut file);
-            begin = end;
+
+        let mut start = 0;
+        // The last chunk may be full, so hold a full chunk back until more data follows.
+        while self.buffer.len() - start > CHUNK_BYTES {
+            let end = start + CHUNK_BYTES;
+            self.chunks.seal(&self.buffer[start..end], false, &mut file);
+            start = end;
         }
-        self.buffer.drain(..begin);
+
+        self.buffer.drain(..start);
         file
     }
 
-    /// Returns the end of the file.
+    /// Encrypts the last chunk and returns the remaining bytes of the file.
     pub fn finish(mut self) -> Vec<u8> {
         let mut file = std::mem::take(&mut self.head);
         self.chunks.seal(&self.buffer, true, &mut file);
@@ -106,7 +113,8 @@ impl Encryptor {
     }
 }
 
-/// Decrypts a file piece by piece. What it returns is authentic, but only [`Decryptor::finish`] says whether it is complete.
+/// Decrypts a file incrementally. All returned plaintext is authenticated, but only
+/// [`Decryptor::finish`] can detect truncation.
 pub struct Decryptor {
     identities: Vec<Identity>,
     /// `None` until the header is complete.
@@ -115,15 +123,17 @@ pub struct Decryptor {
 }
 
 impl Decryptor {
-    /// Begins with a file that one of these identities may open.
+    /// Creates a decryptor that tries each of `identities`.
     pub fn new(identities: Vec<Identity>) -> Decryptor {
         Decryptor { identities, chunks: None, buffer: Vec::new() }
     }
 
-    /// Takes the next bytes of the file, and returns the next bytes of its content. Error: what is wrong with the file or the identities.
+    /// Feeds the next bytes of the file and returns the plaintext that is ready. Fails if the file
+    /// is damaged or none of the identities matches.
     pub fn push(&mut self, file: &[u8]) -> Result<Vec<u8>, String> {
         self.buffer.extend_from_slice(file);
-        let mut begin = 0;
+        let mut start = 0;
+
         if self.chunks.is_none() {
             let Some((header, length)) = Header::read(&self.buffer)? else {
                 return Ok(Vec::new());
@@ -132,38 +142,45 @@ impl Decryptor {
             let Some(nonce) = self.buffer[length..].first_chunk::<NONCE_BYTES>() else {
                 return Ok(Vec::new());
             };
-            begin = length + NONCE_BYTES;
+            start = length + NONCE_BYTES;
             self.chunks = Some(Chunks::new(&file_key, nonce));
         }
+
         let (Some(chunks), mut content) = (&mut self.chunks, Vec::new()) else {
             return Ok(Vec::new());
         };
-        // The last chunk may be a full one, so a full one waits until more follows.
-        while self.buffer.len() - begin > SEALED_BYTES {
-            let at = chunks.count * CHUNK_BYTES as u64;
-            let sealed = &mut self.buffer[begin..begin + SEALED_BYTES];
+
+        // The last chunk may be full, so hold a full chunk back until more data follows.
+        while self.buffer.len() - start > SEALED_BYTES {
+            let offset = chunks.count * CHUNK_BYTES as u64;
+            let sealed = &mut self.buffer[start..start + SEALED_BYTES];
             content.extend_from_slice(chunks.open(sealed, false).ok_or_else(|| {
-                format!("the encrypted file is damaged behind byte {at} of its content: copy it again, or use another backup")
+                format!("the encrypted file is damaged behind byte {offset} of its content: copy it again, or use another backup")
             })?);
-            begin += SEALED_BYTES;
+            start += SEALED_BYTES;
         }
-        self.buffer.drain(..begin);
+
+        self.buffer.drain(..start);
         Ok(content)
     }
 
-    /// Returns the end of the content. Error: the file is incomplete or damaged.
+    /// Decrypts the last chunk. Fails if the file is truncated or damaged.
     pub fn finish(mut self) -> Result<Vec<u8>, String> {
         let incomplete =
             || "the encrypted file is incomplete: copy it again, or use another backup".to_owned();
         let mut chunks = self.chunks.ok_or_else(incomplete)?;
-        // Only an empty content has an empty chunk.
+
+        // The last chunk may only be empty if the whole plaintext is.
         if self.buffer.len() < TAG_BYTES || self.buffer.len() == TAG_BYTES && chunks.count > 0 {
             return Err(incomplete());
         }
+
         let mut copy = self.buffer.clone();
         if let Some(content) = chunks.open(&mut self.buffer, true) {
             return Ok(content.to_vec());
         }
+
+        // If this is a valid non-final chunk, the file was truncated at a chunk boundary.
         match chunks.open(&mut copy, false) {
             Some(_) => Err(incomplete()),
             None => Err("the encrypted file is incomplete, or damaged at its end: copy it again, or use another backup".to_owned()),
