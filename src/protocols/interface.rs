@@ -1,16 +1,20 @@
-//! What an interface for clients of other registries is to the rest of the program.
+//! The contract between a third-party client protocol (Consul, etcd and so on) and the server.
 //!
-//! To add one:
+//! Each protocol's folder defines a configuration section that implements [`Interface`], and a
+//! constant of type `ProtocolInfo`. `with_interfaces!` in `src/protocols/lib.rs` lists all
+//! protocols. `server`, `roost dev` and configuration validation iterate over that list.
 //!
-//! 1. Create a folder in `src/protocols/`. Its `mod.rs` begins with the rules of the protocol. The code turns requests into calls of
-//!    `src/protocols/services/`, whose `mod.rs` lists them, and their error type `ServiceError` into answers.
-//! 2. Its `interface.rs` has the constant `ABOUT` and the type `Section`, its section of the configuration, which `section!` declares and
-//!    which has the fields `listen` and `tls`.
-//! 3. Its `limits.rs` has its limits, its `metrics.txt` explains its metrics, and its page in `docs/` is its manual.
-//! 4. Add it to `src/protocols/lib.rs`, as a module and to `with_interfaces!`, and the keys of its section to `config/node.toml`.
+//! To add a protocol:
 //!
-//! The folder of an interface has a type for its section of the configuration, which implements [`Interface`], and a constant of type
-//! [`About`]. `with_interfaces!` in `src/protocols/lib.rs` lists them all. `server`, `roost dev` and the checks of the configuration loop over it.
+//! 1. Create a folder in `src/protocols/`, and describe the protocol's rules at the top of its
+//!    `mod.rs`. The code translates requests into calls to `src/protocols/services/`, whose
+//!    `mod.rs` lists the operations, and translates `ServiceError` into responses.
+//! 2. In its `interface.rs`, define the constant `ABOUT`, and declare the configuration section
+//!    `Section` with `section!`. The section has the fields `listen` and `tls`.
+//! 3. Put its limits in `limits.rs`, describe its metrics in `metrics.txt`, and add a manual page
+//!    to `docs/`.
+//! 4. In `src/protocols/lib.rs`, declare the module and add it to `with_interfaces!`. Add the
+//!    section's keys to `config/node.toml`.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,64 +29,66 @@ use crate::node::{Gauge, Node};
 use crate::tls::{Listener, TlsMode};
 use crate::types::AclId;
 
-/// What never changes about an interface.
+/// Static information about a protocol.
 #[derive(Clone, Copy, Debug)]
 pub struct About {
-    /// The name of its folder, of its section of the configuration, and of its port in the log.
+    /// The name used for the protocol's folder, its configuration section, and its listener in
+    /// logs.
     pub name: &'static str,
-    /// The name of the protocol for people, as in "Eureka clients".
+    /// The display name, as in "Eureka clients".
     pub title: &'static str,
-    /// The port that its clients use by default.
+    /// The port that the protocol's clients use by default.
     pub port: u16,
-    /// `roost dev` adds this to the HTTP port of a node.
+    /// The offset from a node's HTTP port at which `roost dev` serves the protocol.
     pub dev_offset: u16,
-    /// The sockets that it needs.
+    /// The sockets to bind.
     pub sockets: &'static [Socket],
-    /// Whether its section has the key `tls`.
+    /// Whether the configuration section has a `tls` key.
     pub has_tls: bool,
-    /// The beginning of a sentence that ends with the addresses, such as "Eureka clients connect to".
+    /// The text printed before the addresses, such as "Eureka clients connect to".
     pub invitation: &'static str,
-    /// Returns what clients are configured with: the nodes at these addresses, with the scheme `http` or `https`.
+    /// Formats the addresses of `nodes` as a client's configuration expects them. `scheme` is
+    /// `http` or `https`.
     pub addresses: fn(scheme: &str, nodes: &[SocketAddr]) -> String,
 }
 
 impl About {
-    /// Yields its sockets with their addresses, if it listens on this one.
+    /// Returns each socket with the address to bind, given the configured `listen` address.
     pub fn sockets_at(&self, listen: SocketAddr) -> impl Iterator<Item = (Socket, SocketAddr)> {
         self.sockets.iter().map(move |socket| {
-            let above = match socket {
-                // The system chooses another port for each.
-                Socket::Tcp(above) if listen.port() != 0 => *above,
+            let offset = match socket {
+                // With port 0, the operating system picks a separate port for each socket.
+                Socket::Tcp(offset) if listen.port() != 0 => *offset,
                 _ => 0,
             };
-            (*socket, SocketAddr::new(listen.ip(), listen.port().saturating_add(above)))
+            (*socket, SocketAddr::new(listen.ip(), listen.port().saturating_add(offset)))
         })
     }
 }
 
-/// A socket at the address in the configuration.
+/// A socket to bind at the configured address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Socket {
-    /// For connections, on a port that is this much above the configured one.
+    /// A TCP listener. The value is its offset from the configured port.
     Tcp(u16),
-    /// For datagrams.
+    /// A UDP socket on the configured port.
     Udp,
 }
 
-/// An interface as the configuration describes it.
+/// A protocol together with its configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Configured<'a> {
-    /// What never changes about it.
+    /// Static information about the protocol.
     pub about: &'static About,
-    /// The address on which it listens. It is closed if there is none.
+    /// The listen address, or `None` if the protocol is disabled.
     pub listen: Option<SocketAddr>,
-    /// Whether its clients use TLS.
+    /// Whether clients connect with TLS.
     pub tls: TlsMode,
-    /// Its section of the configuration.
+    /// The protocol's configuration section.
     pub section: &'a dyn Interface,
 }
 
-/// Declares a section of the configuration: its keys, each with its default.
+/// Declares a configuration section, with a default value for each key.
 macro_rules! section {
     ($(#[$about:meta])* pub struct $Section:ident {
         $($(#[$doc:meta])* $vis:vis $key:ident: $kind:ty = $default:expr,)*
@@ -103,62 +109,65 @@ macro_rules! section {
 }
 pub(crate) use section;
 
-/// A section of the configuration, and the interface that it describes.
+/// Implemented by a protocol's configuration section, to validate it and start the protocol.
 pub trait Interface: fmt::Debug + Send + Sync {
-    /// Checks what the types of the fields do not. An error begins with the name of the field, as in "datacenter: must have …".
+    /// Validates constraints that the field types cannot express. The error message starts with the
+    /// field name, as in "datacenter: must have …".
     fn check(&self) -> Result<(), String> {
         Ok(())
     }
 
-    /// Returns the fields that should be the same on all nodes, apart from `listen` and `tls`.
+    /// Returns the settings that should match on all nodes, other than `listen` and `tls`.
     fn settings(&self) -> Vec<(&'static str, String)> {
         Vec::new()
     }
 
-    /// Begins to serve clients.
+    /// Starts serving clients.
     fn open(&self, opening: Opening) -> OpenInterface;
 }
 
-/// What an interface gets when it is opened.
+/// Everything that a protocol needs to start serving.
 pub struct Opening {
-    /// The node that it serves.
+    /// The local node.
     pub node: Node,
-    /// Its sockets.
+    /// The bound sockets.
     pub sockets: Sockets,
-    /// Cancelled when the node stops. The interface then ends its streams and blocking queries.
+    /// Cancelled on shutdown. The protocol must then close its streams and finish its blocking
+    /// queries.
     pub stop: CancellationToken,
-    /// What other sections of the configuration say.
+    /// Settings from other configuration sections.
     pub common: Common,
 }
 
-/// What several interfaces show to their clients.
+/// Node settings that protocols report to their clients.
 #[derive(Clone, Debug, Default)]
 pub struct Common {
-    /// What clients of Consul call this cluster.
+    /// The cluster's datacenter name, as Consul clients see it.
     pub datacenter: String,
-    /// Where the node keeps log and snapshots.
+    /// The directory that holds the log and snapshots.
     pub data_dir: String,
-    /// The interval at which sessions are checked for expiry, ms.
+    /// The interval between session expiry checks, in milliseconds.
     pub tick_ms: u64,
-    /// The shortest and the longest session timeout, ms.
+    /// The minimum and maximum session timeout, in milliseconds.
     pub timeouts_ms: (u32, u32),
 }
 
-/// Returns the present metrics.
+/// A callback that returns the current metrics.
 pub type Gauges = Box<dyn Fn() -> Vec<Gauge> + Send + Sync>;
 
-/// An interface that is open.
+/// A protocol that has been started.
 pub struct OpenInterface {
-    /// Returns its metrics.
+    /// Returns the protocol's metrics.
     pub gauges: Gauges,
-    /// Serves its clients. It ends when the node stops and all connections are closed.
+    /// The future that serves clients. It completes after shutdown, once all connections are
+    /// closed.
     pub serving: BoxFuture<'static, ()>,
-    /// The commands that the HTTP interface passes on to it.
+    /// The handler for admin commands that the HTTP API forwards to this protocol.
     pub commands: Option<Box<dyn Commands>>,
 }
 
 impl OpenInterface {
-    /// Returns an interface with these metrics, which this task serves.
+    /// Creates a handle from a metrics callback and the future that serves clients.
     pub fn new(
         gauges: impl Fn() -> Vec<Gauge> + Send + Sync + 'static,
         serving: impl Future<Output: Send> + Send + 'static,
@@ -173,43 +182,43 @@ impl OpenInterface {
 
 /// The commands of ZooKeeper's AdminServer.
 pub trait Commands: Send + Sync {
-    /// Returns the answer to a command, by any of its names; for the empty name, all names. It has the paths that a client with this
-    /// authority could find in the tree.
+    /// Runs the command called `name`, which may be an alias. An empty `name` lists all commands.
+    /// The response includes only paths that a client with `authority` could discover in the tree.
     fn command(&self, name: &str, authority: &[AclId]) -> serde_json::Value;
-    /// Returns whether this command changes something.
+    /// Returns whether the command modifies state.
     fn is_change(&self, name: &str) -> bool;
-    /// Returns the names of the commands, each once.
+    /// Returns the command names, without aliases.
     fn commands(&self) -> Vec<&'static str>;
 }
 
-/// The sockets of an interface.
+/// The bound sockets of a protocol.
 #[derive(Debug, Default)]
 pub struct Sockets {
-    /// In the order of [`About::sockets`].
+    /// The TCP listeners, in the order of [`About::sockets`].
     pub tcp: VecDeque<Listener>,
-    /// In the order of [`About::sockets`].
+    /// The UDP sockets, in the order of [`About::sockets`].
     pub udp: VecDeque<UdpSocket>,
 }
 
 impl Sockets {
-    /// Takes the next socket for connections.
+    /// Takes the next TCP listener. Panics if none is left.
     pub fn next_tcp(&mut self) -> Listener {
         self.tcp.pop_front().expect("About::sockets lists it")
     }
 
-    /// Takes the next socket for datagrams.
+    /// Takes the next UDP socket. Panics if none is left.
     pub fn next_udp(&mut self) -> UdpSocket {
         self.udp.pop_front().expect("About::sockets lists it")
     }
 }
 
-/// Joins the URLs of these nodes, each with this path.
+/// Builds a URL with `path` for each of `nodes`, and joins the URLs with `separator`.
 pub fn urls(scheme: &str, nodes: &[SocketAddr], path: &str, separator: &str) -> String {
     let urls = nodes.iter().map(|node| format!("{scheme}://{node}{path}"));
     urls.collect::<Vec<_>>().join(separator)
 }
 
-/// Joins the addresses of these nodes.
+/// Formats `nodes` as a comma-separated list.
 pub fn joined(nodes: &[SocketAddr]) -> String {
     nodes.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }

@@ -1,4 +1,5 @@
-//! What the metrics of a node mean, for Prometheus and the manual. The code only has their names and values.
+//! Metric descriptions for Prometheus and the manual. The code that reports a metric supplies only
+//! its name and value.
 
 macro_rules! texts {
     ($($folder:ident $page:literal)+) => {
@@ -6,15 +7,17 @@ macro_rules! texts {
     };
 }
 
-/// A line for each metric: its name, a tab and its meaning. Each interface for clients of other registries has a text of its own.
+/// The contents of all `metrics.txt` files: the node's own, and one per third-party protocol. Each
+/// line holds a metric name, a tab and a description.
 const ALL: &[&str] = &with_interfaces!(texts);
 
-/// Yields the name and the meaning of each metric of a node with all interfaces.
+/// Returns the name and description of every metric, across all protocols.
 pub fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     ALL.iter().flat_map(|text| text.lines()).filter_map(|line| line.split_once('\t'))
 }
 
-/// Returns the meaning of a metric. A test checks that each has one.
+/// Returns the description of a metric, or an empty string if it has none. A test checks that every
+/// metric is described.
 pub fn meaning(name: &str) -> &'static str {
-    all().find(|(known, _)| *known == name).map_or("", |(_, meaning)| meaning)
+    all().find(|(known, _)| *known == name).map_or("", |(_, text)| text)
 }

@@ -1,4 +1,5 @@
-//! What the client's own host has registered. Consul's clients ask an agent on their host for that.
+//! The read-only agent endpoints. Consul clients query their local agent for what their own host
+//! has registered.
 
 use std::sync::Arc;
 
@@ -15,17 +16,20 @@ use crate::types::hash;
 
 const CONTENT: HeaderName = HeaderName::from_static("x-consul-contenthash");
 
-/// The version of Consul whose behaviour this interface follows. Clients choose features by it, and some refuse old ones.
+/// The Consul version that this API emulates. Clients use it for feature detection, and some reject
+/// old versions.
 const CONSUL_VERSION: &str = "1.20.0";
 const REVISION: &str = concat!("roost-", env!("CARGO_PKG_VERSION"));
 
-/// Returns what programs need to know about the agent: its version, its datacenter, the name of their host, and the state of the cluster.
-pub(super) async fn own_self(ask: ConsulRequest) -> Response {
-    let (node, id) = (&ask.node, node_id(&ask.node));
-    let datacenter = &ask.server.datacenter;
-    let status = ask.server.node.cluster().local_status();
+/// Handles `GET /v1/agent/self`: the agent's version and datacenter, the client's node name, and
+/// the cluster state.
+pub(super) async fn own_self(request: ConsulRequest) -> Response {
+    let (node, id) = (&request.node, node_id(&request.node));
+    let datacenter = &request.server.datacenter;
+    let status = request.server.node.cluster().local_status();
     let index = |index: Option<u64>| index.unwrap_or_default().to_string();
     let (first, rest) = status.state.split_at(1);
+
     answer::json(&json!({
         "Config": {
             "Datacenter": datacenter, "PrimaryDatacenter": datacenter, "NodeName": node, "NodeID": id,
@@ -37,7 +41,7 @@ pub(super) async fn own_self(ask: ConsulRequest) -> Response {
             "Tags": { "build": format!("{CONSUL_VERSION}:{REVISION}"), "dc": datacenter, "id": id, "segment": "" },
         },
         "Meta": {},
-        // All values are texts.
+        // Consul reports all stats as strings.
         "Stats": {
             "build": { "version": CONSUL_VERSION, "revision": REVISION },
             "consul": {
@@ -54,139 +58,157 @@ pub(super) async fn own_self(ask: ConsulRequest) -> Response {
     }))
 }
 
+/// Handles `GET /v1/agent/version`.
 pub(super) async fn version(_: ConsulRequest) -> Response {
     answer::json(&json!({
         "SHA": REVISION, "HumanVersion": CONSUL_VERSION, "FIPS": "",
     }))
 }
 
-/// Returns the name of the client's host. Some clients ask for it to find out whether the agent answers. No agent measures the host.
-pub(super) async fn host(ask: ConsulRequest) -> Response {
+/// Handles `GET /v1/agent/host`, which some clients use as a liveness check. Only the client's node
+/// name is reported, because no agent collects statistics on its host.
+pub(super) async fn host(request: ConsulRequest) -> Response {
     answer::json(&json!({
-        "Host": { "hostname": ask.node, "hostid": node_id(&ask.node) }, "CPU": null, "Disk": null, "Memory": null,
-        "CollectionTime": ask.server.node.wall_ms().saturating_mul(1_000_000), "Errors": null,
+        "Host": { "hostname": request.node, "hostid": node_id(&request.node) }, "CPU": null, "Disk": null, "Memory": null,
+        "CollectionTime": request.server.node.wall_ms().saturating_mul(1_000_000), "Errors": null,
     }))
 }
 
-pub(super) async fn members(ask: ConsulRequest) -> Response {
-    let members = ask.server.node.cluster().local_status().members.into_iter();
-    let all = members.map(|it| {
+/// Handles `GET /v1/agent/members`, which lists the roost nodes as Consul servers.
+pub(super) async fn members(request: ConsulRequest) -> Response {
+    let members = request.server.node.cluster().local_status().members.into_iter();
+    let entries = members.map(|status| {
         let (address, port) =
-            it.member.peer_addr.rsplit_once(':').unwrap_or((&it.member.peer_addr, "0"));
+            status.member.peer_addr.rsplit_once(':').unwrap_or((&status.member.peer_addr, "0"));
         let port = port.parse::<u16>().unwrap_or(0);
-        let name = format!("roost-{}", it.member.node);
-        // Consul's command knows a server by its role.
+        let name = format!("roost-{}", status.member.node);
+
+        // The `consul` CLI recognizes servers by the `role` tag.
         let tags = json!({
-            "role": "consul", "dc": ask.server.datacenter, "id": node_id(&name), "build": CONSUL_VERSION, "vsn": "2",
+            "role": "consul", "dc": request.server.datacenter, "id": node_id(&name), "build": CONSUL_VERSION, "vsn": "2",
             "segment": "",
         });
         json!({ "Name": name, "Addr": address, "Port": port, "Tags": tags, "Status": 1 })
     });
-    answer::json(&all.collect())
+
+    answer::json(&entries.collect())
 }
 
-/// Returns what Consul clients on the client's host have registered, as others see it, with the client's rights.
-async fn own_entries(ask: &ConsulRequest) -> Vec<Arc<CatalogEntry>> {
-    let seen = ask.server.catalogue.all(&ask.caller.authority, "").await;
-    let mut entries = seen.projection.of_host(&ask.node);
+/// Returns the instances that Consul clients on the caller's host have registered, as they appear
+/// in discovery and subject to the caller's permissions.
+async fn own_entries(request: &ConsulRequest) -> Vec<Arc<CatalogEntry>> {
+    let view = request.server.catalogue.all(&request.caller.authority, "").await;
+    let mut entries = view.projection.of_host(&request.node);
     entries.retain(|entry| entry.is_own);
     entries
 }
 
-/// Returns the instance of the client's host that the request names.
-async fn named(ask: &ConsulRequest) -> Option<Arc<CatalogEntry>> {
-    own_entries(ask).await.into_iter().find(|entry| entry.listed.id == ask.named)
+/// Finds the instance on the caller's host whose service ID is in the URL.
+async fn named(request: &ConsulRequest) -> Option<Arc<CatalogEntry>> {
+    own_entries(request).await.into_iter().find(|entry| entry.listed.id == request.named)
 }
 
-fn as_service(ask: &ConsulRequest, entry: &CatalogEntry) -> Value {
+/// Renders an instance as the agent endpoints show it, including the datacenter.
+fn as_service(request: &ConsulRequest, entry: &CatalogEntry) -> Value {
     let mut service = entry.service();
-    service["Datacenter"] = json!(ask.server.datacenter);
+    service["Datacenter"] = json!(request.server.datacenter);
     service
 }
 
-/// Returns the instances of the client's host, by id.
-pub(super) async fn services(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&ask.server.node, ask.question.freshness).await?;
-    let entries = own_entries(&ask).await.into_iter();
-    by_id(&ask, entries.map(|entry| (entry.listed.id.clone(), as_service(&ask, &entry))))
+/// Handles `GET /v1/agent/services`: the instances on the caller's host, keyed by service ID.
+pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulError> {
+    wait::latest(&request.server.node, request.question.freshness).await?;
+    let entries = own_entries(&request).await.into_iter();
+    by_id(&request, entries.map(|entry| (entry.listed.id.clone(), as_service(&request, &entry))))
 }
 
-pub(super) async fn checks(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&ask.server.node, ask.question.freshness).await?;
-    let checks = own_entries(&ask).await.into_iter().flat_map(|entry| entry.checks());
+/// Handles `GET /v1/agent/checks`: the checks on the caller's host, keyed by check ID.
+pub(super) async fn checks(request: ConsulRequest) -> Result<Response, ConsulError> {
+    wait::latest(&request.server.node, request.question.freshness).await?;
+    let checks = own_entries(&request).await.into_iter().flat_map(|entry| entry.checks());
     let id = |check: &Value| check["CheckID"].as_str().unwrap_or_default().to_owned();
-    by_id(&ask, checks.map(|check| (id(&check), check)))
+    by_id(&request, checks.map(|check| (id(&check), check)))
 }
 
+/// Responds with a JSON object, keyed by ID, of the `entries` that match the request's filter.
 fn by_id(
-    ask: &ConsulRequest,
-    all: impl Iterator<Item = (String, Value)>,
+    request: &ConsulRequest,
+    entries: impl Iterator<Item = (String, Value)>,
 ) -> Result<Response, ConsulError> {
-    let mut found = Map::new();
-    for (id, value) in all {
-        ask.question.check_filter(&value).map_err(ConsulError::bad)?;
-        if ask.question.is_met(&value) {
-            found.insert(id, value);
+    let mut matching = Map::new();
+    for (id, value) in entries {
+        request.question.check_filter(&value).map_err(ConsulError::bad)?;
+        if request.question.is_met(&value) {
+            matching.insert(id, value);
         }
     }
-    Ok(answer::json(&Value::Object(found)))
+    Ok(answer::json(&Value::Object(matching)))
 }
 
-/// Returns an instance of the client's host. If the client sends the hash that it has, it waits for another one.
-pub(super) async fn service(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&ask.server.node, ask.question.freshness).await?;
-    let query = wait::Query::of_all(&ask)?;
+/// Handles `GET /v1/agent/service/{id}`. With `?hash=`, blocks until the content hash differs
+/// (hash-based blocking).
+pub(super) async fn service(request: ConsulRequest) -> Result<Response, ConsulError> {
+    wait::latest(&request.server.node, request.question.freshness).await?;
+    let query = wait::Query::of_all(&request)?;
+
     loop {
-        let Some(found) = named(&ask).await else {
-            let why = format!("unknown service ID: {}", ask.named);
-            return Err(ConsulError::new(StatusCode::NOT_FOUND, why));
+        let Some(entry) = named(&request).await else {
+            let message = format!("unknown service ID: {}", request.named);
+            return Err(ConsulError::new(StatusCode::NOT_FOUND, message));
         };
-        let hash = format!("{:016x}", hash(&(&found.listed, &found.checks)));
-        if ask.question.other("hash") == Some(&hash) && query.next_change().await? {
+
+        let hash = format!("{:016x}", hash(&(&entry.listed, &entry.checks)));
+        if request.question.other("hash") == Some(&hash) && query.next_change().await? {
             continue;
         }
-        let mut service = as_service(&ask, &found);
+
+        let mut service = as_service(&request, &entry);
         service["ContentHash"] = json!(hash);
         let value = HeaderValue::from_str(&hash).expect("hex digits are a header value");
         return Ok(([(CONTENT, value)], answer::json(&service)).into_response());
     }
 }
 
-/// Returns the health of an instance of the client's host, also as a status.
-pub(super) async fn health_by_id(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&ask.server.node, ask.question.freshness).await?;
+/// Handles `GET /v1/agent/health/service/id/{id}`: the health of one instance on the caller's host.
+pub(super) async fn health_by_id(request: ConsulRequest) -> Result<Response, ConsulError> {
+    wait::latest(&request.server.node, request.question.freshness).await?;
     let missing = json!({ "AggregatedStatus": "critical", "Checks": null, "Service": null });
-    let one = |all: Vec<Value>| all.into_iter().next().unwrap_or(missing);
-    Ok(health(&ask, named(&ask).await.as_slice(), one))
+    let first_or_missing = |entries: Vec<Value>| entries.into_iter().next().unwrap_or(missing);
+    Ok(health(&request, named(&request).await.as_slice(), first_or_missing))
 }
 
-/// Returns the health of the instances of a service on the client's host, also as a status.
-pub(super) async fn health_by_name(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    wait::latest(&ask.server.node, ask.question.freshness).await?;
-    let mut found = own_entries(&ask).await;
-    found.retain(|entry| entry.listed.service.to_lowercase() == ask.named.to_lowercase());
-    Ok(health(&ask, &found, Value::Array))
+/// Handles `GET /v1/agent/health/service/name/{name}`: the health of a service's instances on the
+/// caller's host.
+pub(super) async fn health_by_name(request: ConsulRequest) -> Result<Response, ConsulError> {
+    wait::latest(&request.server.node, request.question.freshness).await?;
+    let mut entries = own_entries(&request).await;
+    entries.retain(|entry| entry.listed.service.to_lowercase() == request.named.to_lowercase());
+    Ok(health(&request, &entries, Value::Array))
 }
 
+/// Builds an agent health response, whose status code reflects the worst status among `entries`.
+/// `body` wraps the per-instance JSON objects.
 fn health(
-    ask: &ConsulRequest,
-    found: &[Arc<CatalogEntry>],
+    request: &ConsulRequest,
+    entries: &[Arc<CatalogEntry>],
     body: impl FnOnce(Vec<Value>) -> Value,
 ) -> Response {
-    let worst = found.iter().map(|entry| entry.status()).max();
+    let worst = entries.iter().map(|entry| entry.status()).max();
     let status = match worst {
         None => StatusCode::NOT_FOUND,
         Some(CheckStatus::Passing) => StatusCode::OK,
         Some(CheckStatus::Warning) => StatusCode::TOO_MANY_REQUESTS,
         Some(CheckStatus::Critical) => StatusCode::SERVICE_UNAVAILABLE,
     };
-    if ask.takes_text || ask.question.other("format") == Some("text") {
+
+    if request.takes_text || request.question.other("format") == Some("text") {
         return (status, worst.unwrap_or_default().name()).into_response();
     }
-    let all = found.iter().map(|entry| {
+
+    let items = entries.iter().map(|entry| {
         json!({
-            "AggregatedStatus": entry.status().name(), "Service": as_service(ask, entry), "Checks": entry.checks(),
+            "AggregatedStatus": entry.status().name(), "Service": as_service(request, entry), "Checks": entry.checks(),
         })
     });
-    (status, answer::json(&body(all.collect()))).into_response()
+    (status, answer::json(&body(items.collect()))).into_response()
 }

@@ -1,4 +1,4 @@
-//! Answers as Consul sends them: JSON, and errors as plain text.
+//! Responses in Consul's format: JSON bodies and plain-text errors.
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -8,7 +8,7 @@ use crate::http_server::{CachedResponse, Packed};
 use crate::services::ServiceError;
 use crate::types::{Code, Error, hash, shortened};
 
-/// The index by which a client waits for the next change.
+/// The index that a client passes to its next blocking query.
 pub(super) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
@@ -16,15 +16,15 @@ const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-cons
 
 const JSON: &str = "application/json";
 
-/// When a client should retry if the node does not know it better, ms.
+/// The retry delay to suggest when the error carries none.
 const RETRY_AFTER_MS: u64 = 1_000;
 
-/// Why a request is refused, as Consul says it.
+/// An error response with Consul's status code and wording.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ConsulError {
     pub(super) status: StatusCode,
     pub(super) text: String,
-    /// When the client should retry, in s.
+    /// The value of the `Retry-After` header, in seconds.
     pub(super) retry_after_s: Option<u64>,
 }
 
@@ -34,47 +34,51 @@ impl ConsulError {
     }
 
     pub(super) fn busy() -> ConsulError {
-        let why = "this node has too many requests at a time: use another node, or retry";
-        ConsulError::from(ServiceError::busy(why, RETRY_AFTER_MS))
+        let message = "this node has too many requests at a time: use another node, or retry";
+        ConsulError::from(ServiceError::busy(message, RETRY_AFTER_MS))
     }
 
     pub(super) fn bad(text: impl Into<String>) -> ConsulError {
         ConsulError::new(StatusCode::BAD_REQUEST, text)
     }
 
-    /// Returns the refusal because there is no such `service` or `check`. Programs recognise the text.
-    pub(super) fn unknown(what: &str, id: &str) -> ConsulError {
+    /// Creates the error for an unknown ID. `kind` is `service` or `check`. The wording is
+    /// Consul's, because clients match on it.
+    pub(super) fn unknown(kind: &str, id: &str) -> ConsulError {
         let text = format!(
-            "Unknown {what} ID {id:?}. Ensure that the {what} ID is passed, not the {what} name."
+            "Unknown {kind} ID {id:?}. Ensure that the {kind} ID is passed, not the {kind} name."
         );
         ConsulError::new(StatusCode::NOT_FOUND, text)
     }
 }
 
 impl From<ServiceError> for ConsulError {
-    fn from(failed: ServiceError) -> ConsulError {
-        let reason = failed.reason();
+    fn from(err: ServiceError) -> ConsulError {
+        let reason = err.reason();
         let status = match &reason.cause {
             Ok(Code::NoAuth | Code::AuthFailed) => StatusCode::FORBIDDEN,
             Ok(Code::NoNode) => StatusCode::NOT_FOUND,
-            // A quota refuses a retry, too, but sessions end.
+            // An immediate retry would exceed the quota too, but capacity frees up as sessions end.
             Ok(Code::QuotaExceeded) if reason.retry_after_ms.is_some() => {
                 StatusCode::TOO_MANY_REQUESTS
             }
             Ok(_) | Err(Error::Refused(_)) => StatusCode::BAD_REQUEST,
             Err(Error::Busy { .. }) => StatusCode::TOO_MANY_REQUESTS,
             Err(Error::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
-            // Not 500: some clients would register again, although their registration still exists.
+            // Avoid 500, which makes some clients re-register even though their registration still
+            // exists.
             Err(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let what = match &reason.cause {
+
+        let prefix = match &reason.cause {
             _ if status == StatusCode::FORBIDDEN => "Permission denied: ",
             Err(Error::NoLeader) => "No cluster leader: ",
             _ => "",
         };
+
         let retry_after_ms = reason.retry_after_ms.unwrap_or(RETRY_AFTER_MS);
-        let retry_after_s = failed.is_temporary().then(|| retry_after_ms.div_ceil(1_000).max(1));
-        ConsulError { status, text: what.to_owned() + &failed.into_message(), retry_after_s }
+        let retry_after_s = err.is_temporary().then(|| retry_after_ms.div_ceil(1_000).max(1));
+        ConsulError { status, text: prefix.to_owned() + &err.into_message(), retry_after_s }
     }
 }
 
@@ -91,11 +95,11 @@ impl IntoResponse for ConsulError {
     }
 }
 
-/// What a request has found, and where it stands in the history of the cluster.
+/// A query result, with the index at which it was read.
 #[derive(Clone, Debug)]
 pub(super) struct IndexedBody {
     pub(super) index: u64,
-    /// A hash of what the client asked for. It is the same as long as that is.
+    /// A hash of the queried data, which changes only when that data does.
     pub(super) content: u64,
     pub(super) body: Packed,
 }
@@ -106,6 +110,7 @@ impl CachedResponse for IndexedBody {
     }
 }
 
+/// The staleness information that is sent in the `X-Consul-*` headers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Age {
     pub(super) has_leader: bool,
@@ -114,31 +119,33 @@ pub(super) struct Age {
 }
 
 impl IndexedBody {
-    /// Returns an answer, compressed for clients that can read that. Without a hash of its content, it is that of the text.
+    /// Serializes `body`, and compresses it if the client accepts gzip. `content_hash` defaults to
+    /// the hash of the serialized text.
     pub(super) fn new(
         index: u64,
-        content: Option<u64>,
+        content_hash: Option<u64>,
         body: &Value,
-        takes_gzip: bool,
+        accepts_gzip: bool,
     ) -> IndexedBody {
         let text = body.to_string();
-        let content = content.unwrap_or_else(|| hash(&text));
-        IndexedBody { index, content, body: Packed::new(text, takes_gzip) }
+        let content_hash = content_hash.unwrap_or_else(|| hash(&text));
+        IndexedBody { index, content: content_hash, body: Packed::new(text, accepts_gzip) }
     }
 
-    pub(super) fn answer(&self, age: Age) -> Response {
-        let leader = if age.has_leader { "true" } else { "false" };
+    pub(super) fn answer(&self, meta: Age) -> Response {
+        let leader = if meta.has_leader { "true" } else { "false" };
         let headers = [
             (KNOWN_LEADER, HeaderValue::from_static(leader)),
-            (LAST_CONTACT, HeaderValue::from(age.age_ms)),
-            (CONSISTENCY, HeaderValue::from_static(age.consistency)),
-            // Clients take 0 for a fault of the server.
+            (LAST_CONTACT, HeaderValue::from(meta.age_ms)),
+            (CONSISTENCY, HeaderValue::from_static(meta.consistency)),
+            // Clients treat index 0 as a server bug.
             (INDEX, HeaderValue::from(self.index.max(1))),
         ];
         (headers, self.body.answer(JSON)).into_response()
     }
 }
 
+/// Builds an uncompressed JSON response without index headers.
 pub(super) fn json(body: &Value) -> Response {
     Packed::new(body.to_string(), false).answer(JSON)
 }
@@ -148,8 +155,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_learn_from_the_status_whether_to_register_again() {
-        for (failed, status, word) in [
+    fn status_code_tells_clients_whether_to_reregister() {
+        for (cause, status, expected) in [
             (ServiceError::from(Error::NoLeader), 503, "No cluster leader"),
             (ServiceError::from(Error::OutcomeUnknown), 503, "unknown"),
             (ServiceError::code(Code::NoAuth), 403, "Permission denied"),
@@ -157,15 +164,12 @@ mod tests {
             (ServiceError::bad_arguments("port is 0"), 400, "port is 0"),
             (ServiceError::busy("the node is busy", 100), 429, "busy"),
         ] {
-            let refusal = ConsulError::from(failed);
-            assert_eq!(refusal.status.as_u16(), status, "{refusal:?}");
-            assert!(refusal.text.contains(word), "{refusal:?}");
-            assert_eq!(
-                refusal.retry_after_s.is_some(),
-                [429, 503].contains(&status),
-                "{refusal:?}"
-            );
+            let err = ConsulError::from(cause);
+            assert_eq!(err.status.as_u16(), status, "{err:?}");
+            assert!(err.text.contains(expected), "{err:?}");
+            assert_eq!(err.retry_after_s.is_some(), [429, 503].contains(&status), "{err:?}");
         }
+
         assert_eq!(
             ConsulError::unknown("check", "x").text,
             "Unknown check ID \"x\". Ensure that the check ID is passed, not the check name."
@@ -173,10 +177,11 @@ mod tests {
     }
 
     #[test]
-    fn an_index_is_never_0() {
-        let found = IndexedBody::new(0, None, &Value::Null, true);
-        let age = Age { has_leader: true, age_ms: 3, consistency: "leader" };
-        let headers = found.answer(age).headers().clone();
+    fn index_is_never_zero() {
+        let body = IndexedBody::new(0, None, &Value::Null, true);
+        let meta = Age { has_leader: true, age_ms: 3, consistency: "leader" };
+        let headers = body.answer(meta).headers().clone();
+
         let value = |name: &str| headers[name].to_str().unwrap().to_owned();
         assert_eq!(
             (value("x-consul-index"), value("x-consul-knownleader")),

@@ -1,4 +1,5 @@
-//! What a client registers: the body of `PUT /v1/agent/service/register` and of `PUT /v1/agent/check/register`.
+//! Parses service and check definitions: the bodies of `PUT /v1/agent/service/register` and
+//! `PUT /v1/agent/check/register`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,26 +12,26 @@ use crate::limits::{CONSUL_CHECKS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_
 use crate::registry::{CheckRequest, CheckStatus, CheckedService, HealthCheck, addr};
 use crate::types::{bare_host, ensure, map_of};
 
-/// What a weight of 1 in Consul is here.
+/// The roost weight that corresponds to a Consul weight of 1.
 pub(super) const WEIGHT: u32 = 100;
-/// How long a probe may take if the client names no timeout, ms.
+/// The probe timeout for checks that specify none.
 const TIMEOUT_MS: u64 = 10_000;
-/// The shortest time after which a critical instance is removed, ms.
+/// The minimum for `DeregisterCriticalServiceAfter`. Lower values are raised to it.
 const DEREGISTER_AFTER_MS_MIN: u64 = 60_000;
 
-/// What this node can do about a check.
+/// The caller's address and the node's limits, against which checks are validated.
 pub(super) struct Means<'a> {
-    /// The address from which the client sends its request.
+    /// The request's source address.
     pub(super) client: IpAddr,
-    /// The name of its host.
+    /// The Consul node name of the client's host.
     pub(super) node: &'a str,
-    /// Whether the operator allows probes of an address.
+    /// Returns whether the configuration allows probing an address.
     pub(super) may_probe: &'a dyn Fn(IpAddr) -> bool,
-    /// The longest time between two reports of a program, ms.
+    /// The maximum TTL of a check.
     pub(super) ttl_ms_max: u32,
 }
 
-/// An instance that a client registers.
+/// A parsed service definition.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Definition {
     pub(super) name: String,
@@ -41,22 +42,23 @@ pub(super) struct Definition {
     pub(super) service: CheckedService,
 }
 
-/// The fields of an object. Clients write `CheckID`, `checkid` and `check_id`.
+/// The fields of a JSON object, looked up ignoring case and underscores, because clients send
+/// `CheckID`, `checkid` or `check_id`. Null fields count as absent.
 struct ObjectFields(BTreeMap<String, Value>);
 
 impl ObjectFields {
     fn new(object: Map<String, Value>) -> ObjectFields {
-        let plain = |(key, value): (String, Value)| {
-            let key = key.chars().filter(|c| *c != '_').collect::<String>();
-            (key.to_ascii_lowercase(), value)
-        };
-        ObjectFields(map_of(object.into_iter().map(plain).filter(|(_, value)| !value.is_null())))
+        let fields = object
+            .into_iter()
+            .map(|(key, value)| (key.replace('_', "").to_ascii_lowercase(), value))
+            .filter(|(_, value)| !value.is_null());
+        ObjectFields(map_of(fields))
     }
 
-    fn of(value: Value, what: &str) -> Result<ObjectFields, String> {
+    fn of(value: Value, label: &str) -> Result<ObjectFields, String> {
         match value {
             Value::Object(object) => Ok(ObjectFields::new(object)),
-            _ => Err(format!("{what} must be a JSON object")),
+            _ => Err(format!("{label} must be a JSON object")),
         }
     }
 
@@ -64,7 +66,8 @@ impl ObjectFields {
         self.0.remove(&name.to_ascii_lowercase())
     }
 
-    /// Returns a text that is not empty. Some clients send an empty one for none.
+    /// Takes a string field. An empty string counts as absent, because some clients send one for
+    /// unset fields.
     fn text(&mut self, name: &str) -> Result<Option<String>, String> {
         match self.take(name) {
             None => Ok(None),
@@ -73,6 +76,7 @@ impl ObjectFields {
         }
     }
 
+    /// Takes an unsigned integer, given as a JSON number or a string.
     fn number(&mut self, name: &str) -> Result<Option<u64>, String> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
@@ -92,6 +96,7 @@ impl ObjectFields {
         if value.as_str() == Some("") {
             return Ok(None);
         }
+
         let ms = duration::of_json(&value);
         ms.map(Some)
             .ok_or_else(|| format!("{name} is {value}: expected a duration such as \"10s\""))
@@ -104,46 +109,54 @@ impl ObjectFields {
 }
 
 impl Definition {
-    /// Reads a registration. Error: what is wrong with it, with the name of the field.
-    pub(super) fn parse(body: Value, means: &Means<'_>) -> Result<Definition, String> {
+    /// Parses a service definition. The error message names the invalid field.
+    pub(super) fn parse(body: Value, context: &Means<'_>) -> Result<Definition, String> {
         let mut fields = ObjectFields::of(body, "the body")?;
+
+        // Reject service mesh registrations.
         for name in ["Connect", "Proxy"] {
             let is_used = fields.take(name).is_some_and(|value| says_anything(&value));
             ensure!(!is_used, "{name}: Connect is not enabled");
         }
         let is_typical = fields.text("Kind")?.is_none_or(|kind| kind == "typical");
         ensure!(is_typical, "Kind: Connect is not enabled");
+
         let name = fields.text("Name")?.ok_or("Missing service name")?;
         let id = fields.text("ID")?.unwrap_or_else(|| name.clone());
-        let host = fields.text("Address")?.unwrap_or_else(|| means.node.to_owned());
+        let host = fields.text("Address")?.unwrap_or_else(|| context.node.to_owned());
         let port = fields.number("Port")?.unwrap_or(0);
         let port = u16::try_from(port).ok().filter(|port| *port != 0).ok_or_else(|| {
             format!("Port is {port}: it must be 1 to 65535, because consumers could not call the instance")
         })?;
+
         let tags = serde_json::from_value(fields.take("Tags").unwrap_or_else(|| json!([])));
         let tags: Vec<String> = tags.map_err(|_| "Tags must be a list of strings")?;
         let weights = fields.take("Weights").unwrap_or_else(|| json!({}));
         let mut weights = ObjectFields::of(weights, "Weights")?;
-        let weight = |number: Option<u64>| number.map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+        let weight = |number: Option<u64>| number.map(|n| u32::try_from(n).unwrap_or(u32::MAX));
         let passing = weight(weights.number("Passing")?);
+
+        // `Check` and `Checks` are merged into one list.
         let mut checks = Vec::new();
         let listed = match fields.take("Checks") {
             None => Vec::new(),
             Some(Value::Array(checks)) => checks,
             Some(_) => return Err("Checks must be a list".to_owned()),
         };
-        // Some clients send an empty one for none.
+        // Some clients send an empty `Check` object when there is no check.
         let single = fields.take("Check").filter(says_anything);
-        let all: Vec<Value> = single.into_iter().chain(listed).collect();
-        let count = all.len();
+        let definitions: Vec<Value> = single.into_iter().chain(listed).collect();
+        let count = definitions.len();
         ensure!(
             count <= CONSUL_CHECKS_MAX,
             "Checks has {count} checks: at most {CONSUL_CHECKS_MAX}"
         );
-        for (at, check) in all.into_iter().enumerate() {
-            let mut check = check_of(ObjectFields::of(check, "a check")?, &host, means)?;
+
+        // Fill in the default IDs and names that Consul would assign.
+        for (index, check) in definitions.into_iter().enumerate() {
+            let mut check = check_of(ObjectFields::of(check, "a check")?, &host, context)?;
             if check.id.is_empty() {
-                let number = if count > 1 { format!(":{}", at + 1) } else { String::new() };
+                let number = if count > 1 { format!(":{}", index + 1) } else { String::new() };
                 check.id = format!("service:{id}{number}");
             }
             if check.name.is_empty() {
@@ -151,9 +164,10 @@ impl Definition {
             }
             checks.push(check);
         }
+
         let service = CheckedService {
             id,
-            node: means.node.to_owned(),
+            node: context.node.to_owned(),
             tags,
             tagged_addresses: tagged_addresses(&mut fields)?,
             enable_tag_override: fields.is_set("EnableTagOverride")?,
@@ -166,19 +180,19 @@ impl Definition {
     }
 }
 
-/// Returns the id of the instance to which a client adds a check.
+/// Returns the `ServiceID` of a check definition.
 pub(super) fn service_of_check(body: Value) -> Result<String, String> {
     let id = ObjectFields::of(body, "the body")?.text("ServiceID")?;
     Ok(id.ok_or("ServiceID is missing: only instances of services can have checks")?)
 }
 
-/// Reads a check that a client adds to an instance at this host.
+/// Parses a check that is being added to an existing instance at `host`.
 pub(super) fn added_check(
     body: Value,
     host: &str,
-    means: &Means<'_>,
+    context: &Means<'_>,
 ) -> Result<HealthCheck, String> {
-    let mut check = check_of(ObjectFields::of(body, "the body")?, host, means)?;
+    let mut check = check_of(ObjectFields::of(body, "the body")?, host, context)?;
     ensure!(!check.name.is_empty(), "Missing check name");
     if check.id.is_empty() {
         check.id.clone_from(&check.name);
@@ -186,7 +200,8 @@ pub(super) fn added_check(
     Ok(check)
 }
 
-/// Returns whether a part of a registration says anything. Some clients always send all parts.
+/// Returns whether `value` contains anything other than zero values. Some clients send every field,
+/// even if it is unset.
 fn says_anything(value: &Value) -> bool {
     match value {
         Value::Object(fields) => fields.values().any(says_anything),
@@ -198,24 +213,31 @@ fn says_anything(value: &Value) -> bool {
     }
 }
 
+/// Parses `TaggedAddresses`, in which each value is a plain address or an object with `Address` and
+/// `Port`.
 fn tagged_addresses(fields: &mut ObjectFields) -> Result<BTreeMap<String, (String, u16)>, String> {
     let Some(value) = fields.take("TaggedAddresses") else { return Ok(BTreeMap::new()) };
-    let Value::Object(all) = value else {
+    let Value::Object(entries) = value else {
         return Err("TaggedAddresses must be an object".to_owned());
     };
-    let read = |(name, value): (String, Value)| {
+
+    let mut addresses = BTreeMap::new();
+    for (name, value) in entries {
         if let Value::String(address) = value {
-            return Ok((name, (address, 0)));
+            addresses.insert(name, (address, 0));
+            continue;
         }
+
         let mut fields = ObjectFields::of(value, &format!("TaggedAddresses.{name}"))?;
         let port = u16::try_from(fields.number("Port")?.unwrap_or(0));
         let port = port.map_err(|_| format!("TaggedAddresses.{name}.Port must be 0 to 65535"))?;
-        Ok((name, (fields.text("Address")?.unwrap_or_default(), port)))
-    };
-    all.into_iter().map(read).collect()
+        addresses.insert(name, (fields.text("Address")?.unwrap_or_default(), port));
+    }
+    Ok(addresses)
 }
 
-/// What programs on the agent's host would run, and what probes here cannot do.
+/// Fields of unsupported check types: those that need an agent on the host, and those that roost's
+/// probes do not implement.
 const UNSUPPORTED: [&str; 10] = [
     "Args",
     "ScriptArgs",
@@ -229,39 +251,46 @@ const UNSUPPORTED: [&str; 10] = [
     "OSService",
 ];
 
+/// Parses a check definition, and names the check in any error. The ID and name stay empty if the
+/// client omitted them.
 fn check_of(
     mut fields: ObjectFields,
     host: &str,
-    means: &Means<'_>,
+    context: &Means<'_>,
 ) -> Result<HealthCheck, String> {
     let id = match fields.text("CheckID")? {
         None => fields.text("ID")?,
         id => id,
     };
     let name = fields.text("Name")?;
-    let check =
-        nameless_check(fields, host, means).map_err(|why| match id.as_ref().or(name.as_ref()) {
-            Some(check) => format!("check {check:?}: {why}"),
-            None => format!("the check: {why}"),
-        })?;
+
+    let check = nameless_check(fields, host, context).map_err(|reason| {
+        match id.as_ref().or(name.as_ref()) {
+            Some(check) => format!("check {check:?}: {reason}"),
+            None => format!("the check: {reason}"),
+        }
+    })?;
     Ok(HealthCheck { id: id.unwrap_or_default(), name: name.unwrap_or_default(), ..check })
 }
 
+/// Parses everything in a check definition except its ID and name.
 fn nameless_check(
     mut fields: ObjectFields,
     host: &str,
-    means: &Means<'_>,
+    context: &Means<'_>,
 ) -> Result<HealthCheck, String> {
     for unsupported in UNSUPPORTED {
         let is_used = fields.take(unsupported).is_some_and(|value| says_anything(&value));
         ensure!(!is_used, "{unsupported} is not supported: use TTL, HTTP, TCP or GRPC");
     }
+
+    // Parse the settings that a TTL check uses.
     let ttl_ms = fields.duration_ms("TTL")?.filter(|ttl_ms| *ttl_ms > 0);
     let ttl_ms = ttl_ms.map(|ttl_ms| u32::try_from(ttl_ms).unwrap_or(u32::MAX));
     ensure!(
-        ttl_ms.is_none_or(|ttl_ms| ttl_ms <= means.ttl_ms_max),
+        ttl_ms.is_none_or(|ttl_ms| ttl_ms <= context.ttl_ms_max),
         "TTL: at most {}s (sessions.timeout_ms_max)",
-        means.ttl_ms_max / 1_000
+        context.ttl_ms_max / 1_000
     );
     let status = match fields.text("Status")? {
         None => CheckStatus::Critical,
@@ -272,52 +301,60 @@ fn nameless_check(
     let after_ms = fields.duration_ms("DeregisterCriticalServiceAfter")?.filter(|ms| *ms > 0);
     let deregister_after_ms = after_ms.map(|ms| ms.max(DEREGISTER_AFTER_MS_MIN));
     let notes = fields.text("Notes")?.unwrap_or_default();
-    let reported =
-        HealthCheck { notes, ttl_ms, deregister_after_ms, status, ..HealthCheck::default() };
+    let base = HealthCheck { notes, ttl_ms, deregister_after_ms, status, ..HealthCheck::default() };
+
+    // Parse the probe settings.
     let request = request_of(&mut fields)?;
     let interval_ms = fields.duration_ms("Interval")?.unwrap_or(0);
     let timeout_ms = fields.duration_ms("Timeout")?.unwrap_or(TIMEOUT_MS);
-    let more = (
+    let thresholds = (
         fields.number("SuccessBeforePassing")?.unwrap_or(0),
         fields.number("FailuresBeforeCritical")?.unwrap_or(0),
     );
-    let accepts_any = fields.is_set("TLSSkipVerify")?;
+    let skip_verify = fields.is_set("TLSSkipVerify")?;
+
+    // A check has either a TTL or exactly one probe.
     let mut probes = Vec::new();
     for kind in ["HTTP", "TCP", "GRPC"] {
-        probes.extend(fields.text(kind)?.map(|at| (kind, at)));
+        if let Some(target) = fields.text(kind)? {
+            probes.push((kind, target));
+        }
     }
-    let (kind, at) = match (ttl_ms, probes.pop()) {
-        (Some(_), None) => return Ok(reported),
+    let (kind, target) = match (ttl_ms, probes.pop()) {
+        (Some(_), None) => return Ok(base),
         (None, Some(probe)) if probes.is_empty() => probe,
         (None, None) => return Err("one of TTL, HTTP, TCP and GRPC is missing".to_owned()),
         _ => return Err("only one of TTL, HTTP, TCP and GRPC is allowed".to_owned()),
     };
-    let (probe, tls_server) = probe_of(kind, &at, host, &mut fields, means)?;
+
+    let (probe, tls_server) = probe_of(kind, &target, host, &mut fields, context)?;
     ensure!(interval_ms > 0, "Interval is missing");
     let interval_ms = interval_ms.clamp(PROBE_INTERVAL_MS_MIN, PROBE_INTERVAL_MS_MAX);
     let is_http = kind == "HTTP";
     Ok(HealthCheck {
         probe: Some(probe),
-        tls_accepts_any: accepts_any && tls_server.is_some(),
+        tls_accepts_any: skip_verify && tls_server.is_some(),
         tls_server,
         interval_ms,
         timeout_ms: timeout_ms.clamp(1, interval_ms),
-        more,
+        more: thresholds,
         request: if is_http { request } else { CheckRequest::default() },
-        url: is_http.then_some(at),
-        ..reported
+        url: is_http.then_some(target),
+        ..base
     })
 }
 
-/// Reads what a check says about its HTTP request, besides the URL. Clients that have nothing to say send empty fields.
+/// Parses the method, headers, body and redirect setting of an HTTP check. Clients may send unset
+/// fields as empty values.
 fn request_of(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
     let mut headers = BTreeMap::new();
-    let all = match fields.take("Header") {
+    let header_fields = match fields.take("Header") {
         None => Map::new(),
-        Some(Value::Object(all)) => all,
+        Some(Value::Object(header_fields)) => header_fields,
         Some(_) => return Err("Header must be an object with lists of strings".to_owned()),
     };
-    for (name, values) in all {
+
+    for (name, values) in header_fields {
         let values = match values {
             Value::Null => Vec::new(),
             Value::String(value) => vec![value],
@@ -331,12 +368,14 @@ fn request_of(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
         );
         headers.insert(name, values);
     }
+
     let method = fields.text("Method")?.unwrap_or_default();
     let is_valid = method.is_empty() || Method::from_bytes(method.as_bytes()).is_ok();
     ensure!(
         is_valid && method != "CONNECT",
         "Method is {method:?}: expected a method of HTTP, such as GET"
     );
+
     Ok(CheckRequest {
         method: if method.eq_ignore_ascii_case("GET") { String::new() } else { method },
         headers,
@@ -345,61 +384,78 @@ fn request_of(fields: &mut ObjectFields) -> Result<CheckRequest, String> {
     })
 }
 
-/// Returns what the registry probes for a check, as a URL, and the name and the port of the server if it uses TLS. The check must be of the
-/// instance's own host: others could make the registry connect to any address.
+/// Resolves a check's `target` to the URL to probe and, if the check uses TLS, the server name and
+/// port.
+///
+/// The target must be on the client's or the instance's own host. Otherwise a client could make the
+/// registry connect to arbitrary addresses.
 fn probe_of(
     kind: &str,
-    at: &str,
+    target: &str,
     host: &str,
     fields: &mut ObjectFields,
-    means: &Means<'_>,
+    context: &Means<'_>,
 ) -> Result<(String, Option<String>), String> {
-    let (scheme, rest) = at.split_once("://").unwrap_or(("", at));
+    let (scheme, rest) = target.split_once("://").unwrap_or(("", target));
     let is_http = kind == "HTTP";
     let is_secure = match scheme.to_ascii_lowercase().as_str() {
         _ if !is_http => fields.is_set(&format!("{kind}UseTLS"))?,
         "https" => true,
         "http" => false,
-        _ => return Err(format!("HTTP is {at:?}: expected a URL with http:// or https://")),
+        _ => return Err(format!("HTTP is {target:?}: expected a URL with http:// or https://")),
     };
+
     let end = rest.find(['/', '?']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(end);
     if authority.contains('@') {
-        let way = "write it to the field Header, such as {\"Authorization\": [\"Basic …\"]}";
-        return Err(format!("{kind} contains a login, which is not supported: {way}"));
+        let hint = "write it to the field Header, such as {\"Authorization\": [\"Basic …\"]}";
+        return Err(format!("{kind} contains a login, which is not supported: {hint}"));
     }
-    let (asked, port) = match authority.rsplit_once(':') {
-        Some((asked, port)) if !port.ends_with(']') => (asked, port.parse::<u16>().ok()),
+    let (target_host, port) = match authority.rsplit_once(':') {
+        Some((target_host, port)) if !port.ends_with(']') => {
+            (target_host, port.parse::<u16>().ok())
+        }
         _ => (authority, is_http.then_some(if is_secure { 443 } else { 80 })),
     };
     let port = port.filter(|port| *port != 0);
-    let port = port.ok_or_else(|| format!("{kind} is {at:?}: it has no port"))?;
-    let bare = |host: &str| bare_host(host).to_ascii_lowercase();
-    // If the instance has registered a name, that stands for the client's address.
-    let own = bare(host).parse::<IpAddr>().map_or(means.client, |ip| ip.to_canonical());
-    let ip = match bare(asked).parse::<IpAddr>().map(|ip| ip.to_canonical()) {
-        // Clients expect an agent on their own host, and write its checks accordingly.
-        Ok(ip) if ip.is_loopback() || ip.is_unspecified() => own,
-        Ok(ip) if ip == means.client || ip == own => ip,
-        Err(_) if bare(asked) == "localhost" || bare(asked) == bare(host) => own,
+    let port = port.ok_or_else(|| format!("{kind} is {target:?}: it has no port"))?;
+
+    let normalize = |host: &str| bare_host(host).to_ascii_lowercase();
+    // If the instance registered a host name, assume that it resolves to the client's address.
+    let instance_ip =
+        normalize(host).parse::<IpAddr>().map_or(context.client, |ip| ip.to_canonical());
+    let ip = match normalize(target_host).parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+        // Clients expect an agent on their own host, so a loopback target means the instance.
+        Ok(ip) if ip.is_loopback() || ip.is_unspecified() => instance_ip,
+        Ok(ip) if ip == context.client || ip == instance_ip => ip,
+        Err(_)
+            if normalize(target_host) == "localhost"
+                || normalize(target_host) == normalize(host) =>
+        {
+            instance_ip
+        }
         _ => {
             return Err(format!(
-                "{kind} is {at:?}: checks may only be of the host that registers, {}, or of the Address of the instance",
-                means.client
+                "{kind} is {target:?}: checks may only be of the host that registers, {}, or of the Address of the instance",
+                context.client
             ));
         }
     };
     ensure!(
-        (means.may_probe)(ip),
+        (context.may_probe)(ip),
         "this registry may not probe {ip}: its operator can allow that by the setting networks in [probe] of the configuration"
     );
-    let at = addr(&ip.to_string(), port);
+
+    let probe_addr = addr(&ip.to_string(), port);
     let probe = match kind {
-        "HTTP" => format!("http://{at}{}{path}", if path.starts_with('/') { "" } else { "/" }),
-        "TCP" => format!("tcp://{at}"),
-        _ => format!("grpc://{at}{path}"),
+        "HTTP" => {
+            format!("http://{probe_addr}{}{path}", if path.starts_with('/') { "" } else { "/" })
+        }
+        "TCP" => format!("tcp://{probe_addr}"),
+        _ => format!("grpc://{probe_addr}{path}"),
     };
-    let server = addr(&fields.text("TLSServerName")?.unwrap_or_else(|| bare(asked)), port);
+    let server =
+        addr(&fields.text("TLSServerName")?.unwrap_or_else(|| normalize(target_host)), port);
     Ok((probe, is_secure.then_some(server)))
 }
 
@@ -419,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_registration_is_of_the_host_that_sends_it() {
+    fn minimal_registration_defaults_to_the_client_host() {
         let web = parse(json!({"Name": "web", "Port": 80})).unwrap();
         assert_eq!((web.name.as_str(), web.host.as_str(), web.port), ("web", "10.0.0.7", 80));
         assert_eq!((web.service.id.as_str(), web.service.node.as_str()), ("web", "10.0.0.7"));
@@ -434,6 +490,7 @@ mod tests {
             "check": {"check_id": "c", "ttl": "10s", "deregister_critical_service_after": "10s"},
         }))
         .unwrap();
+
         assert_eq!((web.weight, web.service.warning_weight), (Some(300), Some(1)));
         assert_eq!((web.host.as_str(), web.meta["zone_id"].as_str()), ("10.0.0.8", "a"));
         assert!(web.service.enable_tag_override);
@@ -450,6 +507,7 @@ mod tests {
             ("service:web", "Service 'web' check")
         );
         assert_eq!(one[0].status, CheckStatus::Critical, "until it is reported");
+
         let two = checks(
             json!([{"TTL": "10s", "Status": "passing"}, {"TCP": "localhost:80", "Interval": "10s"}]),
         );
@@ -458,7 +516,7 @@ mod tests {
     }
 
     #[test]
-    fn a_probe_is_of_the_host_that_registers() {
+    fn probes_target_the_registering_host() {
         for (check, probe) in [
             (json!({"TCP": "10.0.0.7:80"}), "tcp://10.0.0.7:80"),
             (json!({"TCP": "127.0.0.1:81"}), "tcp://10.0.0.7:81"),
@@ -473,7 +531,8 @@ mod tests {
             check["Interval"] = json!("10s");
             assert_eq!(checks(json!([check]))[0].probe.as_deref(), Some(probe));
         }
-        // The name of a host stands for the client's address.
+
+        // The instance's host name is mapped to the client's address.
         let body = json!({"Name": "web", "Port": 80, "Address": "h1.example",
             "Check": {"HTTP": "http://h1.example:8080/actuator/health", "Interval": "10s"}});
         let check = parse(body).unwrap().service.checks.remove(0);
@@ -482,21 +541,23 @@ mod tests {
     }
 
     #[test]
-    fn an_http_check_sends_what_the_client_says() {
+    fn http_check_keeps_method_headers_and_body() {
         let url = "http://localhost:8080/health";
-        let check = |more: Value| {
+        let check = |extra: Value| {
             let mut check = json!({"HTTP": url, "Interval": "1s"});
-            check.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+            check.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
             checks(json!([check])).remove(0)
         };
-        // As Steeltoe and Spring Cloud Consul send it.
+
+        // Steeltoe and Spring Cloud Consul send unset fields like this.
         let plain = check(json!({"Header": {}, "Method": null, "Body": "", "Args": null}));
         assert_eq!((plain.url.as_deref(), &plain.request), (Some(url), &CheckRequest::default()));
-        let whole = check(json!({
+
+        let custom = check(json!({
             "Method": "POST", "Header": {"X-Token": ["a", "b"]}, "Body": "ping", "DisableRedirects": true,
         }));
         assert_eq!(
-            whole.request,
+            custom.request,
             CheckRequest {
                 method: "POST".to_owned(),
                 headers: [("X-Token".to_owned(), vec!["a".to_owned(), "b".to_owned()])].into(),
@@ -504,12 +565,13 @@ mod tests {
                 stays: true,
             }
         );
+
         let empty = json!({"Name": "web", "Port": 80, "Check": {"HTTP": "", "Interval": null}});
         assert_eq!(parse(empty).unwrap().service.checks, []);
     }
 
     #[test]
-    fn a_server_with_tls_is_called_by_the_name_in_its_check() {
+    fn tls_check_uses_the_server_name_from_its_definition() {
         for (check, probe, server, accepts_any) in [
             (
                 json!({"HTTP": "https://localhost/x"}),
@@ -545,15 +607,17 @@ mod tests {
             );
             assert_eq!(check.tls_accepts_any, accepts_any, "{probe}");
         }
+
+        // `TLSSkipVerify` has no effect without TLS.
         let plain = json!([{"HTTP": "http://localhost", "Interval": "1s", "TLSSkipVerify": true}]);
         let plain = checks(plain).remove(0);
         assert_eq!((plain.tls_server, plain.tls_accepts_any), (None, false));
     }
 
     #[test]
-    fn what_cannot_be_done_is_refused_with_the_field_and_the_way_out() {
+    fn invalid_definitions_are_rejected_with_a_helpful_error() {
         let check = |check: Value| json!({"Name": "web", "Port": 80, "Check": check});
-        for (body, word) in [
+        for (body, expected) in [
             (json!([]), "object"),
             (json!({"Port": 80}), "Missing service name"),
             (json!({"Name": "web"}), "Port"),
@@ -602,8 +666,8 @@ mod tests {
                 "[probe]",
             ),
         ] {
-            let why = parse(body.clone()).unwrap_err();
-            assert!(why.contains(word), "{body}: {why}");
+            let err = parse(body.clone()).unwrap_err();
+            assert!(err.contains(expected), "{body}: {err}");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Durations as Go writes them, which Consul's clients send.
+//! Parses Go duration strings, which Consul clients send.
 
 use serde_json::Value;
 
-/// The units, in nanoseconds. Longer names come first, or `ms` would be read as `m`.
+/// Unit suffixes and their lengths in nanoseconds. `ms` must come before `m`, because the first
+/// matching prefix wins.
 const UNITS: [(&str, f64); 8] = [
     ("ns", 1.0),
     ("us", 1e3),
@@ -14,12 +15,14 @@ const UNITS: [(&str, f64); 8] = [
     ("h", 3_600e9),
 ];
 
-/// Reads `1m30s`, `1.5h`, `250ms` or `0`, in ms. `None` if it is not a duration, or negative.
+/// Parses a duration such as `1m30s`, `1.5h`, `250ms` or `0` into milliseconds. Returns `None` if
+/// it is invalid or negative.
 pub(super) fn parse(text: &str) -> Option<u64> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
         return Some(0);
     }
+
     let mut total_ns = 0.0;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
@@ -28,10 +31,11 @@ pub(super) fn parse(text: &str) -> Option<u64> {
         total_ns += number * ns;
         rest = &rest[digits + unit.len()..];
     }
+
     (!text.is_empty()).then_some((total_ns / 1e6).round() as u64)
 }
 
-/// Reads a duration in JSON: text, or a number of nanoseconds. `None` if it is neither.
+/// Parses a JSON duration, either a string or a number of nanoseconds, into milliseconds.
 pub(super) fn of_json(value: &Value) -> Option<u64> {
     match value {
         Value::String(text) => parse(text),
@@ -47,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_as_go_reads_them() {
+    fn parses_go_durations() {
         for (text, ms) in [
             ("10s", 10_000),
             ("1m30s", 90_000),
@@ -61,9 +65,11 @@ mod tests {
         ] {
             assert_eq!(parse(text), Some(ms), "{text}");
         }
+
         for bad in ["", "10", "s", "-1s", "1d", "1 s", "1s1", ".s", "1..2s", "ten"] {
             assert_eq!(parse(bad), None, "{bad}");
         }
+
         assert_eq!(of_json(&json!("10s")), Some(10_000));
         assert_eq!(of_json(&json!(10_000_000_000_u64)), Some(10_000));
         assert_eq!(of_json(&json!([1])), None);

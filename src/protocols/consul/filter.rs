@@ -1,25 +1,28 @@
-//! The expressions of `?filter=`: comparisons of fields, joined by `and`, `or`, `not` and parentheses.
+//! Consul's `?filter=` expressions: field comparisons combined with `and`, `or`, `not` and
+//! parentheses.
 //!
-//! Source: hashicorp/go-bexpr `grammar/grammar.peg`.
+//! The grammar follows `grammar/grammar.peg` in hashicorp/go-bexpr.
 
 use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 
 use crate::types::ensure;
 
+/// The maximum nesting depth of an expression, which bounds the parser's recursion.
 const DEPTH_MAX: usize = 64;
-/// Memory of a compiled regular expression, in bytes.
+/// The maximum size of a compiled regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
-/// Objects whose keys programs choose. Other objects have fixed fields.
+/// Fields that are maps with user-defined keys. All other objects have a fixed set of fields.
 const MAPS: [&str; 6] =
     ["Meta", "ServiceMeta", "NodeMeta", "TaggedAddresses", "ServiceTaggedAddresses", "Definition"];
 
+/// A parsed filter expression.
 #[derive(Clone, Debug)]
 pub(super) enum Filter {
     And(Box<Filter>, Box<Filter>),
     Or(Box<Filter>, Box<Filter>),
     Not(Box<Filter>),
-    /// The field passes the test, or fails it if `is_not`.
+    /// Applies `test` to the field at the selector path `field`. `negated` inverts the result.
     Test {
         field: Vec<String>,
         test: Test,
@@ -27,18 +30,18 @@ pub(super) enum Filter {
     },
 }
 
-/// What a field is compared with.
+/// A matching operator and its operand.
 #[derive(Clone, Debug)]
 pub(super) enum Test {
     Is(String),
-    /// It is a list, text or map that contains this.
+    /// The field is a list, string or map that contains the value.
     Contains(String),
-    /// It is a text in which the regular expression matches somewhere.
+    /// The field is a string in which the regular expression matches anywhere.
     Matches(Regex),
     Empty,
 }
 
-/// A part of an expression: a word, a sign, or a text that was in quotes.
+/// A token of an expression: a word, a symbol or a quoted string.
 #[derive(Debug)]
 struct FilterToken {
     text: String,
@@ -48,8 +51,8 @@ struct FilterToken {
 const SIGNS: [&str; 7] = ["==", "!=", "(", ")", "[", "]", "."];
 
 impl FilterToken {
-    fn is(&self, wanted: &str) -> bool {
-        !self.is_quoted && self.text == wanted
+    fn is(&self, expected: &str) -> bool {
+        !self.is_quoted && self.text == expected
     }
 
     fn is_sign(&self) -> bool {
@@ -58,11 +61,12 @@ impl FilterToken {
 }
 
 impl Filter {
-    /// Reads an expression. Error: why it is invalid.
+    /// Parses an expression. Fails with a description of the syntax error.
     pub(super) fn parse(text: &str) -> Result<Filter, String> {
         let mut tokens = tokens(text)?;
         tokens.reverse();
         let mut parser = Parser { tokens, depth: 0 };
+
         let filter = parser.any()?;
         match parser.tokens.pop() {
             None => Ok(filter),
@@ -70,7 +74,8 @@ impl Filter {
         }
     }
 
-    /// Checks that the fields exist. `example` is an entry with all its fields.
+    /// Checks that every selector refers to an existing field. `example` is an entry with all
+    /// fields present.
     pub(super) fn check(&self, example: &Value) -> Result<(), String> {
         match self {
             Filter::And(a, b) | Filter::Or(a, b) => {
@@ -107,14 +112,15 @@ fn exists(example: &Value, field: &[String]) -> bool {
     }
 }
 
-/// Of a list of objects, one is enough.
-fn is_met(value: &Value, field: &[String], test: &Test, is_not: bool) -> bool {
+/// Applies `test` to the selector path `field` within `value`. A list of objects matches if any
+/// element does.
+fn is_met(value: &Value, field: &[String], test: &Test, negated: bool) -> bool {
     let passes = match (value, field.split_first()) {
         (Value::Array(items), Some(_)) => {
-            return items.iter().any(|item| is_met(item, field, test, is_not));
+            return items.iter().any(|item| is_met(item, field, test, negated));
         }
         (_, Some((first, rest))) => match value.get(first) {
-            Some(value) => return is_met(value, rest, test, is_not),
+            Some(value) => return is_met(value, rest, test, negated),
             None => matches!(test, Test::Empty),
         },
         (value, None) => match test {
@@ -124,7 +130,7 @@ fn is_met(value: &Value, field: &[String], test: &Test, is_not: bool) -> bool {
             Test::Empty => is_empty(value),
         },
     };
-    passes != is_not
+    passes != negated
 }
 
 fn is_same(value: &Value, text: &str) -> bool {
@@ -163,33 +169,38 @@ fn tokens(text: &str) -> Result<Vec<FilterToken>, String> {
         let (text, after) = if is_quoted {
             quoted(&rest[1..], first)?
         } else {
-            let is_inside = |c: char| c.is_alphanumeric() || "_-/:@".contains(c);
-            let sign = SIGNS.into_iter().find(|sign| rest.starts_with(sign));
-            let word = || rest.find(|c| !is_inside(c)).unwrap_or(rest.len());
-            let end = sign.map_or_else(word, str::len);
+            let is_word_char = |c: char| c.is_alphanumeric() || "_-/:@".contains(c);
+            let symbol = SIGNS.into_iter().find(|symbol| rest.starts_with(symbol));
+            let word_len = || rest.find(|c| !is_word_char(c)).unwrap_or(rest.len());
+            let end = symbol.map_or_else(word_len, str::len);
             ensure!(end > 0, "unexpected {first:?}");
             (rest[..end].to_owned(), &rest[end..])
         };
+
         tokens.push(FilterToken { text, is_quoted });
         rest = after.trim_start();
     }
     Ok(tokens)
 }
 
-/// Reads a text up to its closing quote. Between double quotes, a backslash escapes a quote and a backslash. Before other characters it
-/// stays, as people write regular expressions.
+/// Reads a string up to the closing `quote`, and returns it with the remaining input.
+///
+/// Within double quotes, a backslash escapes only a quote or another backslash. Before any other
+/// character it is kept, so that regular expressions need no double escaping.
 fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
-    let mut read = String::new();
+    let mut content = String::new();
     let mut chars = text.char_indices();
-    while let Some((at, c)) = chars.next() {
+    while let Some((index, c)) = chars.next() {
         match c {
-            c if c == quote => return Ok((read, &text[at + c.len_utf8()..])),
+            c if c == quote => return Ok((content, &text[index + c.len_utf8()..])),
             '\\' if quote == '"' => {
                 let next = chars.next().map(|(_, next)| next);
-                read.extend((!matches!(next, Some('"' | '\\'))).then_some('\\'));
-                read.extend(next);
+                if !matches!(next, Some('"' | '\\')) {
+                    content.push('\\');
+                }
+                content.extend(next);
             }
-            c => read.push(c),
+            c => content.push(c),
         }
     }
     Err("a quote is not closed".to_owned())
@@ -197,11 +208,12 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
 
 fn pattern(text: &str) -> Result<Regex, String> {
     let parsed = RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).build();
-    parsed.map_err(|why| format!("{text:?} is not a regular expression: {why}"))
+    parsed.map_err(|err| format!("{text:?} is not a regular expression: {err}"))
 }
 
-/// The tokens in reverse order.
+/// A recursive descent parser.
 struct Parser {
+    /// The remaining tokens in reverse order, so that `pop` returns the next one.
     tokens: Vec<FilterToken>,
     depth: usize,
 }
@@ -227,6 +239,7 @@ impl Parser {
         if self.takes("not") {
             return Ok(Filter::Not(Box::new(self.deeper(Parser::one)?)));
         }
+
         if self.takes("(") {
             let filter = self.deeper(Parser::any)?;
             return match self.takes(")") {
@@ -234,6 +247,7 @@ impl Parser {
                 false => Err("a parenthesis is not closed".to_owned()),
             };
         }
+
         self.test()
     }
 
@@ -241,40 +255,43 @@ impl Parser {
         // `value in Field` and `value not in Field`.
         if self.is_word(1, "in") || self.is_word(1, "not") && self.is_word(2, "in") {
             let test = Test::Contains(self.value()?);
-            let is_not = self.takes("not");
+            let negated = self.takes("not");
             self.tokens.pop();
-            return Ok(Filter::Test { field: self.field()?, test, is_not });
+            return Ok(Filter::Test { field: self.field()?, test, is_not: negated });
         }
+
         let field = self.field()?;
         if self.takes("is") {
-            let is_not = self.takes("not");
+            let negated = self.takes("not");
             return match self.takes("empty") {
-                true => Ok(Filter::Test { field, test: Test::Empty, is_not }),
+                true => Ok(Filter::Test { field, test: Test::Empty, is_not: negated }),
                 false => Err("expected empty".to_owned()),
             };
         }
-        let is_not = self.takes("not");
+
+        let negated = self.takes("not");
         let Some(token) = self.tokens.pop() else {
             return Err(format!("{} is not compared with anything", field.join(".")));
         };
-        let (test, is_not) = match &*token.text {
-            "==" | "!=" if token.is_sign() && !is_not => {
+        let (test, negated) = match &*token.text {
+            "==" | "!=" if token.is_sign() && !negated => {
                 (Test::Is(self.value()?), token.text == "!=")
             }
-            "contains" if !token.is_quoted => (Test::Contains(self.value()?), is_not),
-            "matches" if !token.is_quoted => (Test::Matches(pattern(&self.value()?)?), is_not),
+            "contains" if !token.is_quoted => (Test::Contains(self.value()?), negated),
+            "matches" if !token.is_quoted => (Test::Matches(pattern(&self.value()?)?), negated),
             other => return Err(format!("expected a comparison, found {other:?}")),
         };
-        Ok(Filter::Test { field, test, is_not })
+        Ok(Filter::Test { field, test, is_not: negated })
     }
 
-    /// Reads `Service.Meta.zone` or `Service.Meta["zone"]`.
+    /// Parses a selector such as `Service.Meta.zone` or `Service.Meta["zone"]`.
     fn field(&mut self) -> Result<Vec<String>, String> {
         let mut field = vec![match self.tokens.pop() {
             Some(token) if !token.is_quoted && !token.is_sign() => token.text,
             Some(token) => return Err(format!("expected a field, found {:?}", token.text)),
             None => return Err("a field is missing".to_owned()),
         }];
+
         loop {
             let is_index = self.takes("[");
             if !is_index && !self.takes(".") {
@@ -294,16 +311,18 @@ impl Parser {
         }
     }
 
-    fn is_word(&self, ahead: usize, wanted: &str) -> bool {
-        let at = self.tokens.len().checked_sub(ahead + 1);
-        at.and_then(|at| self.tokens.get(at)).is_some_and(|token| token.is(wanted))
+    /// Returns whether the token `ahead` positions after the next one is the word `expected`.
+    fn is_word(&self, ahead: usize, expected: &str) -> bool {
+        let index = self.tokens.len().checked_sub(ahead + 1);
+        index.and_then(|index| self.tokens.get(index)).is_some_and(|token| token.is(expected))
     }
 
-    /// Takes the next token if it is this word or sign.
-    fn takes(&mut self, wanted: &str) -> bool {
-        self.tokens.pop_if(|token| token.is(wanted)).is_some()
+    /// Consumes the next token if it is the word or symbol `expected`.
+    fn takes(&mut self, expected: &str) -> bool {
+        self.tokens.pop_if(|token| token.is(expected)).is_some()
     }
 
+    /// Runs `parse` one nesting level deeper. Fails if that would exceed `DEPTH_MAX`.
     fn deeper(
         &mut self,
         parse: impl Fn(&mut Parser) -> Result<Filter, String>,
@@ -323,12 +342,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_chosen_by_its_fields() {
+    fn filters_match_entries_by_field() {
         let entry = json!({
             "Node": {"Node": "h1"},
             "Service": {"ID": "shop-1", "Port": 8080, "Tags": ["v1", "a.b"], "Meta": {"zone": "a", "k-1": "x"}},
             "Checks": [{"Status": "passing"}, {"Status": "warning"}]
         });
+
         for (text, expected) in [
             (r#"Service.Meta.zone == "a""#, true),
             (r#"Service.Meta.zone == a"#, true),
@@ -357,15 +377,15 @@ mod tests {
             (r#"not (Service.ID == x or Node.Node == h1)"#, false),
             (r#"Service.ID == x or Node.Node == h1 and v1 in Service.Tags"#, true),
         ] {
-            let filter = Filter::parse(text).unwrap_or_else(|why| panic!("{text}: {why}"));
+            let filter = Filter::parse(text).unwrap_or_else(|err| panic!("{text}: {err}"));
             assert_eq!(filter.check(&entry), Ok(()), "{text}");
             assert_eq!(filter.is_met(&entry), expected, "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_expression_is_refused_with_the_reason() {
-        for (text, word) in [
+    fn invalid_expressions_are_rejected_with_a_reason() {
+        for (text, expected) in [
             ("", "missing"),
             ("Service.ID", "compared"),
             ("Service.ID == ", "value"),
@@ -381,9 +401,10 @@ mod tests {
             (&"(".repeat(100_000), "nested"),
             (&"a == b and ".repeat(100_000), "nested"),
         ] {
-            let why = Filter::parse(text).unwrap_err();
-            assert!(why.contains(word), "{:.40}: {why}", text);
+            let err = Filter::parse(text).unwrap_err();
+            assert!(err.contains(expected), "{:.40}: {err}", text);
         }
+
         let filter = Filter::parse("Service.Colour == red").unwrap();
         assert!(filter.check(&json!({"Service": {"ID": ""}})).unwrap_err().contains("Colour"));
     }

@@ -1,4 +1,4 @@
-//! What the program knows about this interface, and its section of the configuration.
+//! The Consul protocol's static description and configuration section.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section
 use crate::tls::TlsMode;
 use crate::values;
 
-/// What never changes about it.
+/// Static information about the Consul protocol.
 pub const ABOUT: About = About {
     name: "consul",
     title: "Consul",
@@ -22,35 +22,36 @@ pub const ABOUT: About = About {
 section! {
     /// `[consul]`
     pub struct Section {
-        /// Address and port to listen on. Consul's port is 8500. Consul's clients cannot connect if it is empty.
+        /// The address and port to listen on. Consul's default port is 8500. Leave empty to disable
+        /// the Consul API.
         #[serde(deserialize_with = "values::optional_address")]
         pub listen: Option<SocketAddr> = None,
-        /// Whether clients use TLS. Has no effect without a certificate.
+        /// Whether clients connect with TLS. Has no effect without a certificate.
         pub tls: TlsMode = TlsMode::default(),
-        /// What clients call this cluster.
+        /// The datacenter name that Consul clients use for this cluster.
         pub datacenter: String = DATACENTER.to_owned(),
     }
 }
 
 impl Interface for Section {
     fn check(&self) -> Result<(), String> {
-        let is_label = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-        match self.datacenter.is_empty() || !self.datacenter.chars().all(is_label) {
-            true => Err(format!(
+        let is_label_char = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+        if self.datacenter.is_empty() || !self.datacenter.chars().all(is_label_char) {
+            return Err(format!(
                 "datacenter: {:?} must have only letters, digits, - and _",
                 self.datacenter
-            )),
-            false => Ok(()),
+            ));
         }
+        Ok(())
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
         vec![("datacenter", self.datacenter.clone())]
     }
 
-    fn open(&self, mut opening: Opening) -> OpenInterface {
-        let server = ConsulServer::new(opening.node, self.datacenter.clone(), opening.stop.clone());
-        let serving = serve(opening.sockets.next_tcp(), server.clone(), opening.stop);
+    fn open(&self, mut context: Opening) -> OpenInterface {
+        let server = ConsulServer::new(context.node, self.datacenter.clone(), context.stop.clone());
+        let serving = serve(context.sockets.next_tcp(), server.clone(), context.stop);
         OpenInterface::new(move || server.gauges(), serving)
     }
 }

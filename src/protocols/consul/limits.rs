@@ -1,18 +1,22 @@
-//! The limits of this interface. The manual lists the public ones.
+//! Limits of the Consul API. The public ones are listed in the manual.
 
 crate::limits! { LIMITS
-    /// Most connections of Consul clients of one node, including blocking queries. Further ones are closed immediately.
+    /// Maximum number of Consul client connections per node, including blocking queries. Further
+    /// connections are closed immediately.
     pub const CONSUL_CONNECTIONS_MAX: usize = 65_536;
-    /// Largest body of a request of a Consul client, in bytes. Larger ones are refused with 413.
+    /// Maximum size of a Consul request body, in bytes. Larger requests are rejected with 413.
     pub const CONSUL_BODY_BYTES_MAX: usize = 512 << 10;
-    /// Registrations and changes of Consul clients at the same time on one node. Further ones are refused with 429.
+    /// Maximum number of concurrent Consul registrations and other writes per node. Further
+    /// requests are rejected with 429.
     pub const CONSUL_WRITES_MAX: usize = 8_192;
-    /// Reports of checks by Consul clients at the same time on one node. Further ones are refused with 429.
+    /// Maximum number of concurrent Consul TTL check updates per node. Further requests are
+    /// rejected with 429.
     pub const CONSUL_REPORTS_MAX: usize = 8_192;
 }
 
-/// Memory for the bodies that one node receives from Consul clients, in bytes. If they need more, the node refuses some with 429.
+/// Total memory for Consul request bodies per node, in bytes. Requests that would exceed it are
+/// rejected with 429.
 pub(super) const CONSUL_BODIES_BYTES_MAX: usize = 64 << 20;
-/// Answers to blocking queries that a node remembers as hashes. Beyond that it forgets them all, and each waiting client gets one answer
-/// earlier than necessary.
+/// Maximum number of response hashes that a node remembers for blocking queries. When the table is
+/// full it is cleared, and each blocking client gets one spurious wakeup.
 pub(super) const CONSUL_ANSWERS_KNOWN_MAX: usize = 262_144;

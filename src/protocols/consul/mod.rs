@@ -1,22 +1,24 @@
-//! Consul's HTTP API, for clients that discover and register services.
+//! Consul's HTTP API for service discovery and registration.
 //!
-//! It translates: `crate::services` has the rules. Consul's clients expect an agent on each host. Here, the address from
-//! which a request comes stands for the host, so two hosts can use the same ids.
+//! This module only translates; the rules live in `crate::services`. Consul clients expect an agent
+//! on every host. roost identifies the host by the request's source address instead, so two hosts
+//! can use the same service and check IDs.
 //!
-//! | file | task |
+//! | file | purpose |
 //! |---|---|
-//! | `request`, `query_options` | who sends a request, and what it asks for |
-//! | `filter`, `duration` | the expressions of `?filter=`, and durations as Go writes them |
+//! | `request`, `query_options` | caller identity and query parameters |
+//! | `filter`, `duration` | `?filter=` expressions and Go durations |
 //! | `wait` | blocking queries |
-//! | `visible_instances` | sums of all instances |
-//! | `read` | health, catalogue and status |
-//! | `agent` | what the client's own host has registered, as its agent shows it |
-//! | `write`, `definition`, `registrations` | registrations and checks, and how clients name them |
-//! | `model`, `answer` | the JSON of instances, the headers and the errors |
-//! | `interface` | the section of the configuration, and how `server` opens the interface |
+//! | `visible_instances` | aggregates over all instances |
+//! | `read` | health, catalog and status endpoints |
+//! | `agent` | agent endpoints, which show what the client's own host has registered |
+//! | `write`, `definition`, `registrations` | service and check registration, and lookup by ID |
+//! | `model`, `answer` | instance JSON, response headers and errors |
+//! | `interface` | configuration section and startup |
 //!
-//! What only Consul knows of an instance is in its metadata ([`CheckedService`](crate::registry::CheckedService)). The leader runs the
-//! checks (`src/cluster/node/instances/health/checks.rs`). docs/CONSUL.md is the manual.
+//! Consul-specific fields are stored in the instance's metadata
+//! ([`CheckedService`](crate::registry::CheckedService)). The leader runs the health checks
+//! (`src/cluster/node/instances/health/checks.rs`). See `docs/CONSUL.md` for the manual.
 
 mod agent;
 mod answer;
@@ -65,20 +67,21 @@ use limits::{
 
 pub use interface::{ABOUT, Section};
 
-/// The datacenter that clients see if the configuration names none.
+/// The default datacenter name.
 pub const DATACENTER: &str = "dc1";
 
-/// What all requests share.
+/// State shared by all Consul requests.
 pub struct ConsulServer {
     node: Node,
     datacenter: String,
     stop: CancellationToken,
     connections: FairLimit,
-    /// Requests that change something.
+    /// Limits concurrent write requests.
     writes: FairLimit,
-    /// Reports of programs. They have places of their own, because registrations can wait for a leader.
+    /// Limits concurrent TTL check updates. This is separate from `writes` because registrations
+    /// can block while there is no leader.
     reports: FairLimit,
-    /// The room that is left for bodies, in bytes.
+    /// Limits the memory used by request bodies, in bytes.
     bodies: FairLimit,
     answered: wait::Answered,
     answers: ResponseCache<IndexedBody>,
@@ -86,12 +89,13 @@ pub struct ConsulServer {
     registrations: Catalogue<registrations::Registrations>,
     requests: AtomicUsize,
     failed: AtomicUsize,
-    /// Each blocking query has a clone.
+    /// Each blocking query holds a clone, so the reference count tracks how many are waiting.
     waiting: Arc<()>,
 }
 
 impl ConsulServer {
-    /// Returns the interface to a node, for clients that call it this datacenter. Its blocking queries end when `stop` is cancelled.
+    /// Creates a server for `node` that presents itself as `datacenter`. Blocking queries return
+    /// when `stop` is cancelled.
     pub fn new(node: Node, datacenter: String, stop: CancellationToken) -> Arc<ConsulServer> {
         Arc::new(ConsulServer {
             catalogue: Catalogue::new(node.clone()),
@@ -111,7 +115,7 @@ impl ConsulServer {
         })
     }
 
-    /// Returns its metrics.
+    /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
         let count = |counter: &AtomicUsize| counter.load(Ordering::Relaxed) as f64;
         vec![
@@ -124,36 +128,46 @@ impl ConsulServer {
     }
 }
 
-/// Serves Consul's clients on this socket until `shutdown`, which also ends their blocking queries. Returns when all connections are
-/// closed. Error: the address of the socket cannot be read.
+/// Serves Consul clients on `listener` until `shutdown` is cancelled, which also finishes blocking
+/// queries. Returns once all connections are closed.
+///
+/// Fails if the listener's local address cannot be read.
 pub async fn serve(
     listener: Listener,
     server: Arc<ConsulServer>,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let (node, connections) = (server.node.clone(), server.connections.clone());
-    let reader = server.clone();
-    // The first client need not wait until all instances have been read. Without rules about services, all clients see the same.
-    tokio::spawn(async move { drop(reader.catalogue.all(&[], "").await) }.boxed());
+
+    let warm_server = server.clone();
+    // Warm the catalog so that the first client does not wait for all instances to be read. Unless
+    // there are per-service access rules, all clients share this view.
+    tokio::spawn(async move { drop(warm_server.catalogue.all(&[], "").await) }.boxed());
+
     let (name, router, without_tls, http2) = (ABOUT.title, router(server), None, None);
-    let refuse = |failed| ConsulError::from(failed).into_response();
+    let refuse = |err| ConsulError::from(err).into_response();
     let served = Served { name, router, without_tls, connections, http2, refuse };
     http_server::serve(listener, node, served, shutdown).await
 }
 
-/// Returns the service that answers all requests. Names and ids can contain slashes: most clients do not escape them.
+/// Builds the router. Names and IDs are matched with wildcards because they can contain slashes,
+/// which most clients do not escape.
 fn router(server: Arc<ConsulServer>) -> Router {
-    let report = |status| put(move |ask| write::note(ask, status));
+    let set_status = |status| put(move |request| write::note(request, status));
+
     Router::new()
         .route("/v1/status/leader", get(read::leader))
         .route("/v1/status/peers", get(read::peers))
         .route("/v1/catalog/datacenters", get(read::datacenters))
         .route("/v1/catalog/services", get(read::services))
-        .route("/v1/catalog/service/{*name}", get(|ask| read::service(ask, read::as_catalog)))
+        .route(
+            "/v1/catalog/service/{*name}",
+            get(|request| read::service(request, read::as_catalog)),
+        )
         .route("/v1/catalog/nodes", get(read::nodes))
         .route("/v1/catalog/node/{*node}", get(read::node))
-        .route("/v1/health/service/{*name}", get(|ask| read::service(ask, read::as_health)))
-        .route("/v1/health/checks/{*name}", get(|ask| read::service(ask, read::as_checks)))
+        .route("/v1/health/service/{*name}", get(|request| read::service(request, read::as_health)))
+        .route("/v1/health/checks/{*name}", get(|request| read::service(request, read::as_checks)))
         .route("/v1/health/state/{state}", get(read::health_state))
         .route("/v1/health/node/{*node}", get(read::health_node))
         .route("/v1/agent/self", get(agent::own_self))
@@ -170,9 +184,9 @@ fn router(server: Arc<ConsulServer>) -> Router {
         .route("/v1/agent/service/maintenance/{*id}", put(write::maintenance))
         .route("/v1/agent/check/register", put(write::register_check))
         .route("/v1/agent/check/deregister/{*id}", put(write::deregister_check))
-        .route("/v1/agent/check/pass/{*id}", report(CheckStatus::Passing))
-        .route("/v1/agent/check/warn/{*id}", report(CheckStatus::Warning))
-        .route("/v1/agent/check/fail/{*id}", report(CheckStatus::Critical))
+        .route("/v1/agent/check/pass/{*id}", set_status(CheckStatus::Passing))
+        .route("/v1/agent/check/warn/{*id}", set_status(CheckStatus::Warning))
+        .route("/v1/agent/check/fail/{*id}", set_status(CheckStatus::Critical))
         .route("/v1/agent/check/update/{*id}", put(write::update))
         .method_not_allowed_fallback(async || {
             ConsulError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed")
@@ -182,48 +196,58 @@ fn router(server: Arc<ConsulServer>) -> Router {
         .with_state(server)
 }
 
-/// Returns the answer to a request for something that roost does not have. Where Consul has no error for that, the status is 501: clients read
-/// 404 as "no such key", 403 as a wrong token, and 500 as a reason to retry.
+/// Returns the error for an unsupported endpoint.
+///
+/// Uses Consul's own error for a disabled feature if there is one, and 501 otherwise. Clients would
+/// take 404 to mean "no such key", 403 an invalid token, and 500 a reason to retry.
 fn lacks(path: &str) -> ConsulError {
     let mut parts = path.strip_prefix("/v1/").unwrap_or_default().split('/');
-    let folders = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let missing = StatusCode::NOT_IMPLEMENTED;
-    let (status, why) = match folders {
+    let segments = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let unsupported = StatusCode::NOT_IMPLEMENTED;
+
+    let (status, message) = match segments {
         ("connect", _) | ("agent" | "catalog" | "health", "connect") => {
-            let why = "Connect must be enabled in order to use this endpoint";
-            (StatusCode::INTERNAL_SERVER_ERROR, why)
+            let message = "Connect must be enabled in order to use this endpoint";
+            (StatusCode::INTERNAL_SERVER_ERROR, message)
         }
         ("acl", _) => (StatusCode::UNAUTHORIZED, "ACL support disabled"),
-        ("kv" | "txn", _) => (missing, "roost has no key-value store: use another server for it"),
-        ("session", _) => (missing, "roost has no sessions of Consul"),
-        ("query", _) => (missing, "roost has no prepared queries"),
-        ("event", _) => (missing, "roost has no events of Consul"),
+        ("kv" | "txn", _) => {
+            (unsupported, "roost has no key-value store: use another server for it")
+        }
+        ("session", _) => (unsupported, "roost has no sessions of Consul"),
+        ("query", _) => (unsupported, "roost has no prepared queries"),
+        ("event", _) => (unsupported, "roost has no events of Consul"),
         ("agent", "maintenance") => {
-            (missing, "roost has no maintenance mode of hosts: use that of the services")
+            (unsupported, "roost has no maintenance mode of hosts: use that of the services")
         }
         ("catalog", "register" | "deregister") => {
-            let why = "the catalogue is read-only: register instances with PUT /v1/agent/service/register";
-            (missing, why)
+            let message = "the catalogue is read-only: register instances with PUT /v1/agent/service/register";
+            (unsupported, message)
         }
         _ => (StatusCode::NOT_FOUND, "Invalid URL path: not a recognized HTTP API endpoint"),
     };
-    ConsulError::new(status, why)
+
+    ConsulError::new(status, message)
 }
 
-/// Counts requests, and limits how many change something at the same time.
+/// Middleware that limits concurrent writes and counts requests.
 async fn count(State(server): State<Arc<ConsulServer>>, request: Request, next: Next) -> Response {
-    let of_check = request.uri().path().strip_prefix("/v1/agent/check/");
-    let is_definition = |rest: &str| rest.starts_with("register") || rest.starts_with("deregister");
-    let requests = match *request.method() {
-        Method::PUT if of_check.is_some_and(|rest| !is_definition(rest)) => Some(&server.reports),
+    let check_action = request.uri().path().strip_prefix("/v1/agent/check/");
+    let is_check_update = check_action
+        .is_some_and(|action| !action.starts_with("register") && !action.starts_with("deregister"));
+    let limit = match *request.method() {
+        Method::PUT if is_check_update => Some(&server.reports),
         Method::PUT => Some(&server.writes),
         _ => None,
     };
+
     let site = http_server::site_of(request.extensions());
-    let response = match requests.map(|requests| requests.take(site, 1)) {
+    let response = match limit.map(|limit| limit.take(site, 1)) {
         Some(None) => ConsulError::busy().into_response(),
-        _place => next.run(request).await,
+        // The binding holds the permit until the handler returns.
+        _permit => next.run(request).await,
     };
+
     server.requests.fetch_add(1, Ordering::Relaxed);
     if response.status().is_server_error() {
         server.failed.fetch_add(1, Ordering::Relaxed);

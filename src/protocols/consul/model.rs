@@ -1,4 +1,4 @@
-//! Instances as Consul shows them: the JSON of its answers.
+//! Consul's data model for instances and checks, and its JSON representation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::registry::{
 use crate::services::Registered;
 use crate::types::map_of;
 
+/// A health check as Consul clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Check {
     pub(super) id: String,
@@ -20,48 +21,53 @@ pub(super) struct Check {
     pub(super) status: CheckStatus,
     pub(super) notes: String,
     pub(super) output: String,
-    /// `ttl`, `http`, `tcp`, `grpc` or `maintenance`; empty for other checks that no client has registered.
+    /// `ttl`, `http`, `tcp`, `grpc` or `maintenance`. Empty for the other checks that roost
+    /// synthesizes.
     pub(super) kind: String,
 }
 
-/// What is registered of an instance.
+/// An instance's registration data, without its checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ConsulInstance {
     pub(super) service: String,
     pub(super) id: String,
-    /// The host that has registered it.
+    /// The Consul node name: the host that registered the instance.
     pub(super) node: String,
     pub(super) address: String,
     pub(super) port: u16,
     pub(super) tags: Vec<String>,
     pub(super) meta: BTreeMap<String, String>,
     pub(super) tagged_addresses: BTreeMap<String, (String, u16)>,
-    /// In the registry.
+    /// The weight on roost's scale.
     pub(super) weight: u32,
-    /// While its checks pass, and while one has the status `warning`.
+    /// Consul's `Passing` and `Warning` weights.
     pub(super) weights: (u32, u32),
     pub(super) enable_tag_override: bool,
 }
 
-/// An instance with its checks, and its place in the history of the cluster.
+/// An instance with its checks and its create and modify indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct CatalogEntry {
     pub(super) listed: ConsulInstance,
     pub(super) checks: Vec<Check>,
-    /// Whether a Consul client has registered it.
+    /// Whether the instance was registered through the Consul API.
     pub(super) is_own: bool,
     pub(super) created: u64,
     pub(super) modified: u64,
 }
 
 impl CatalogEntry {
-    pub(super) fn of(service: &str, one: &Registered<'_>) -> CatalogEntry {
-        let (instance, own) = (&one.instance, one.checked.clone().unwrap_or_default());
-        let is_own = one.checked.is_some();
-        let id = if is_own { own.id.clone() } else { one.path.name().to_owned() };
-        let status = (&*instance.status, one.status_by);
-        let reason = || one.status_reason().map(str::to_owned);
-        let checks = checks_of(&id, &own.checks, status, one.health.0, reason);
+    /// Converts an instance that was registered through any protocol to Consul's model.
+    pub(super) fn of(service: &str, registered: &Registered<'_>) -> CatalogEntry {
+        let (instance, record) =
+            (&registered.instance, registered.checked.clone().unwrap_or_default());
+        let is_native = registered.checked.is_some();
+        let id = if is_native { record.id.clone() } else { registered.path.name().to_owned() };
+
+        let status = (&*instance.status, registered.status_by);
+        let reason = || registered.status_reason().map(str::to_owned);
+        let checks = checks_of(&id, &record.checks, status, registered.health.0, reason);
+
         let passing = instance.weight.div_ceil(WEIGHT);
         let listed = ConsulInstance {
             service: service.to_owned(),
@@ -69,22 +75,30 @@ impl CatalogEntry {
             address: instance.host.clone(),
             port: instance.port,
             tags: CheckedService::tags_of(instance),
-            meta: own.own_metadata(&instance.metadata),
-            node: if own.node.is_empty() { instance.host.clone() } else { own.node },
-            tagged_addresses: own.tagged_addresses,
+            meta: record.own_metadata(&instance.metadata),
+            node: if record.node.is_empty() { instance.host.clone() } else { record.node },
+            tagged_addresses: record.tagged_addresses,
             weight: instance.weight,
-            weights: (passing, own.warning_weight.unwrap_or(1).min(passing)),
-            enable_tag_override: own.enable_tag_override,
+            weights: (passing, record.warning_weight.unwrap_or(1).min(passing)),
+            enable_tag_override: record.enable_tag_override,
         };
-        let modified = one.stat.mzxid.max(one.health.1).0;
-        CatalogEntry { listed, checks, is_own, created: one.stat.czxid.0, modified }
+
+        let modified = registered.stat.mzxid.max(registered.health.1).0;
+        CatalogEntry {
+            listed,
+            checks,
+            is_own: is_native,
+            created: registered.stat.czxid.0,
+            modified,
+        }
     }
 
+    /// Returns the worst status among the checks.
     pub(super) fn status(&self) -> CheckStatus {
         self.checks.iter().map(|check| check.status).max().unwrap_or(CheckStatus::Passing)
     }
 
-    /// Returns an entry of `/v1/health/service`.
+    /// Renders an element of the `/v1/health/service` response.
     pub(super) fn health(&self, datacenter: &str) -> Value {
         let mut service = self.service();
         service["CreateIndex"] = json!(self.created);
@@ -92,6 +106,7 @@ impl CatalogEntry {
         json!({ "Node": self.node(datacenter), "Service": service, "Checks": self.checks() })
     }
 
+    /// Renders the `Service` object that health and agent responses share.
     pub(super) fn service(&self) -> Value {
         let ConsulInstance { service, id, address, port, tags, meta, enable_tag_override, .. } =
             &self.listed;
@@ -101,7 +116,7 @@ impl CatalogEntry {
         })
     }
 
-    /// Returns an entry of `/v1/catalog/service`.
+    /// Renders an element of the `/v1/catalog/service` response.
     pub(super) fn catalog(&self, datacenter: &str) -> Value {
         let CatalogEntry { listed, created, modified, .. } = self;
         json!({
@@ -125,7 +140,7 @@ impl CatalogEntry {
         self.checks.iter().map(json).collect()
     }
 
-    /// Returns its host as Consul shows nodes.
+    /// Renders the instance's host as a Consul node.
     pub(super) fn node(&self, datacenter: &str) -> Value {
         let (ConsulInstance { node, address, .. }, created) = (&self.listed, self.created);
         json!({
@@ -134,6 +149,7 @@ impl CatalogEntry {
         })
     }
 
+    /// Returns a copy whose Consul weights are expressed in multiples of `unit`.
     pub(super) fn in_unit(&self, unit: u32) -> CatalogEntry {
         let mut entry = self.clone();
         let passing = self.listed.weight / unit;
@@ -143,16 +159,17 @@ impl CatalogEntry {
     }
 }
 
-/// Returns what a weight of 1 in Consul means among these instances. It is less than [`WEIGHT`] if whole numbers could not show their
-/// weights otherwise.
+/// Returns the roost weight that a Consul weight of 1 stands for among `instances`. This is
+/// `WEIGHT_SCALE`, unless a smaller unit is needed to express all their weights as integers.
 pub(super) fn unit_of(instances: &[Arc<CatalogEntry>]) -> u32 {
-    let divisor = |mut a: u32, mut b: u32| {
-        while b != 0 {
-            (a, b) = (b, a % b);
-        }
-        a
-    };
-    instances.iter().map(|entry| entry.listed.weight).fold(WEIGHT, divisor)
+    instances.iter().map(|entry| entry.listed.weight).fold(WEIGHT, gcd)
+}
+
+fn gcd(mut a: u32, mut b: u32) -> u32 {
+    while b != 0 {
+        (a, b) = (b, a % b);
+    }
+    a
 }
 
 impl ConsulInstance {
@@ -168,45 +185,50 @@ impl ConsulInstance {
     }
 }
 
-/// Returns the id of a host: a UUID that depends only on its name (RFC 9562, version 5). Clients know instances by it and their own id,
-/// which is unique only within a host.
+/// Returns the node ID of `host`: a name-based UUID (version 5, RFC 9562). Clients identify an
+/// instance by node ID and service ID, because the service ID is only unique per host.
 pub(super) fn node_id(host: &str) -> String {
-    // The namespace of domain names.
+    // The UUID namespace for DNS names.
     let mut id =
         Sha1::new_with_prefix(0x6ba7_b810_9dad_11d1_80b4_00c0_4fd4_30c8_u128.to_be_bytes());
     id.update(host);
     let bytes = id.finalize();
-    let mut bytes: [u8; 16] = std::array::from_fn(|at| bytes[at]);
+    let mut bytes: [u8; 16] = std::array::from_fn(|index| bytes[index]);
+
+    // Set the version and variant bits.
     bytes[6] = (bytes[6] & 0x0f) | 0x50;
     bytes[8] = (bytes[8] & 0x3f) | 0x80;
+
     let digits = format!("{:032x}", u128::from_be_bytes(bytes));
     [&digits[..8], &digits[8..12], &digits[12..16], &digits[16..20], &digits[20..]].join("-")
 }
 
-/// Returns the checks that Consul's clients see: the program has registered `own`, and the others show what the registry knows. `reason` says
-/// why an operator has changed the status.
+/// Returns the checks that Consul clients see: the `registered` ones, plus synthetic checks for
+/// what only the registry knows. `reason` returns the operator's reason for a status override.
 fn checks_of(
     id: &str,
-    own: &[HealthCheck],
+    registered: &[HealthCheck],
     (status, status_by): (&str, StatusSource),
     health: Health,
     reason: impl FnOnce() -> Option<String>,
 ) -> Vec<Check> {
-    let shown = |check: &HealthCheck| {
+    let mut checks = Vec::new();
+    for check in registered {
         let kind = check.probe.as_deref().and_then(|probe| probe.split_once("://"));
-        Check {
+        checks.push(Check {
             id: check.id.clone(),
             name: check.name.clone(),
             status: check.status,
             notes: check.notes.clone(),
             output: check.output.clone(),
             kind: kind.map_or("ttl", |(scheme, _)| scheme).to_owned(),
-        }
-    };
-    let mut checks: Vec<Check> = own.iter().map(shown).collect();
+        });
+    }
+
+    // A status that does not come from the checks is shown as an extra critical check.
     if status != STATUS_DEFAULT && status_by != StatusSource::Checks {
         checks.push(match (status, reason()) {
-            // Only operators take instances into maintenance.
+            // Only an operator's override counts as maintenance mode.
             (OUT_OF_SERVICE, Some(reason)) => Check {
                 id: format!("_service_maintenance:{id}"),
                 name: "Service Maintenance Mode".to_owned(),
@@ -222,9 +244,11 @@ fn checks_of(
             },
         });
     }
+
     let is_failing = health >= Health::Unhealthy;
-    if checks.is_empty() || is_failing && own.is_empty() {
-        // Clients such as Fabio use only instances with a passing check, and some recognise the checks of services by their id.
+    if checks.is_empty() || is_failing && registered.is_empty() {
+        // Clients such as Fabio only use instances that have a passing check, and some recognize
+        // service checks by their ID.
         let (status, output) = match is_failing {
             true => (CheckStatus::Critical, "the probes of the registry fail"),
             false => (CheckStatus::Passing, "the instance is registered"),
@@ -242,7 +266,7 @@ mod tests {
     use crate::registry::{Instance, effective};
 
     #[test]
-    fn checks_show_what_the_registry_knows() {
+    fn checks_reflect_instance_status_and_health() {
         let ttl = |status| CheckedService {
             checks: vec![HealthCheck {
                 id: "ttl".to_owned(),
@@ -254,7 +278,8 @@ mod tests {
         };
         let (passing, critical) = (ttl(CheckStatus::Passing), ttl(CheckStatus::Critical));
         let plain = CheckedService::default();
-        for (status, health, own, is_overridden, expected) in [
+
+        for (status, health, record, is_overridden, expected) in [
             ("up", Health::Healthy, None, false, "service:a passing"),
             ("up", Health::Suspect, None, false, "service:a passing"),
             ("up", Health::Healthy, Some(&plain), false, "service:a passing"),
@@ -277,21 +302,25 @@ mod tests {
         ] {
             let mut registered = Instance::at("roost", "h", 80).unwrap();
             status.clone_into(&mut registered.status);
-            own.iter().for_each(|own| own.store(&mut registered.metadata));
-            let hidden = is_overridden.then(|| ("/status".to_owned(), json!("up")));
-            let shown = effective("a", registered, &hidden.into_iter().collect(), health);
-            let status = (&*shown.instance.status, shown.status_by);
-            let own = shown.checked.map_or_else(Vec::new, |own| own.checks);
+            if let Some(record) = record {
+                record.store(&mut registered.metadata);
+            }
+            let original = is_overridden.then(|| ("/status".to_owned(), json!("up")));
+            let resolved = effective("a", registered, &original.into_iter().collect(), health);
+
+            let status = (&*resolved.instance.status, resolved.status_by);
+            let record = resolved.checked.map_or_else(Vec::new, |record| record.checks);
             let reason = || is_overridden.then(|| "disk".to_owned());
-            let checks = checks_of("a", &own, status, health, reason);
-            let shown = |check: &Check| format!("{} {}", check.id, check.status.name());
-            let shown: Vec<String> = checks.iter().map(shown).collect();
-            assert_eq!(shown.join(", "), expected, "{status:?} {health:?}");
+            let checks = checks_of("a", &record, status, health, reason);
+
+            let describe = |check: &Check| format!("{} {}", check.id, check.status.name());
+            let actual: Vec<String> = checks.iter().map(describe).collect();
+            assert_eq!(actual.join(", "), expected, "{status:?} {health:?}");
         }
     }
 
     #[test]
-    fn an_entry_has_the_fields_that_clients_read() {
+    fn entry_json_has_the_fields_that_clients_read() {
         let listed = ConsulInstance {
             service: "shop".to_owned(),
             id: "shop-1".to_owned(),
@@ -304,6 +333,7 @@ mod tests {
             ..ConsulInstance::default()
         };
         let entry = CatalogEntry { listed, created: 9, modified: 12, ..CatalogEntry::default() };
+
         let health = entry.health("dc1");
         assert_eq!(
             health["Service"],
@@ -314,10 +344,12 @@ mod tests {
             (&health["Node"]["Node"], &health["Node"]["Datacenter"]),
             (&json!("h1"), &json!("dc1"))
         );
-        // uuid.uuid5(uuid.NAMESPACE_DNS, "h1") in Python.
+
+        // The result of `uuid.uuid5(uuid.NAMESPACE_DNS, "h1")` in Python.
         let id = json!("8839d356-f787-5a0b-8010-d454645c55f8");
         assert_eq!(health["Node"]["ID"], id);
-        let flat = entry.catalog("dc1");
+
+        let catalog = entry.catalog("dc1");
         for (field, value) in [
             ("ID", id),
             ("Node", json!("h1")),
@@ -329,7 +361,7 @@ mod tests {
             ("ServiceTags", json!(["v1"])),
             ("ServiceMeta", json!({"zone": "a"})),
         ] {
-            assert_eq!(flat[field], value, "{field}");
+            assert_eq!(catalog[field], value, "{field}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The query of a request: which entries a client wants, and how long it waits for a change.
+//! Query parameters: which entries a client wants, and how long it will block for a change.
 
 use serde_json::Value;
 
@@ -6,10 +6,10 @@ use super::duration;
 use super::filter::Filter;
 use crate::limits::POLL_ANSWERED_MS_MAX;
 
-/// How fresh an answer must be.
+/// Consul's consistency mode for a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Freshness {
-    /// The latest state, or that of this node while there is no leader.
+    /// Reads the latest state, but falls back to this node's state while there is no leader.
     #[default]
     Usual,
     Consistent,
@@ -17,6 +17,7 @@ pub(super) enum Freshness {
 }
 
 impl Freshness {
+    /// Returns the value of the `X-Consul-Effective-Consistency` header.
     pub(super) fn name(self) -> &'static str {
         match self {
             Freshness::Usual => "leader",
@@ -26,86 +27,92 @@ impl Freshness {
     }
 }
 
+/// The parsed query string of a request.
 #[derive(Debug, Default)]
 pub(super) struct QueryOptions {
-    /// The index that the client has; `None` if it does not wait for another.
+    /// The last index that the client saw, or `None` if this is not a blocking query.
     pub(super) index: Option<u64>,
     pub(super) wait_ms: u64,
     pub(super) freshness: Freshness,
     pub(super) is_passing: bool,
-    /// An entry must have all of them.
+    /// The tags that an entry must all have.
     pub(super) tags: Vec<String>,
     pub(super) filter: Option<Filter>,
-    /// Nodes have no metadata here, so no entry meets this.
+    /// Whether `?node-meta` was given. Nodes have no metadata in roost, so such a query matches
+    /// nothing.
     pub(super) has_node_meta: bool,
     pub(super) datacenter: Option<String>,
     pub(super) token: Option<String>,
-    /// All others.
+    /// All remaining parameters.
     pub(super) others: Vec<(String, String)>,
 }
 
 impl QueryOptions {
-    /// Reads the parameters of a query. Parameters that roost has no use for are ignored. Error: one is malformed.
+    /// Parses query parameters. Unknown parameters are accepted. Fails if a known one is malformed.
     pub(super) fn parse(pairs: Vec<(String, String)>) -> Result<QueryOptions, String> {
-        let mut question =
-            QueryOptions { wait_ms: POLL_ANSWERED_MS_MAX, ..QueryOptions::default() };
+        let mut options = QueryOptions { wait_ms: POLL_ANSWERED_MS_MAX, ..QueryOptions::default() };
+
         for (name, value) in pairs {
             match name.as_str() {
                 "index" => {
                     let index = value.parse::<u64>().map_err(|_| "Invalid index".to_owned());
-                    question.index = Some(index?).filter(|index| *index > 0);
+                    options.index = Some(index?).filter(|index| *index > 0);
                 }
                 "wait" => {
                     let wait_ms = duration::parse(&value).ok_or("Invalid wait time")?;
-                    question.wait_ms = wait_ms.min(POLL_ANSWERED_MS_MAX);
+                    options.wait_ms = wait_ms.min(POLL_ANSWERED_MS_MAX);
                 }
-                "stale" if is_on(&name, &value)? => question.freshness = Freshness::Stale,
+                "stale" if is_on(&name, &value)? => options.freshness = Freshness::Stale,
                 "consistent" if is_on(&name, &value)? => {
-                    question.freshness = Freshness::Consistent;
+                    options.freshness = Freshness::Consistent;
                 }
-                "passing" => question.is_passing = is_on(&name, &value)?,
-                "tag" => question.tags.push(value),
+                "passing" => options.is_passing = is_on(&name, &value)?,
+                "tag" => options.tags.push(value),
                 "filter" if !value.is_empty() => {
                     let filter = Filter::parse(&value);
-                    question.filter = Some(filter.map_err(|why| filter_refused(&why))?);
+                    options.filter = Some(filter.map_err(|reason| filter_refused(&reason))?);
                 }
-                "node-meta" => question.has_node_meta = true,
-                "dc" if !value.is_empty() => question.datacenter = Some(value),
-                "token" if !value.is_empty() => question.token = Some(value),
+                "node-meta" => options.has_node_meta = true,
+                "dc" if !value.is_empty() => options.datacenter = Some(value),
+                "token" if !value.is_empty() => options.token = Some(value),
                 "ns" | "partition" | "peer" if !matches!(value.as_str(), "" | "default") => {
                     return Err(format!("Invalid query parameter: {name:?} is not supported"));
                 }
-                _ => question.others.push((name, value)),
+                _ => options.others.push((name, value)),
             }
         }
-        Ok(question)
+
+        Ok(options)
     }
 
-    /// Checks the fields of the filter against an entry that has all of them. Error: the message for the client.
+    /// Validates the filter's selectors against `example`, an entry with all fields present. Fails
+    /// with the message for the client.
     pub(super) fn check_filter(&self, example: &Value) -> Result<(), String> {
-        let checked = self.filter.as_ref().map_or(Ok(()), |filter| filter.check(example));
-        checked.map_err(|why| filter_refused(&why))
+        let result = self.filter.as_ref().map_or(Ok(()), |filter| filter.check(example));
+        result.map_err(|reason| filter_refused(&reason))
     }
 
+    /// Returns whether neither `?filter` nor `?node-meta` was given.
     pub(super) fn takes_all(&self) -> bool {
         self.filter.is_none() && !self.has_node_meta
     }
 
-    /// Returns whether an entry of the answer meets the filter.
+    /// Returns whether a response element passes `?filter` and `?node-meta`.
     pub(super) fn is_met(&self, entry: &Value) -> bool {
         !self.has_node_meta && self.filter.as_ref().is_none_or(|filter| filter.is_met(entry))
     }
 
+    /// Returns the value of a parameter that has no field of its own.
     pub(super) fn other(&self, name: &str) -> Option<&str> {
         self.others.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
     }
 }
 
-fn filter_refused(why: &str) -> String {
-    format!("Failed to create boolean expression evaluator: {why}")
+fn filter_refused(reason: &str) -> String {
+    format!("Failed to create boolean expression evaluator: {reason}")
 }
 
-/// Reads a parameter that is on or off. Without a value it is on.
+/// Parses a boolean parameter. A parameter without a value is true.
 pub(super) fn is_on(name: &str, value: &str) -> Result<bool, String> {
     match value.to_ascii_lowercase().as_str() {
         "" | "1" | "t" | "true" => Ok(true),
@@ -124,8 +131,8 @@ mod tests {
     }
 
     #[test]
-    fn a_client_says_what_it_wants_and_how_long_it_waits() {
-        let question = parse(&[
+    fn parses_selection_and_blocking_parameters() {
+        let options = parse(&[
             ("index", "7"),
             ("wait", "1500ms"),
             ("passing", "1"),
@@ -135,9 +142,10 @@ mod tests {
             ("stale", ""),
         ])
         .unwrap();
-        assert_eq!((question.index, question.wait_ms), (Some(7), 1_500));
-        assert!(question.is_passing && question.freshness == Freshness::Stale);
-        assert_eq!(question.tags, ["a", "b"]);
+        assert_eq!((options.index, options.wait_ms), (Some(7), 1_500));
+        assert!(options.is_passing && options.freshness == Freshness::Stale);
+        assert_eq!(options.tags, ["a", "b"]);
+
         assert_eq!(parse(&[("index", "0")]).unwrap().index, None);
         assert_eq!(parse(&[("wait", "1h")]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
         assert_eq!(parse(&[]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
@@ -146,8 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_parameter_is_named() {
-        for (pair, why) in [
+    fn error_names_the_malformed_parameter() {
+        for (pair, expected) in [
             (("index", "x"), "Invalid index"),
             (("index", "-1"), "Invalid index"),
             (("wait", "10"), "Invalid wait time"),
@@ -155,7 +163,7 @@ mod tests {
             (("filter", "a ="), "Failed to create boolean expression evaluator: unexpected '='"),
             (("ns", "team"), "Invalid query parameter: \"ns\" is not supported"),
         ] {
-            assert_eq!(parse(&[pair]).unwrap_err(), why);
+            assert_eq!(parse(&[pair]).unwrap_err(), expected);
         }
     }
 }

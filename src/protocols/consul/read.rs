@@ -1,4 +1,4 @@
-//! Health, catalogue and status.
+//! The health, catalog and status endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -18,24 +18,27 @@ use crate::registry::CheckStatus;
 use crate::services::ServiceIndex;
 use crate::types::{hash, map_of};
 
-/// Returns the address of the leader, or nothing if there is none.
-pub(super) async fn leader(ask: ConsulRequest) -> Response {
-    let leader = ask.server.node.cluster().present_leader();
-    let members = ask.server.node.cluster().local_status().members;
-    let found = members.into_iter().find(|it| Some(it.member.node) == leader);
-    answer_json(&json!(found.map_or(String::new(), |it| it.member.peer_addr)))
+/// Handles `GET /v1/status/leader`: the leader's address, or an empty string if there is no leader.
+pub(super) async fn leader(request: ConsulRequest) -> Response {
+    let leader = request.server.node.cluster().present_leader();
+    let members = request.server.node.cluster().local_status().members;
+    let found = members.into_iter().find(|status| Some(status.member.node) == leader);
+    answer_json(&json!(found.map_or(String::new(), |status| status.member.peer_addr)))
 }
 
-pub(super) async fn peers(ask: ConsulRequest) -> Response {
-    let members = ask.server.node.cluster().local_status().members.into_iter();
-    answer_json(&json!(members.map(|it| it.member.peer_addr).collect::<Vec<_>>()))
+/// Handles `GET /v1/status/peers`.
+pub(super) async fn peers(request: ConsulRequest) -> Response {
+    let members = request.server.node.cluster().local_status().members.into_iter();
+    answer_json(&json!(members.map(|status| status.member.peer_addr).collect::<Vec<_>>()))
 }
 
-pub(super) async fn datacenters(ask: ConsulRequest) -> Response {
-    answer_json(&json!([ask.server.datacenter]))
+/// Handles `GET /v1/catalog/datacenters`.
+pub(super) async fn datacenters(request: ConsulRequest) -> Response {
+    answer_json(&json!([request.server.datacenter]))
 }
 
-/// Returns the JSON of an entry. The filter of the query selects from it.
+/// Renders an entry, given the datacenter name, as zero or more response elements. The query's
+/// filter is applied to each element.
 pub(super) type Shape = fn(&CatalogEntry, &str) -> Vec<Value>;
 
 pub(super) fn as_health(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
@@ -54,150 +57,182 @@ fn as_node(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
     vec![entry.node(datacenter)]
 }
 
-pub(super) async fn service(ask: ConsulRequest, shape: Shape) -> Result<Response, ConsulError> {
-    check_filter(&ask.question, shape)?;
-    wait::service(&ask, shape).await
+/// Handles the endpoints that read a single service. They differ only in how entries are rendered.
+pub(super) async fn service(
+    request: ConsulRequest,
+    render: Shape,
+) -> Result<Response, ConsulError> {
+    check_filter(&request.question, render)?;
+    wait::service(&request, render).await
 }
 
-/// Checks the fields of a filter against an entry that has all of them.
-fn check_filter(question: &QueryOptions, shape: Shape) -> Result<(), ConsulError> {
-    if question.filter.is_none() {
+/// Validates the filter's selectors against what `render` produces for an entry with all fields.
+fn check_filter(options: &QueryOptions, render: Shape) -> Result<(), ConsulError> {
+    if options.filter.is_none() {
         return Ok(());
     }
+
     let example = CatalogEntry { checks: vec![Check::default()], ..CatalogEntry::default() };
-    let mut examples = shape(&example, "").into_iter();
-    examples.try_for_each(|one| question.check_filter(&one).map_err(ConsulError::bad))
+    for element in render(&example, "") {
+        options.check_filter(&element).map_err(ConsulError::bad)?;
+    }
+    Ok(())
 }
 
-/// Returns what a client asks for of these instances, and its hash.
+/// Filters and renders `instances`. Returns a hash of the selected content, and the response body.
 pub(super) fn page(
-    question: &QueryOptions,
+    options: &QueryOptions,
     instances: &[Arc<CatalogEntry>],
-    shape: Shape,
+    render: Shape,
     datacenter: &str,
 ) -> (u64, Value) {
     let mut hasher = DefaultHasher::new();
     let mut body = Vec::new();
     let unit = unit_of(instances);
-    for entry in instances.iter().filter(|entry| is_wanted(question, entry)) {
-        let other = (unit != WEIGHT).then(|| entry.in_unit(unit));
-        let entry = other.as_ref().unwrap_or(entry);
-        let mut values = shape(entry, datacenter);
-        values.retain(|value| question.is_met(value));
+
+    for entry in instances.iter().filter(|entry| is_wanted(options, entry)) {
+        let rescaled = (unit != WEIGHT).then(|| entry.in_unit(unit));
+        let entry = rescaled.as_ref().unwrap_or(entry);
+
+        let mut values = render(entry, datacenter);
+        values.retain(|value| options.is_met(value));
+
+        // Hash the content without its indexes, so that only real changes end a blocking query.
         if !values.is_empty() {
             (&entry.listed, &entry.checks, values.len()).hash(&mut hasher);
         }
         body.extend(values);
     }
+
     (hasher.finish(), Value::Array(body))
 }
 
-fn is_wanted(question: &QueryOptions, entry: &CatalogEntry) -> bool {
-    let has = |tag: &String| entry.listed.tags.iter().any(|own| own.eq_ignore_ascii_case(tag));
-    (!question.is_passing || entry.status() == CheckStatus::Passing)
-        && question.tags.iter().all(has)
+/// Returns whether `entry` passes `?passing` and `?tag`.
+fn is_wanted(options: &QueryOptions, entry: &CatalogEntry) -> bool {
+    let has_tag =
+        |tag: &String| entry.listed.tags.iter().any(|actual| actual.eq_ignore_ascii_case(tag));
+    (!options.is_passing || entry.status() == CheckStatus::Passing)
+        && options.tags.iter().all(has_tag)
 }
 
-fn of_registrations(signs: &Signs) -> u64 {
-    signs.registrations
+fn of_registrations(digests: &Signs) -> u64 {
+    digests.registrations
 }
 
-/// Returns the names of all services, with the tags of their instances. A client that waits learns of each instance that joins, leaves or
-/// changes its registration, but not of checks.
-pub(super) async fn services(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    let ask = &ask;
-    check_filter(&ask.question, as_catalog)?;
-    if ask.question.takes_all() {
-        let take = |seen: &ServiceIndex<VisibleInstances>| {
-            let (sign, tags) = (seen.projection.signs.registrations, seen.projection.tags());
-            move || (Some(sign), json!(tags))
+/// Handles `GET /v1/catalog/services`: all service names, with the tags of their instances.
+///
+/// A blocking query returns when an instance registers, deregisters or changes its registration,
+/// but not when a check changes.
+pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulError> {
+    let request = &request;
+    check_filter(&request.question, as_catalog)?;
+
+    // Without a filter, the tag index has the whole result.
+    if request.question.takes_all() {
+        let snapshot = |index: &ServiceIndex<VisibleInstances>| {
+            let (digest, tags) = (index.projection.signs.registrations, index.projection.tags());
+            move || (Some(digest), json!(tags))
         };
-        return wait::all(ask, of_registrations, take).await;
+        return wait::all(request, of_registrations, snapshot).await;
     }
-    let take = |seen: &ServiceIndex<VisibleInstances>| {
-        let mut all = visible_instances::all(seen);
+
+    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
+        let mut entries = visible_instances::all(index);
         move || {
-            all.retain(|entry| ask.question.is_met(&entry.catalog(&ask.server.datacenter)));
+            entries.retain(|entry| {
+                request.question.is_met(&entry.catalog(&request.server.datacenter))
+            });
+
             let mut body = BTreeMap::<&str, BTreeSet<&String>>::new();
-            for CatalogEntry { listed, .. } in all.iter().map(Arc::as_ref) {
+            for CatalogEntry { listed, .. } in entries.iter().map(Arc::as_ref) {
                 body.entry(&listed.service).or_default().extend(&listed.tags);
             }
-            let known: Vec<_> = all.iter().map(|entry| (&entry.listed, entry.created)).collect();
-            (Some(hash(&known)), json!(body))
+
+            let content: Vec<_> =
+                entries.iter().map(|entry| (&entry.listed, entry.created)).collect();
+            (Some(hash(&content)), json!(body))
         }
     };
-    wait::all(ask, of_registrations, take).await
+    wait::all(request, of_registrations, snapshot).await
 }
 
-/// Returns the hosts that have registered instances. A client that waits learns of each that comes or goes.
-pub(super) async fn nodes(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    let ask = &ask;
-    check_filter(&ask.question, as_node)?;
-    let take = |seen: &ServiceIndex<VisibleInstances>| {
-        let hosts = seen.projection.hosts();
+/// Handles `GET /v1/catalog/nodes`: the hosts that have registered instances. A blocking query
+/// returns when a host appears or disappears.
+pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulError> {
+    let request = &request;
+    check_filter(&request.question, as_node)?;
+
+    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
+        let hosts = index.projection.hosts();
         move || {
             let mut nodes: Vec<Value> =
-                hosts.iter().map(|entry| entry.node(&ask.server.datacenter)).collect();
-            nodes.retain(|node| ask.question.is_met(node));
+                hosts.iter().map(|entry| entry.node(&request.server.datacenter)).collect();
+            nodes.retain(|node| request.question.is_met(node));
             let names: Vec<Option<&str>> = nodes.iter().map(|node| node["Node"].as_str()).collect();
             (Some(hash(&names)), json!(nodes))
         }
     };
-    wait::all(ask, of_registrations, take).await
+    wait::all(request, of_registrations, snapshot).await
 }
 
-pub(super) async fn node(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    let ask = &ask;
-    let take = |seen: &ServiceIndex<VisibleInstances>| {
-        let own = seen.projection.of_host(&ask.named);
+/// Handles `GET /v1/catalog/node/{node}`: a host and its instances, or `null` if it has none.
+pub(super) async fn node(request: ConsulRequest) -> Result<Response, ConsulError> {
+    let request = &request;
+    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
+        let entries = index.projection.of_host(&request.named);
         move || {
-            let node = own.first().map(|first| first.node(&ask.server.datacenter));
-            let services = own.iter().map(|entry| (entry.listed.id.clone(), entry.service()));
+            let node = entries.first().map(|first| first.node(&request.server.datacenter));
+            let services = entries.iter().map(|entry| (entry.listed.id.clone(), entry.service()));
             let services: BTreeMap<String, Value> = map_of(services);
             (None, json!(node.map(|node| json!({ "Node": node, "Services": services }))))
         }
     };
-    wait::all(ask, of_registrations, take).await
+    wait::all(request, of_registrations, snapshot).await
 }
 
-/// Returns the checks with a status.
-pub(super) async fn health_state(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    let state = match ask.named.as_str() {
+/// Handles `GET /v1/health/state/{state}`: all checks with the given status.
+pub(super) async fn health_state(request: ConsulRequest) -> Result<Response, ConsulError> {
+    let state = match request.named.as_str() {
         "any" => None,
-        word => Some(CheckStatus::parse(word).ok_or_else(|| {
+        name => Some(CheckStatus::parse(name).ok_or_else(|| {
             ConsulError::bad(format!(
-                "{word:?} is not a state: expected any, passing, warning or critical"
+                "{name:?} is not a state: expected any, passing, warning or critical"
             ))
         })?),
     };
-    let take = |seen: &ServiceIndex<VisibleInstances>| match state {
-        None | Some(CheckStatus::Passing) => visible_instances::all(seen),
-        Some(CheckStatus::Warning | CheckStatus::Critical) => seen.projection.troubled(),
+
+    let select = |index: &ServiceIndex<VisibleInstances>| match state {
+        None | Some(CheckStatus::Passing) => visible_instances::all(index),
+        Some(CheckStatus::Warning | CheckStatus::Critical) => index.projection.troubled(),
     };
-    of_checks(&ask, take, state).await
+    of_checks(&request, select, state).await
 }
 
-pub(super) async fn health_node(ask: ConsulRequest) -> Result<Response, ConsulError> {
-    let take = |seen: &ServiceIndex<VisibleInstances>| seen.projection.of_host(&ask.named);
-    of_checks(&ask, take, None).await
+/// Handles `GET /v1/health/node/{node}`: all checks on a host.
+pub(super) async fn health_node(request: ConsulRequest) -> Result<Response, ConsulError> {
+    let select = |index: &ServiceIndex<VisibleInstances>| index.projection.of_host(&request.named);
+    of_checks(&request, select, None).await
 }
 
-/// Returns the checks of some instances, only those with a status if there is one.
+/// Responds with the checks of the instances that `select` returns, optionally only those with
+/// `status`.
 async fn of_checks(
-    ask: &ConsulRequest,
-    take: impl Fn(&ServiceIndex<VisibleInstances>) -> Vec<Arc<CatalogEntry>>,
+    request: &ConsulRequest,
+    select: impl Fn(&ServiceIndex<VisibleInstances>) -> Vec<Arc<CatalogEntry>>,
     status: Option<CheckStatus>,
 ) -> Result<Response, ConsulError> {
-    check_filter(&ask.question, as_checks)?;
-    let take = |seen: &ServiceIndex<VisibleInstances>| {
-        let instances = take(seen);
+    check_filter(&request.question, as_checks)?;
+
+    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
+        let instances = select(index);
         move || {
             let has_status =
                 |check: &Value| status.is_none_or(|status| check["Status"] == status.name());
             let checks = instances.iter().flat_map(|entry| entry.checks());
-            let wanted = checks.filter(|check| has_status(check) && ask.question.is_met(check));
-            (None, wanted.collect())
+            let matching =
+                checks.filter(|check| has_status(check) && request.question.is_met(check));
+            (None, matching.collect())
         }
     };
-    wait::all(ask, |signs| signs.checks, take).await
+    wait::all(request, |digests| digests.checks, snapshot).await
 }

@@ -1,4 +1,5 @@
-//! What Consul's clients have registered, by host and id. They name their instances and checks only by ids that are unique within a host.
+//! Looks up Consul registrations by host and ID. Clients refer to their instances and checks only
+//! by IDs, which are unique per host.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use crate::services::{Projection, Registered};
 use crate::tree::Tree;
 use crate::types::{ZnodePath, Zxid};
 
+/// An instance that was registered through the Consul API.
 #[derive(Clone, Debug)]
 pub(super) struct ConsulRegistration {
     pub(super) path: ZnodePath,
@@ -21,7 +23,7 @@ pub(super) struct ConsulRegistration {
 }
 
 impl ConsulRegistration {
-    /// Returns the registration at a path, if a Consul client has registered it.
+    /// Reads the registration at `path`. Returns `None` unless a Consul client created it.
     fn at(tree: &Tree, path: &ZnodePath) -> Option<ConsulRegistration> {
         let (data, record, _) = tree.checked(path)?;
         tree.own_session(path.as_str())?;
@@ -30,19 +32,19 @@ impl ConsulRegistration {
     }
 }
 
-/// By what clients name a registration.
+/// The kind of ID by which a client refers to a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum IdKind {
-    /// By the id of the instance.
+    /// The service ID.
     Service,
-    /// By the id of one of its checks.
+    /// The ID of one of the instance's checks.
     Check,
 }
 
-/// A host, and what its clients call a registration.
+/// A node name, and a service or check ID on that node.
 type RegistrationName = (String, IdKind, String);
 
-/// All registrations of Consul's clients with their names.
+/// An index of all Consul registrations, by each of their IDs.
 #[derive(Default)]
 pub(super) struct Registrations(BTreeSet<(RegistrationName, ZnodePath)>);
 
@@ -52,13 +54,15 @@ impl Projection for Registrations {
 
     const FINDS_ALL: bool = true;
 
-    fn instance(_: &str, one: &Registered<'_>) -> Vec<RegistrationName> {
-        let Some(CheckedService { node, id, checks, .. }) = &one.checked else { return Vec::new() };
+    fn instance(_: &str, registered: &Registered<'_>) -> Vec<RegistrationName> {
+        let Some(CheckedService { node, id, checks, .. }) = &registered.checked else {
+            return Vec::new();
+        };
         let checks = checks.iter().map(|check| (node.clone(), IdKind::Check, check.id.clone()));
         [(node.clone(), IdKind::Service, id.clone())].into_iter().chain(checks).collect()
     }
 
-    /// Clients change also what others do not see.
+    /// Keeps all instances, because a client may also modify one that is hidden from discovery.
     fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
         registered
     }
@@ -67,51 +71,56 @@ impl Projection for Registrations {
         &mut self,
         _: Zxid,
         (_, path): &(Arc<str>, ZnodePath),
-        names: Arc<Vec<RegistrationName>>,
-        is_there: bool,
+        keys: Arc<Vec<RegistrationName>>,
+        is_present: bool,
     ) {
-        for name in names.iter() {
-            let named = (name.clone(), path.clone());
-            if is_there {
-                self.0.insert(named);
+        for key in keys.iter() {
+            let entry = (key.clone(), path.clone());
+            if is_present {
+                self.0.insert(entry);
             } else {
-                self.0.remove(&named);
+                self.0.remove(&entry);
             }
         }
     }
 }
 
-/// Returns the registration with this id that the client may change: others can use the same id. If this node does not know it, it reads the
-/// latest state, because clients register again after a 404.
+/// Finds the registration with `id` that the caller may modify. Other callers may be using the same
+/// ID.
+///
+/// A miss is confirmed with a linearizable read, because clients re-register after a 404.
 pub(super) async fn find(
-    ask: &ConsulRequest,
+    request: &ConsulRequest,
     kind: IdKind,
     id: &str,
 ) -> Result<Option<ConsulRegistration>, ConsulError> {
-    let node = &ask.server.node;
-    let first = ((ask.node.clone(), kind, id.to_owned()), ZnodePath::root());
-    let find = async || {
-        let all = ask.server.registrations.all(&[superuser()], "").await;
+    let node = &request.server.node;
+    let first = ((request.node.clone(), kind, id.to_owned()), ZnodePath::root());
+    let lookup = async || {
+        let index = request.server.registrations.all(&[superuser()], "").await;
         let tree = node.local();
-        let same = all.projection.0.range(first.clone()..).take_while(|(name, _)| *name == first.0);
-        let may =
-            |path: &&ZnodePath| tree.may(&ask.caller.authority, path.as_str(), Right::Register);
-        let mut paths = same.map(|(_, path)| path).filter(may);
+        let candidates =
+            index.projection.0.range(first.clone()..).take_while(|(key, _)| *key == first.0);
+        let may_modify =
+            |path: &&ZnodePath| tree.may(&request.caller.authority, path.as_str(), Right::Register);
+        let mut paths = candidates.map(|(_, path)| path).filter(may_modify);
         paths.find_map(|path| ConsulRegistration::at(&tree, path))
     };
-    if let Some(own) = find().await {
-        return Ok(Some(own));
+
+    if let Some(registration) = lookup().await {
+        return Ok(Some(registration));
     }
+
     node.read(Consistency::Linearizable, Zxid(0)).await?;
-    Ok(find().await)
+    Ok(lookup().await)
 }
 
-/// Like [`find`]. Error: there is no such registration.
+/// Like [`find`], but fails with 404 if there is no such registration.
 pub(super) async fn need(
-    ask: &ConsulRequest,
+    request: &ConsulRequest,
     kind: IdKind,
     id: &str,
 ) -> Result<ConsulRegistration, ConsulError> {
-    let what = if kind == IdKind::Check { "check" } else { "service" };
-    find(ask, kind, id).await?.ok_or_else(|| ConsulError::unknown(what, id))
+    let label = if kind == IdKind::Check { "check" } else { "service" };
+    find(request, kind, id).await?.ok_or_else(|| ConsulError::unknown(label, id))
 }

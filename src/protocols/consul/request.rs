@@ -1,4 +1,4 @@
-//! Who sends a request, and what it asks for.
+//! The extractor that authenticates the caller and parses the request's parameters.
 
 use std::hash::Hash;
 use std::net::{IpAddr, Ipv4Addr};
@@ -19,32 +19,37 @@ use crate::types::{bare_host, hash};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
+/// An authenticated request, with its parsed parameters.
 pub(super) struct ConsulRequest {
     pub(super) server: Arc<ConsulServer>,
-    /// The name or id in the URL, if it has one.
+    /// The name or ID in the URL path, or an empty string if the route has none.
     pub(super) named: String,
     pub(super) caller: Caller,
-    /// The address from which the request comes.
+    /// The client's IP address.
     pub(super) client: IpAddr,
-    /// The name of the client's host, within which ids are unique.
+    /// The Consul node name of the client's host. IDs are unique per node name.
     pub(super) node: String,
     pub(super) question: QueryOptions,
-    /// Whether the client reads compressed answers.
+    /// Whether the client accepts gzip-compressed responses.
     pub(super) takes_gzip: bool,
+
+    /// Whether the client's `Accept` header asks for plain text.
     pub(super) takes_text: bool,
-    /// A hash of the path and the query, without the login and the parameters for waiting.
+    /// A hash of the path, query and accepted encoding, excluding the token and the blocking
+    /// parameters.
     asked: u64,
 }
 
 impl ConsulRequest {
-    /// Returns a hash of everything that the answer depends on, besides the state. Clients that see the same share answers.
+    /// Returns a hash of everything besides the state that the response depends on. Clients with
+    /// the same visibility get the same key, so they share cached responses.
     pub(super) fn key(&self, tree: &Tree) -> u64 {
         self.key_for(&tree.visibility(&self.caller.authority, ""))
     }
 
-    /// Like [`ConsulRequest::key`], for clients that see this.
-    pub(super) fn key_for(&self, seen: &impl Hash) -> u64 {
-        hash(&(self.asked, seen))
+    /// Like `cache_key`, but for an already computed `visibility`.
+    pub(super) fn key_for(&self, visibility: &impl Hash) -> u64 {
+        hash(&(self.asked, visibility))
     }
 }
 
@@ -56,61 +61,72 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
         server: &Arc<ConsulServer>,
     ) -> Result<ConsulRequest, ConsulError> {
         check_client(parts)?;
+
         let segments = RawPathParams::from_request_parts(parts, server).await;
-        let segments = segments.map_err(|why| ConsulError::bad(why.body_text()))?;
-        let named = segments.iter().next().map_or_else(String::new, |(_, name)| name.to_owned());
-        let mut question = QueryOptions::parse(parameters(&parts.uri)).map_err(ConsulError::bad)?;
-        let own = &server.datacenter;
-        if question.datacenter.as_deref().is_some_and(|wanted| wanted != own) {
-            let why = "No path to datacenter";
-            return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, why));
+        let segments = segments.map_err(|err| ConsulError::bad(err.body_text()))?;
+        let path_param =
+            segments.iter().next().map_or_else(String::new, |(_, name)| name.to_owned());
+        let mut options = QueryOptions::parse(parameters(&parts.uri)).map_err(ConsulError::bad)?;
+        if options.datacenter.as_deref().is_some_and(|name| name != server.datacenter) {
+            let message = "No path to datacenter";
+            return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
         }
-        let credentials = match (parts.headers.get(TOKEN), question.token.take()) {
+
+        // `X-Consul-Token` takes precedence over `?token`, and that over `Authorization`.
+        let credentials = match (parts.headers.get(TOKEN), options.token.take()) {
             (Some(token), _) => token.to_str().ok().map(of_token),
             (None, Some(token)) => Some(of_token(&token)),
             (None, None) => authorization(&parts.headers)?,
         };
         let peer = parts.extensions.get();
         let caller = Caller::log_in(&server.node, peer, credentials).await?;
+
         let client = peer.and_then(|peer| peer.address.parse().ok());
         let (client, host) = host_of(client.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), server);
-        let is_asked =
-            |pair: &&str| !["index=", "wait=", "token="].iter().any(|it| pair.starts_with(*it));
+
+        let affects_body = |pair: &&str| {
+            !["index=", "wait=", "token="].iter().any(|prefix| pair.starts_with(*prefix))
+        };
         let query = parts.uri.query().unwrap_or_default();
-        let asked: Vec<&str> = query.split('&').filter(is_asked).collect();
-        let text = |name: HeaderName| parts.headers.get(name).and_then(|value| value.to_str().ok());
-        let takes_gzip = takes_gzip(&parts.headers);
-        let takes_text = text(header::ACCEPT).is_some_and(|it| it.starts_with("text/plain"));
-        let asked = hash(&(parts.uri.path(), asked, takes_gzip));
+        let pairs: Vec<&str> = query.split('&').filter(affects_body).collect();
+        let accepts_gzip = takes_gzip(&parts.headers);
+        let accept = parts.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+        let accepts_text = accept.is_some_and(|value| value.starts_with("text/plain"));
+        let query_hash = hash(&(parts.uri.path(), pairs, accepts_gzip));
+
         Ok(ConsulRequest {
             server: server.clone(),
-            named,
+            named: path_param,
             caller,
             client,
             node: host,
-            question,
-            takes_gzip,
-            takes_text,
-            asked,
+            question: options,
+            takes_gzip: accepts_gzip,
+            takes_text: accepts_text,
+            asked: query_hash,
         })
     }
 }
 
-/// Returns the address and the name of the host from which a request comes. Other hosts cannot reach a program on this machine at the
-/// loopback address, and every machine has the same one. So the address of this node stands for it.
+/// Returns the IP address and Consul node name of the client's host.
+///
+/// A loopback address is replaced with this node's own address, because loopback is the same on
+/// every machine and unreachable from other hosts.
 fn host_of(client: IpAddr, server: &ConsulServer) -> (IpAddr, String) {
     let client = client.to_canonical();
     if !client.is_loopback() {
         return (client, client.to_string());
     }
-    let members = server.node.cluster().local_status().members.into_iter();
-    let mut own = members.filter(|it| it.member.node == server.node.id());
-    let own = own.next().and_then(|it| Some(it.member.peer_addr.rsplit_once(':')?.0.to_owned()));
-    let host = own.map_or_else(|| client.to_string(), |host| bare_host(&host).to_owned());
+
+    let members = server.node.cluster().local_status().members;
+    let this_node = members.into_iter().find(|status| status.member.node == server.node.id());
+    let peer_host =
+        this_node.and_then(|status| Some(status.member.peer_addr.rsplit_once(':')?.0.to_owned()));
+    let host = peer_host.map_or_else(|| client.to_string(), |host| bare_host(&host).to_owned());
     (host.parse().unwrap_or(client), host)
 }
 
-/// Returns the credentials in a token of Consul's header: a token of roost, or a name and a password.
+/// Interprets a Consul ACL token as either `name:password` or a roost token.
 fn of_token(text: &str) -> Credentials {
     match text.contains(':') {
         true => Credentials::Password(text.to_owned()),

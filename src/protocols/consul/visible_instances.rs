@@ -1,5 +1,7 @@
-//! Sums and indexes of all instances as Consul shows them. So a question about all services costs no more than its answer, and a client
-//! that waits costs very little while nothing changes that concerns it.
+//! Aggregates and indexes over all instances, in Consul's model.
+//!
+//! They keep the cost of a query across all services proportional to its response, and make a
+//! blocking query cheap while nothing relevant changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,25 +11,30 @@ use crate::registry::{CheckStatus, Protocol};
 use crate::services::{Projection, Registered, ServiceIndex};
 use crate::types::{ZnodePath, Zxid, hash};
 
+/// An instance's service name and path.
 type Key = (Arc<str>, ZnodePath);
 
-/// What some clients see.
+/// The indexes for one group of clients that can see the same instances.
 #[derive(Default)]
 pub(super) struct VisibleInstances {
-    /// How many instances of a service have a tag. `None` counts all of them.
+    /// The number of instances per service and tag. The tag `None` counts all instances of the
+    /// service.
     tags: BTreeMap<(Arc<str>, Option<String>), u64>,
+
+    /// The instances by Consul node name.
     hosts: BTreeMap<String, BTreeMap<Key, Arc<CatalogEntry>>>,
-    /// Instances with a check that does not pass.
+    /// Instances with at least one check that is not passing.
     troubled: BTreeMap<Key, Arc<CatalogEntry>>,
     pub(super) signs: Signs,
 }
 
-/// Hashes by which a client that waits knows whether its answer can be different.
+/// Order-independent hashes over all instances. A blocking query compares them to tell whether its
+/// response may have changed.
 #[derive(Default)]
 pub(super) struct Signs {
-    /// Of everything but the checks.
+    /// Covers the registration data, but not the checks.
     pub(super) registrations: u64,
-    /// Of everything.
+    /// Covers everything, including the checks.
     pub(super) checks: u64,
 }
 
@@ -37,32 +44,37 @@ impl Projection for VisibleInstances {
 
     const PROTOCOL: Option<Protocol> = Some(Protocol::Consul);
 
-    fn instance(service: &str, one: &Registered<'_>) -> CatalogEntry {
-        CatalogEntry::of(service, one)
+    fn instance(service: &str, registered: &Registered<'_>) -> CatalogEntry {
+        CatalogEntry::of(service, registered)
     }
 
-    fn note_instance(&mut self, _: Zxid, key: &Key, entry: Arc<CatalogEntry>, is_there: bool) {
-        let add = |sum: &mut u64, number: u64| {
-            *sum = if is_there { sum.wrapping_add(number) } else { sum.wrapping_sub(number) };
+    fn note_instance(&mut self, _: Zxid, key: &Key, entry: Arc<CatalogEntry>, is_present: bool) {
+        let adjust = |sum: &mut u64, number: u64| {
+            *sum = if is_present { sum.wrapping_add(number) } else { sum.wrapping_sub(number) };
         };
-        add(&mut self.signs.registrations, hash(&(&entry.listed, entry.created)));
-        add(&mut self.signs.checks, hash(&*entry));
+        adjust(&mut self.signs.registrations, hash(&(&entry.listed, entry.created)));
+        adjust(&mut self.signs.checks, hash(&*entry));
+
         for tag in entry.listed.tags.iter().cloned().map(Some).chain([None]) {
             let tag = (key.0.clone(), tag);
             let count = self.tags.entry(tag.clone()).or_default();
-            add(count, 1);
+            adjust(count, 1);
             if *count == 0 {
                 self.tags.remove(&tag);
             }
         }
+
         let host = self.hosts.entry(entry.listed.node.clone()).or_default();
         host.remove(key);
-        host.extend(is_there.then(|| (key.clone(), entry.clone())));
+        if is_present {
+            host.insert(key.clone(), entry.clone());
+        }
         if host.is_empty() {
             self.hosts.remove(&entry.listed.node);
         }
+
         self.troubled.remove(key);
-        if is_there && entry.status() != CheckStatus::Passing {
+        if is_present && entry.status() != CheckStatus::Passing {
             self.troubled.insert(key.clone(), entry);
         }
     }
@@ -73,29 +85,31 @@ impl VisibleInstances {
         self.hosts.values().map(BTreeMap::len).sum()
     }
 
-    /// Returns all services that have instances, with the tags of these.
+    /// Returns every service that has instances, with the union of their tags.
     pub(super) fn tags(&self) -> BTreeMap<String, Vec<String>> {
-        let mut all = BTreeMap::<String, Vec<String>>::new();
+        let mut services = BTreeMap::<String, Vec<String>>::new();
         for (service, tag) in self.tags.keys() {
-            all.entry(service.to_string()).or_default().extend(tag.clone());
+            services.entry(service.to_string()).or_default().extend(tag.clone());
         }
-        all
+        services
     }
 
     pub(super) fn troubled(&self) -> Vec<Arc<CatalogEntry>> {
         self.troubled.values().cloned().collect()
     }
 
+    /// Returns one instance per host.
     pub(super) fn hosts(&self) -> Vec<Arc<CatalogEntry>> {
         self.hosts.values().filter_map(|host| host.values().next().cloned()).collect()
     }
 
     pub(super) fn of_host(&self, host: &str) -> Vec<Arc<CatalogEntry>> {
-        self.hosts.get(host).into_iter().flat_map(|own| own.values().cloned()).collect()
+        self.hosts.get(host).into_iter().flat_map(|entries| entries.values().cloned()).collect()
     }
 }
 
-pub(super) fn all(seen: &ServiceIndex<VisibleInstances>) -> Vec<Arc<CatalogEntry>> {
-    let services = seen.projection.tags.keys().filter(|(_, tag)| tag.is_none());
-    services.flat_map(|(name, _)| seen.instances(name)).cloned().collect()
+/// Returns all visible instances, ordered by service name.
+pub(super) fn all(index: &ServiceIndex<VisibleInstances>) -> Vec<Arc<CatalogEntry>> {
+    let services = index.projection.tags.keys().filter(|(_, tag)| tag.is_none());
+    services.flat_map(|(name, _)| index.instances(name)).cloned().collect()
 }

@@ -1,8 +1,11 @@
-//! Blocking queries: a client sends the index that it has, and gets an answer when what it asks for has changed.
+//! Blocking queries: a client sends the last index it saw, and the response is delayed until the
+//! result changes.
 //!
-//! The index is the zxid of a change, so it is the same on every node. A service also changes in ways that a client does not ask for,
-//! such as instances without the wanted tag. So a node remembers a hash of what it has answered with an index, and answers only when
-//! that differs. If it does not know an index, because another node has answered, it answers at once, which clients accept.
+//! The index is the zxid of a change, so it is the same on every node. A service can also change in
+//! ways that do not affect a query, for example in instances without the requested tag. So each
+//! node remembers the hash of the result that it sent with an index, and responds only when the
+//! hash differs. If another node served the client's index, this node has no hash for it and
+//! responds immediately unless the index is current. Clients tolerate such spurious wakeups.
 //!
 //! A query with `?consistent` confirms the leader before it reads and after every wait, so a node
 //! without a quorum responds with an error instead of stale data.
@@ -31,23 +34,24 @@ use crate::services::{Follower, ServiceError, ServiceIndex};
 use crate::tree::Tree;
 use crate::types::{Code, Zxid, hash};
 
-/// How long a usual read waits for the latest state before it takes that of this node.
+/// How long a read in the default consistency mode waits for the leader before it falls back to
+/// local state.
 const LEADER_PATIENCE: Duration = Duration::from_secs(2);
-/// The time between two looks for changes of all services.
+/// The minimum interval between wakeups of a query that watches all services.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The hashes of answers, by query and index.
+/// The content hashes of past responses, by cache key and index.
 #[derive(Debug, Default)]
 pub(super) struct Answered(Mutex<HashMap<(u64, u64), u64>>);
 
 impl Answered {
-    fn note(&self, key: u64, found: &IndexedBody) {
-        let mut known = self.0.lock();
-        if known.len() >= CONSUL_ANSWERS_KNOWN_MAX {
-            // Each client that waits gets one answer earlier than necessary.
-            known.clear();
+    fn note(&self, key: u64, body: &IndexedBody) {
+        let mut hashes = self.0.lock();
+        if hashes.len() >= CONSUL_ANSWERS_KNOWN_MAX {
+            // This costs each blocking client one spurious wakeup.
+            hashes.clear();
         }
-        known.insert((key, found.index), found.content);
+        hashes.insert((key, body.index), body.content);
     }
 
     fn content(&self, key: u64, index: u64) -> Option<u64> {
@@ -55,95 +59,103 @@ impl Answered {
     }
 }
 
-/// What a client has that waits for something else.
+/// The result that a blocking client already has.
 struct KnownAnswer {
     index: u64,
-    /// The hash of the answer with this index, if this node knows it.
+    /// The content hash that was sent with `index`, if this node knows it.
     content: Option<u64>,
 }
 
 impl KnownAnswer {
-    /// Returns whether this is another answer. If this node does not know which one the client has, the same index means the same answer.
-    fn differs(&mut self, found: &IndexedBody) -> bool {
-        let has_same_index = found.index.max(1) == self.index;
-        let content = self.content.or(has_same_index.then_some(found.content));
+    /// Returns whether `body` differs from the client's result. If the client's hash is unknown, an
+    /// equal index is taken to mean equal content, and that hash is remembered.
+    fn differs(&mut self, body: &IndexedBody) -> bool {
+        let has_same_index = body.index.max(1) == self.index;
+        let content = self.content.or(has_same_index.then_some(body.content));
         self.content = content;
-        content != Some(found.content)
+        content != Some(body.content)
     }
 }
 
+/// A query in progress, which may block until its result changes.
 pub(super) struct Query<'a> {
     ask: &'a ConsulRequest,
-    /// The state for a client that does not wait.
+    /// The state to respond from, if this is not a blocking query.
     present: Option<(Arc<Tree>, Age)>,
     known: KnownAnswer,
-    /// Services by their names, or `None` for all.
+    /// The subscriptions, by service name. `None` stands for all services.
     follower: Follower<Option<Arc<str>>>,
-    /// When it is answered even without a change.
+    /// When to respond even if nothing has changed.
     deadline: Instant,
+
+    /// Guards that count this query as blocking, and as an open stream of the caller.
     _waiting: Option<(Arc<()>, ClientStream)>,
 }
 
 impl<'a> Query<'a> {
-    /// Returns a query that is answered after a change. `pause` is the time between two looks.
-    fn waiting(ask: &'a ConsulRequest, pause: Duration) -> Query<'a> {
-        let node = &ask.server.node;
-        let wait_ms = patience_ms(ask.question.wait_ms, node.random());
+    /// Creates a query that blocks until a change. `interval` is the minimum time between wakeups.
+    fn waiting(request: &'a ConsulRequest, interval: Duration) -> Query<'a> {
+        let node = &request.server.node;
+        let wait_ms = patience_ms(request.question.wait_ms, node.random());
         Query {
-            ask,
+            ask: request,
             present: None,
-            known: KnownAnswer { index: ask.question.index.unwrap_or_default(), content: None },
-            follower: Follower::new(node, ask.caller.again(), pause),
+            known: KnownAnswer { index: request.question.index.unwrap_or_default(), content: None },
+            follower: Follower::new(node, request.caller.again(), interval),
             deadline: Instant::now() + Duration::from_millis(wait_ms),
             _waiting: None,
         }
     }
 
-    /// Returns a query that is answered after a change if its client has an index, and otherwise at once.
-    async fn new(ask: &'a ConsulRequest, pause: Duration) -> Result<Query<'a>, ConsulError> {
-        let (server, mut query) = (&ask.server, Query::waiting(ask, pause));
-        match ask.question.index {
-            None => query.present = Some(latest(&server.node, ask.question.freshness).await?),
+    /// Creates a query that blocks if the client sent an index, and responds immediately otherwise.
+    async fn new(request: &'a ConsulRequest, interval: Duration) -> Result<Query<'a>, ConsulError> {
+        let (server, mut query) = (&request.server, Query::waiting(request, interval));
+        match request.question.index {
+            None => query.present = Some(latest(&server.node, request.question.freshness).await?),
             Some(index) => {
                 query.confirm_quorum().await?;
-                query.known.content = server.answered.content(ask.key(&server.node.local()), index);
-                let reading = server.node.access().note_stream(&ask.caller.authority);
-                query._waiting = Some((server.waiting.clone(), reading));
+                query.known.content =
+                    server.answered.content(request.key(&server.node.local()), index);
+                let stream = server.node.access().note_stream(&request.caller.authority);
+                query._waiting = Some((server.waiting.clone(), stream));
             }
         }
         Ok(query)
     }
 
-    /// Returns a query that waits for changes of all services.
-    pub(super) fn of_all(ask: &'a ConsulRequest) -> Result<Query<'a>, ConsulError> {
-        let query = Query::waiting(ask, PAUSE);
+    /// Creates a blocking query that is subscribed to all services.
+    pub(super) fn of_all(request: &'a ConsulRequest) -> Result<Query<'a>, ConsulError> {
+        let query = Query::waiting(request, PAUSE);
         query.follow(None)?;
         Ok(query)
     }
 
-    /// Waits also for changes of this service, or of all, if the client waits. Error: the client may not read or follow it.
+    /// Subscribes a blocking query to the service `name`, or to all services for `None`. Fails if
+    /// the caller may not read the service or, for a blocking query, subscribe to it.
     fn follow(&self, name: Option<Arc<str>>) -> Result<(), ConsulError> {
-        let is_waiting = self.present.is_none();
+        let is_blocking = self.present.is_none();
         if let Some(name) = &name {
-            let right = if is_waiting { Right::Follow } else { Right::Read };
+            let right = if is_blocking { Right::Follow } else { Right::Read };
             self.ask.caller.admit(&self.ask.server.node, ("", name), right)?;
         }
-        if is_waiting {
+
+        if is_blocking {
             self.follower.follow(name.clone(), "", name.as_deref())?;
         }
         Ok(())
     }
 
-    /// Waits for a later change. Returns false if the query must be answered without one.
+    /// Waits for the next change. Returns `false` if the query must respond without one, because it
+    /// has timed out or the server is stopping.
     pub(super) async fn next_change(&self) -> Result<bool, ConsulError> {
-        let left = self.deadline.saturating_duration_since(Instant::now());
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
         let ConsulServer { node, stop, .. } = &*self.ask.server;
         let has_changed = tokio::select! {
             biased;
             () = http_server::ends(node, stop) => false,
-            news = self.follower.next(left) => {
-                let news = news.transpose()?;
-                news.is_some_and(|news| !news.topics.is_empty())
+            update = self.follower.next(remaining) => {
+                let update = update.transpose()?;
+                update.is_some_and(|update| !update.topics.is_empty())
             }
         };
 
@@ -161,23 +173,28 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    /// Returns the answer with what was found. If the client waits and has the same, returns `None` after a change: then it may differ. Error:
-    /// the login of the client has ended meanwhile.
-    async fn answer(&mut self, mut found: IndexedBody) -> Result<Option<Response>, ConsulError> {
+    /// Responds with `body`, unless the query is blocking and the client already has this result.
+    /// In that case it waits, and returns `None` after a change so that the caller reads again, or
+    /// the unchanged result on timeout.
+    ///
+    /// Fails if the caller's credentials have expired or were revoked in the meantime.
+    async fn answer(&mut self, mut body: IndexedBody) -> Result<Option<Response>, ConsulError> {
         let ConsulRequest { server, caller, .. } = self.ask;
-        let (tree, age) = match self.present.take() {
-            Some(present) => present,
+        let (tree, meta) = match self.present.take() {
+            Some(immediate) => immediate,
             None => {
-                if !self.known.differs(&found) {
+                if !self.known.differs(&body) {
                     if self.next_change().await? {
                         return Ok(None);
                     }
-                    found.index = self.known.index;
+                    body.index = self.known.index;
                 }
+
                 if caller.login.has_ended(&server.node) {
-                    let why = "the login has ended while the query was waiting";
-                    return Err(ServiceError::because(Code::AuthFailed, why).into());
+                    let message = "the login has ended while the query was waiting";
+                    return Err(ServiceError::because(Code::AuthFailed, message).into());
                 }
+
                 if self.ask.question.freshness == Freshness::Consistent {
                     (server.node.local(), confirmed_age(Freshness::Consistent))
                 } else {
@@ -185,119 +202,134 @@ impl<'a> Query<'a> {
                 }
             }
         };
-        server.answered.note(self.ask.key(&tree), &found);
-        Ok(Some(found.answer(age)))
+
+        server.answered.note(self.ask.key(&tree), &body);
+        Ok(Some(body.answer(meta)))
     }
 }
 
-/// Answers a query about one service. If it waits, only changes of this service wake it.
-pub(super) async fn service(ask: &ConsulRequest, shape: Shape) -> Result<Response, ConsulError> {
-    let mut query = Query::new(ask, Duration::ZERO).await?;
+/// Runs a query for one service. If it blocks, only changes to that service wake it.
+pub(super) async fn service(
+    request: &ConsulRequest,
+    render: Shape,
+) -> Result<Response, ConsulError> {
+    let mut query = Query::new(request, Duration::ZERO).await?;
     loop {
-        // Consul ignores the case of names.
-        let mut names = ask.server.catalogue.spelled_like(&ask.caller.authority, &ask.named);
+        // Consul service names are case-insensitive.
+        let mut names =
+            request.server.catalogue.spelled_like(&request.caller.authority, &request.named);
         if names.is_empty() {
-            names.push(Arc::from(&*ask.named));
+            names.push(Arc::from(&*request.named));
         }
         for name in &names {
             query.follow(Some(name.clone()))?;
         }
-        let found = of_services(ask, &names, shape).await?;
-        if let Some(answer) = query.answer(found).await? {
-            return Ok(answer);
+
+        let body = of_services(request, &names, render).await?;
+        if let Some(response) = query.answer(body).await? {
+            return Ok(response);
         }
     }
 }
 
-/// Returns what a client asks for of the services with these names.
+/// Reads the services called `names` and renders the query's result, using the response cache.
 async fn of_services(
-    ask: &ConsulRequest,
+    request: &ConsulRequest,
     names: &[Arc<str>],
-    shape: Shape,
+    render: Shape,
 ) -> Result<IndexedBody, ConsulError> {
     let mut services = Vec::new();
     for name in names {
-        services.extend(ask.server.catalogue.service(&ask.caller.authority, "", name).await?);
+        services
+            .extend(request.server.catalogue.service(&request.caller.authority, "", name).await?);
     }
+
     let index = services.iter().map(|service| service.revision.0).max().unwrap_or_default();
     let (visibilities, zxids): (Vec<u64>, Vec<u64>) =
         services.iter().map(|service| (service.visibility, service.zxid.0)).unzip();
-    let key = (ask.key_for(&visibilities), hash(&(index, zxids)));
-    if let Some(found) = ask.server.answers.get(key) {
-        return Ok(found);
+    let key = (request.key_for(&visibilities), hash(&(index, zxids)));
+    if let Some(cached) = request.server.answers.get(key) {
+        return Ok(cached);
     }
+
     let instances = services.iter().flat_map(|service| service.instances.iter().cloned());
     let instances: Vec<Arc<CatalogEntry>> = instances.collect();
-    let make = || {
-        let (content, body) = page(&ask.question, &instances, shape, &ask.server.datacenter);
-        IndexedBody::new(index, Some(content), &body, ask.takes_gzip)
+    let build = || {
+        let (content, body) =
+            page(&request.question, &instances, render, &request.server.datacenter);
+        IndexedBody::new(index, Some(content), &body, request.takes_gzip)
     };
-    Ok(ask.server.answers.make(key, instances.len(), make).await)
+    Ok(request.server.answers.make(key, instances.len(), build).await)
 }
 
-/// Answers a query about all services. `sign` changes with the answer. `take` takes what the answer needs from the catalogue. It returns
-/// a function that makes the answer, with a hash of what the client asked for if that is not the answer itself.
+/// Runs a query across all services.
+///
+/// `digest` selects a hash that changes whenever the result does. `snapshot` copies what the result
+/// needs out of the catalog, and returns a closure that builds the body after the catalog is
+/// released. That closure also returns a content hash, or `None` to use the hash of the body.
 pub(super) async fn all<Make: FnOnce() -> (Option<u64>, Value)>(
-    ask: &ConsulRequest,
-    sign: fn(&Signs) -> u64,
-    take: impl Fn(&ServiceIndex<VisibleInstances>) -> Make,
+    request: &ConsulRequest,
+    digest: fn(&Signs) -> u64,
+    snapshot: impl Fn(&ServiceIndex<VisibleInstances>) -> Make,
 ) -> Result<Response, ConsulError> {
-    let mut query = Query::new(ask, PAUSE).await?;
+    let mut query = Query::new(request, PAUSE).await?;
     loop {
         query.follow(None)?;
-        let seen = ask.server.catalogue.all(&ask.caller.authority, "").await;
-        let index = seen.latest().0;
-        let key = (ask.key_for(&seen.visibility), sign(&seen.projection.signs));
-        let known = ask.server.answers.get(key);
-        let known = known.ok_or_else(|| (take(&seen), seen.projection.len()));
-        // Other clients need it.
-        drop(seen);
-        let found = match known {
-            Ok(found) => found,
-            Err((make, count)) => {
-                let make = || {
-                    let (content, body) = make();
-                    IndexedBody::new(index, content, &body, ask.takes_gzip)
+
+        let view = request.server.catalogue.all(&request.caller.authority, "").await;
+        let index = view.latest().0;
+        let key = (request.key_for(&view.visibility), digest(&view.projection.signs));
+        let cached = request.server.answers.get(key);
+        let cached = cached.ok_or_else(|| (snapshot(&view), view.projection.len()));
+        // Release the catalog before building the body, so that other clients can use it.
+        drop(view);
+
+        let result = match cached {
+            Ok(result) => result,
+            Err((build_json, count)) => {
+                let build = || {
+                    let (content, body) = build_json();
+                    IndexedBody::new(index, content, &body, request.takes_gzip)
                 };
-                ask.server.answers.make(key, count, make).await
+                request.server.answers.make(key, count, build).await
             }
         };
-        if let Some(answer) = query.answer(IndexedBody { index, ..found }).await? {
-            return Ok(answer);
+        if let Some(response) = query.answer(IndexedBody { index, ..result }).await? {
+            return Ok(response);
         }
     }
 }
 
-/// Returns for how long a query waits that may wait so long: it is answered before proxies end it, which they do after a minute. A random part
-/// of the time keeps clients from returning all at once.
+/// Adds up to 1/16 of jitter to `wait_ms`, so that clients do not all return simultaneously. Even
+/// the maximum wait then stays below a minute, after which proxies close idle requests.
 fn patience_ms(wait_ms: u64, random: u64) -> u64 {
     wait_ms + random % (wait_ms / 16 + 1)
 }
 
-/// Returns the state for a query that does not wait.
-pub(super) async fn latest(
-    node: &Node,
-    freshness: Freshness,
-) -> Result<(Arc<Tree>, Age), ConsulError> {
-    let reading = node.read(Consistency::Linearizable, Zxid(0));
-    let read = match freshness {
+/// Returns the state to serve a non-blocking query from, according to the consistency `mode`.
+pub(super) async fn latest(node: &Node, mode: Freshness) -> Result<(Arc<Tree>, Age), ConsulError> {
+    let linearizable_read = node.read(Consistency::Linearizable, Zxid(0));
+    let confirmed = match mode {
         Freshness::Stale => None,
-        Freshness::Consistent => Some(reading.await?),
-        // While there is no leader, the state of this node is better than none.
-        Freshness::Usual => timeout(LEADER_PATIENCE, reading).await.ok().and_then(Result::ok),
+        Freshness::Consistent => Some(linearizable_read.await?),
+        // While there is no leader, local state is better than an error.
+        Freshness::Usual => {
+            timeout(LEADER_PATIENCE, linearizable_read).await.ok().and_then(Result::ok)
+        }
     };
-    if let Some(view) = read {
-        return Ok((view.tree, confirmed_age(freshness)));
+    if let Some(view) = confirmed {
+        return Ok((view.tree, confirmed_age(mode)));
     }
+
     let View { tree, age_ms } = node.read(Consistency::Stale, Zxid(0)).await?;
     let has_leader = node.cluster().present_leader().is_some();
     let consistency = Freshness::Stale.name();
     Ok((tree, Age { has_leader, age_ms: age_ms.unwrap_or(0), consistency }))
 }
 
-/// Returns the age of a state that the leader has confirmed during the request.
-fn confirmed_age(freshness: Freshness) -> Age {
-    Age { has_leader: true, age_ms: 0, consistency: freshness.name() }
+/// Returns the metadata for a state that the leader confirmed during this request.
+fn confirmed_age(mode: Freshness) -> Age {
+    Age { has_leader: true, age_ms: 0, consistency: mode.name() }
 }
 
 #[cfg(test)]
@@ -310,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_ends_before_proxies_give_up() {
+    fn blocking_query_returns_before_proxies_time_out() {
         for random in 0..10_000 {
             assert!((50_000..58_000).contains(&patience_ms(POLL_ANSWERED_MS_MAX, random)));
             assert!((1_000..1_100).contains(&patience_ms(1_000, random)));
@@ -318,20 +350,24 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_answered_when_what_it_asked_for_has_changed() {
-        let answered = Answered::default();
-        answered.note(1, &found(7, 70));
-        let waiting = |index| KnownAnswer { index, content: answered.content(1, index) };
-        // The service has changed, but nothing that the client asked for.
-        assert!(!waiting(7).differs(&found(9, 70)));
-        assert!(waiting(7).differs(&found(9, 71)));
-        // Another node has answered.
-        assert!(!waiting(8).differs(&found(8, 70)));
-        assert!(waiting(8).differs(&found(9, 70)));
-        let mut here = waiting(8);
-        assert!(!here.differs(&found(8, 70)) && !here.differs(&found(9, 70)));
-        assert!(here.differs(&found(10, 72)));
-        // Nothing exists, which clients know as the index 1.
-        assert!(!waiting(1).differs(&found(0, 5)));
+    fn blocking_query_returns_only_when_its_result_changes() {
+        let hashes = Answered::default();
+        hashes.note(1, &found(7, 70));
+        let known_at = |index| KnownAnswer { index, content: hashes.content(1, index) };
+
+        // The service changed, but the query's result did not.
+        assert!(!known_at(7).differs(&found(9, 70)));
+        assert!(known_at(7).differs(&found(9, 71)));
+
+        // Another node served the client's index.
+        assert!(!known_at(8).differs(&found(8, 70)));
+        assert!(known_at(8).differs(&found(9, 70)));
+
+        let mut known = known_at(8);
+        assert!(!known.differs(&found(8, 70)) && !known.differs(&found(9, 70)));
+        assert!(known.differs(&found(10, 72)));
+
+        // An empty result has index 0, which clients see as 1.
+        assert!(!known_at(1).differs(&found(0, 5)));
     }
 }

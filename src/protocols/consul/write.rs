@@ -1,6 +1,7 @@
-//! Registrations, checks and maintenance mode.
+//! The write endpoints: service and check registration, TTL updates and maintenance mode.
 //!
-//! Each instance has a session of its own, which reports of the program renew. A report that changes nothing is not a write.
+//! Each instance has its own session, which TTL updates renew. An update that changes nothing
+//! causes no write.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::limits::HTTP_BODY_MS_MAX;
 use crate::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
 use crate::services;
 
-/// The JSON in the body of a request. Its memory is in use until this is dropped.
+/// A JSON request body. It counts against the memory limit for bodies until it is dropped.
 pub(super) struct JsonBody {
     body: Value,
     _room: BodyBudget,
@@ -38,49 +39,62 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
         mut request: Request,
         server: &Arc<ConsulServer>,
     ) -> Result<JsonBody, ConsulError> {
-        let (what, budget) = ("the request, in bytes,", BodyBudget::of(request.extensions().get()));
+        let (label, budget) =
+            ("the request, in bytes,", BodyBudget::of(request.extensions().get()));
         request.extensions_mut().insert(budget.clone());
-        let reading = read_body(request, &server.bodies, what, CONSUL_BODY_BYTES_MAX);
-        // A little earlier than `read_body` gives up, whose refusal does not tell clients to retry.
-        let read = timeout(Duration::from_millis(HTTP_BODY_MS_MAX - 1), reading).await;
-        let late = "the body did not arrive in time";
-        let body = read.map_err(|_| ConsulError::new(StatusCode::REQUEST_TIMEOUT, late))??;
+
+        let reading = read_body(request, &server.bodies, label, CONSUL_BODY_BYTES_MAX);
+        // Time out just before `read_body` does, because its error does not tell clients to retry.
+        let result = timeout(Duration::from_millis(HTTP_BODY_MS_MAX - 1), reading).await;
+        let timeout_message = "the body did not arrive in time";
+        let body = result
+            .map_err(|_| ConsulError::new(StatusCode::REQUEST_TIMEOUT, timeout_message))??;
+
         let body = serde_json::from_slice(&body);
-        let body = body.map_err(|why| ConsulError::bad(format!("Request decode failed: {why}")))?;
+        let body = body.map_err(|err| ConsulError::bad(format!("Request decode failed: {err}")))?;
         Ok(JsonBody { body, _room: budget })
     }
 }
 
-/// Reads what a client sends, with what this node can do about checks.
-async fn read<T>(ask: &ConsulRequest, read: impl FnOnce(&Means<'_>) -> T) -> T {
-    let (node, client) = (&ask.server.node, ask.client);
-    // The registry may run the checks of a client at its own address.
-    let may_ask = node.instances().may_ask(client, client).await;
+/// Calls `parse` with the context that check definitions in this request are validated against.
+async fn read<T>(request: &ConsulRequest, parse: impl FnOnce(&Means<'_>) -> T) -> T {
+    let node = &request.server.node;
+    let client = request.client;
+
+    // The client's own address may be probed even if it is outside the configured networks.
+    let may_probe_client = node.instances().may_ask(client, client).await;
     let may_probe = |ip: IpAddr| {
         let network = Network::parse(&ip.to_string());
-        may_ask && ip == client || network.is_some_and(|it| node.instances().may_probe(&[it]))
+        may_probe_client && ip == client
+            || network.is_some_and(|network| node.instances().may_probe(&[network]))
     };
+
     let ttl_ms_max = node.sessions().negotiate_timeout_ms(u32::MAX);
-    read(&Means { client, node: &ask.node, may_probe: &may_probe, ttl_ms_max })
+    parse(&Means { client, node: &request.node, may_probe: &may_probe, ttl_ms_max })
 }
 
-/// Registers an instance. If the host has registered it before, its checks keep their results.
+/// Handles `PUT /v1/agent/service/register`. When a host re-registers an instance, the checks keep
+/// their current results.
 pub(super) async fn register(
-    ask: ConsulRequest,
+    request: ConsulRequest,
     JsonBody { body, _room }: JsonBody,
 ) -> Result<StatusCode, ConsulError> {
-    let node = &ask.server.node;
-    let wanted = read(&ask, |means| Definition::parse(body, means)).await;
-    let wanted = wanted.map_err(|why| ConsulError::bad(format!("Invalid service: {why}")))?;
-    let Definition { name, host, port, weight, meta: mut metadata, mut service } = wanted;
-    let before = find(&ask, IdKind::Service, &service.id).await?;
-    let replaces = match ask.question.other("replace-existing-checks") {
+    let node = &request.server.node;
+    let definition = read(&request, |context| Definition::parse(body, context)).await;
+    let definition =
+        definition.map_err(|reason| ConsulError::bad(format!("Invalid service: {reason}")))?;
+    let Definition { name, host, port, weight, meta: mut metadata, mut service } = definition;
+
+    // Carry the check results over from an earlier registration.
+    let existing = find(&request, IdKind::Service, &service.id).await?;
+    let replace_checks = match request.question.other("replace-existing-checks") {
         Some(value) => is_on("replace-existing-checks", value).map_err(ConsulError::bad)?,
         None => false,
     };
-    let known = before.as_ref().map_or(&[][..], |own| &own.record.checks[..]);
-    service.keep_results(known, replaces, node.local().cluster_ms());
+    let existing_checks = existing.as_ref().map_or(&[][..], |previous| &previous.record.checks[..]);
+    service.keep_results(existing_checks, replace_checks, node.local().cluster_ms());
     service.store(&mut metadata);
+
     let id = Some(CheckedService::znode_name(&service.id, &service.node));
     let registration = Registration {
         service: Some(name),
@@ -91,89 +105,102 @@ pub(super) async fn register(
         metadata,
         ..Registration::default()
     };
-    let path = services::register(node, &ask.caller, registration, service.timeout_ms()).await?;
-    // It may have belonged to another service.
-    if let Some(own) = before.filter(|own| own.path != path) {
-        services::remove(node, &ask.caller, &[own.path]).await?;
+    let path =
+        services::register(node, &request.caller, registration, service.timeout_ms()).await?;
+
+    // The same ID may have been registered under another service name. Remove that instance.
+    if let Some(previous) = existing.filter(|previous| previous.path != path) {
+        services::remove(node, &request.caller, &[previous.path]).await?;
     }
     Ok(StatusCode::OK)
 }
 
-pub(super) async fn deregister(ask: ConsulRequest) -> Result<StatusCode, ConsulError> {
-    let own = need(&ask, IdKind::Service, &ask.named).await?;
-    services::remove(&ask.server.node, &ask.caller, &[own.path]).await?;
+/// Handles `PUT /v1/agent/service/deregister/{id}`.
+pub(super) async fn deregister(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
+    let registration = need(&request, IdKind::Service, &request.named).await?;
+    services::remove(&request.server.node, &request.caller, &[registration.path]).await?;
     Ok(StatusCode::OK)
 }
 
-/// Begins or ends the maintenance mode of an instance: the same as an override of its status.
-pub(super) async fn maintenance(ask: ConsulRequest) -> Result<StatusCode, ConsulError> {
-    let enable = ask.question.other("enable").filter(|value| !value.is_empty());
+/// Handles `PUT /v1/agent/service/maintenance/{id}`. Maintenance mode is implemented as a status
+/// override.
+pub(super) async fn maintenance(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
+    let enable = request.question.other("enable").filter(|value| !value.is_empty());
     let enable = enable.ok_or_else(|| ConsulError::bad("Missing value for enable"))?;
     let enable = is_on("enable", enable).map_err(ConsulError::bad)?;
-    let own = need(&ask, IdKind::Service, &ask.named).await?;
-    let reason = ask.question.other("reason").filter(|reason| !reason.is_empty());
+
+    let registration = need(&request, IdKind::Service, &request.named).await?;
+    let reason = request.question.other("reason").filter(|reason| !reason.is_empty());
     let status = enable.then_some((OUT_OF_SERVICE, reason.unwrap_or("maintenance mode")));
-    services::set_status(&ask.server.node, &ask.caller, &own.path, status).await?;
+    services::set_status(&request.server.node, &request.caller, &registration.path, status).await?;
     Ok(StatusCode::OK)
 }
 
+/// Handles `PUT /v1/agent/check/register`, which adds a check to an existing instance.
 pub(super) async fn register_check(
-    ask: ConsulRequest,
+    request: ConsulRequest,
     JsonBody { body, _room }: JsonBody,
 ) -> Result<StatusCode, ConsulError> {
-    let invalid = |why: String| ConsulError::bad(format!("Invalid check: {why}"));
+    let invalid = |reason: String| ConsulError::bad(format!("Invalid check: {reason}"));
     let id = service_of_check(body.clone()).map_err(invalid)?;
-    let own = need(&ask, IdKind::Service, &id).await?;
-    let check = read(&ask, |means| added_check(body, &own.host, means)).await;
-    let (node, check) = (&ask.server.node, check.map_err(invalid)?);
+    let registration = need(&request, IdKind::Service, &id).await?;
+    let check = read(&request, |context| added_check(body, &registration.host, context)).await;
+    let (node, check) = (&request.server.node, check.map_err(invalid)?);
+
     let add = |record: &mut CheckedService| record.add(check.clone(), node.local().cluster_ms());
-    services::change_checks(node, &ask.caller, &own.path, add).await?;
+    services::change_checks(node, &request.caller, &registration.path, add).await?;
     Ok(StatusCode::OK)
 }
 
-pub(super) async fn deregister_check(ask: ConsulRequest) -> Result<StatusCode, ConsulError> {
-    let own = need(&ask, IdKind::Check, &ask.named).await?;
-    let remove = |record: &mut CheckedService| record.checks.retain(|it| it.id != ask.named);
-    services::change_checks(&ask.server.node, &ask.caller, &own.path, remove).await?;
+/// Handles `PUT /v1/agent/check/deregister/{id}`.
+pub(super) async fn deregister_check(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
+    let registration = need(&request, IdKind::Check, &request.named).await?;
+    let remove =
+        |record: &mut CheckedService| record.checks.retain(|check| check.id != request.named);
+    services::change_checks(&request.server.node, &request.caller, &registration.path, remove)
+        .await?;
     Ok(StatusCode::OK)
 }
 
-/// Takes a report with this status, and an output in its query.
+/// Handles the `pass`, `warn` and `fail` endpoints of a TTL check. The output is in `?note`.
 pub(super) async fn note(
-    ask: ConsulRequest,
+    request: ConsulRequest,
     status: CheckStatus,
 ) -> Result<StatusCode, ConsulError> {
-    let output = ask.question.other("note").unwrap_or_default();
-    report(&ask, status, output).await
+    let output = request.question.other("note").unwrap_or_default();
+    report(&request, status, output).await
 }
 
-/// Takes a report with a status and an output in its body.
+/// Handles `PUT /v1/agent/check/update/{id}`, which has the status and output in its body.
 pub(super) async fn update(
-    ask: ConsulRequest,
+    request: ConsulRequest,
     JsonBody { body, _room }: JsonBody,
 ) -> Result<StatusCode, ConsulError> {
     let field = |name: &str| {
         let lower = name.to_ascii_lowercase();
         body.get(name).or_else(|| body.get(lower)).and_then(Value::as_str).unwrap_or_default()
     };
+
     let status = CheckStatus::parse(field("Status"));
     let status = status
         .ok_or_else(|| ConsulError::bad(format!("Invalid check status: {:?}", field("Status"))))?;
-    report(&ask, status, field("Output")).await
+    report(&request, status, field("Output")).await
 }
 
+/// Records a result for the TTL check whose ID is in the URL. Fails if the check has no TTL.
 async fn report(
-    ask: &ConsulRequest,
+    request: &ConsulRequest,
     status: CheckStatus,
     output: &str,
 ) -> Result<StatusCode, ConsulError> {
-    let (node, id) = (&ask.server.node, ask.named.as_str());
-    let own = need(ask, IdKind::Check, id).await?;
-    if !own.record.checks.iter().any(|check| check.id == id && check.ttl_ms.is_some()) {
-        let why = format!("CheckID {id:?} does not have associated TTL");
-        return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, why));
+    let (node, id) = (&request.server.node, request.named.as_str());
+    let registration = need(request, IdKind::Check, id).await?;
+    if !registration.record.checks.iter().any(|check| check.id == id && check.ttl_ms.is_some()) {
+        let message = format!("CheckID {id:?} does not have associated TTL");
+        return Err(ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, message));
     }
+
     let result = (status, HealthCheck::cut(output));
-    services::report(node, &ask.caller, &own.path, id, result).await?;
+    services::report(node, &request.caller, &registration.path, id, result).await?;
     Ok(StatusCode::OK)
 }

@@ -1,4 +1,4 @@
-//! Makes the answer to a query.
+//! Builds and encodes DNS responses.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,28 +14,29 @@ use super::limits::{DNS_ANSWERS_MAX, DNS_QUERY_BYTES_MAX, DNS_UDP_BYTES_MAX};
 use super::name::{DnsQuestion, ServiceQuery, hex_of};
 use crate::types::Zxid;
 
-/// What a client without EDNS can receive over UDP, in bytes (RFC 1035).
+/// The maximum UDP response size for a client without EDNS (RFC 1035).
 const PLAIN_UDP_BYTES_MAX: u16 = 512;
-/// The bit TC in the third byte of the header (RFC 1035, 4.1.1).
+/// The TC (truncation) bit in the third byte of the header (RFC 1035, section 4.1.1).
 const TRUNCATED: u8 = 2;
-/// All instances have this priority. Resolvers choose among them by weight.
+/// The SRV priority of every instance. Resolvers therefore choose by weight alone.
 const PRIORITY: u16 = 1;
-/// When secondary servers would ask again, in s. There are none, but the record needs values.
+/// The SOA timers for secondary servers, in seconds. There are no secondaries, but the record
+/// requires values.
 const REFRESH_S: i32 = 3_600;
 const RETRY_S: i32 = 600;
 const EXPIRE_S: i32 = 86_400;
 
-/// The part of the name space that this interface answers for.
+/// The zone for which this server is authoritative.
 #[derive(Debug)]
 pub(super) struct Zone {
     pub(super) domain: Name,
-    /// Consul's clients may name it behind the service.
+    /// The datacenter label that may follow the service in a name, as in Consul.
     pub(super) datacenter: String,
     pub(super) ttl_s: u32,
     pub(super) negative_ttl_s: u32,
 }
 
-/// Parses a domain. Error: it is not a domain name.
+/// Parses a domain into a lowercase, fully qualified name. Fails if it is invalid or the root.
 pub fn check_domain(text: &str) -> Result<Name, String> {
     let name = Name::from_ascii(text).ok().filter(|name| !name.is_root());
     let mut name = name.ok_or_else(|| format!("{text:?} is not a domain name, such as consul"))?;
@@ -43,12 +44,12 @@ pub fn check_domain(text: &str) -> Result<Name, String> {
     Ok(name.to_lowercase())
 }
 
-/// Where an instance can be reached.
+/// An instance's endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DnsTarget {
     pub(super) host: Host,
     pub(super) port: u16,
-    /// At least 1.
+    /// Always at least 1.
     pub(super) weight: u32,
     pub(super) tags: BTreeSet<String>,
 }
@@ -59,16 +60,17 @@ pub(super) enum Host {
     Name(String),
 }
 
-/// What there is at a name.
+/// The result of looking up a service name.
 #[derive(Debug)]
 pub(super) enum Sought {
+    /// The service exists and has these targets.
     Service(Arc<[DnsTarget]>),
-    /// No service, but services whose names end with this one after a dot.
+    /// An empty non-terminal: no service has this name, but it is a dot-separated suffix of one.
     Parent,
     Nothing,
 }
 
-/// How a query came.
+/// The transport over which a query arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transport {
     Udp,
@@ -76,23 +78,25 @@ pub(super) enum Transport {
 }
 
 impl Zone {
-    /// Returns the services that a query can mean. Empty if it asks for something else.
+    /// Returns the services that `request` may refer to, or none if it is not a service query.
     pub(super) fn wanted(&self, request: &Message) -> Vec<ServiceQuery> {
         let query = request.queries.first().filter(|query| self.domain.zone_of(query.name()));
         match query.map(|query| self.asked(query.name())) {
-            Some(DnsQuestion::Service(wanted)) => wanted,
+            Some(DnsQuestion::Service(candidates)) => candidates,
             _ => Vec::new(),
         }
     }
 
+    /// Parses a query name, which must be within the zone.
     fn asked(&self, name: &Name) -> DnsQuestion {
         let depth = name.iter().count() - self.domain.iter().count();
         let labels: Result<Vec<_>, _> = name.iter().take(depth).map(std::str::from_utf8).collect();
         labels.map_or(DnsQuestion::Nothing, |labels| DnsQuestion::of(&labels, &self.datacenter))
     }
 
-    /// Returns the answer to a query, with what was found for [`Zone::wanted`] in the state with this zxid.
-    pub(super) fn answer(&self, request: &Message, zxid: Zxid, found: Sought) -> Message {
+    /// Builds the response to `request`. `lookup` is the result of looking up its service
+    /// candidates in the state at `zxid`.
+    pub(super) fn answer(&self, request: &Message, zxid: Zxid, lookup: Sought) -> Message {
         if request.metadata.op_code != OpCode::Query {
             return refusal(request, ResponseCode::NotImp);
         }
@@ -106,92 +110,107 @@ impl Zone {
         if !is_internet || !self.domain.zone_of(query.name()) {
             return refusal(request, ResponseCode::Refused);
         }
-        let mut answer = refusal(request, ResponseCode::NoError);
-        answer.metadata.authoritative = true;
-        if !self.fill(&mut answer, query, zxid, found) {
-            answer.metadata.response_code = ResponseCode::NXDomain;
+
+        let mut response = refusal(request, ResponseCode::NoError);
+        response.metadata.authoritative = true;
+        if !self.fill(&mut response, query, zxid, lookup) {
+            response.metadata.response_code = ResponseCode::NXDomain;
         }
-        if answer.answers.is_empty() {
-            // It says how long resolvers may remember that there is no answer.
+
+        if response.answers.is_empty() {
+            // The SOA record tells resolvers how long to cache the negative answer.
             let soa = Record::from_rdata(self.domain.clone(), self.negative_ttl_s, self.soa(zxid));
-            answer.add_authority(soa);
+            response.add_authority(soa);
         }
-        answer
+        response
     }
 
-    /// Adds the records that a query asks for. Returns whether the name exists.
-    fn fill(&self, answer: &mut Message, query: &Query, zxid: Zxid, found: Sought) -> bool {
+    /// Adds the records that `query` asks for. Returns whether the name exists.
+    fn fill(&self, response: &mut Message, query: &Query, zxid: Zxid, lookup: Sought) -> bool {
         let (name, kind) = (query.name(), query.query_type());
         match self.asked(name) {
             DnsQuestion::Nothing => return false,
             DnsQuestion::Parent => {
                 if *name == self.domain && matches!(kind, RecordType::SOA | RecordType::ANY) {
-                    answer.add_answer(Record::from_rdata(name.clone(), self.ttl_s, self.soa(zxid)));
+                    response.add_answer(Record::from_rdata(
+                        name.clone(),
+                        self.ttl_s,
+                        self.soa(zxid),
+                    ));
                 }
             }
             DnsQuestion::Address(address) => {
-                let record = Some(self.address(name, address));
-                answer.add_answers(record.filter(|one| is_of(kind, one)));
+                let record = self.address(name, address);
+                if is_of(kind, &record) {
+                    response.add_answer(record);
+                }
             }
             DnsQuestion::Service(_) => {
-                let targets = match found {
+                let targets = match lookup {
                     Sought::Service(targets) => targets,
                     Sought::Parent => return true,
                     Sought::Nothing => return false,
                 };
-                let chosen = in_random_order(&targets, &mut rand::rng());
+
+                let shuffled = in_random_order(&targets, &mut rand::rng());
                 if kind == RecordType::SRV {
-                    self.add_places(answer, name, &chosen);
+                    self.add_places(response, name, &shuffled);
                 } else {
-                    self.add_hosts(answer, name, kind, &chosen);
+                    self.add_hosts(response, name, kind, &shuffled);
                 }
             }
         }
         true
     }
 
-    /// Adds the addresses of instances. If none has an address, adds the host name of one, which resolvers look up.
+    /// Adds the instances' address records. If no instance has an IP address, adds a CNAME to one
+    /// instance's host name for the resolver to follow.
     fn add_hosts(
         &self,
-        answer: &mut Message,
+        response: &mut Message,
         name: &Name,
         kind: RecordType,
-        chosen: &[&DnsTarget],
+        targets: &[&DnsTarget],
     ) {
-        let addresses = chosen.iter().filter_map(|target| match target.host {
+        let addresses = targets.iter().filter_map(|target| match target.host {
             Host::Address(address) => Some(address),
             Host::Name(_) => None,
         });
-        // Instances on one host differ only in their ports.
-        let mut known = BTreeSet::new();
-        let records = addresses.filter(|address| known.insert(*address));
+
+        // Deduplicate, because instances on the same host differ only in their port.
+        let mut seen = BTreeSet::new();
+        let records = addresses.filter(|address| seen.insert(*address));
         let records = records.map(|address| self.address(name, address));
-        answer.add_answers(records.filter(|one| is_of(kind, one)).take(DNS_ANSWERS_MAX));
-        if known.is_empty()
-            && let Some(host) = chosen.iter().find_map(|target| self.place(target))
+        response.add_answers(records.filter(|record| is_of(kind, record)).take(DNS_ANSWERS_MAX));
+
+        if seen.is_empty()
+            && let Some(host) = targets.iter().find_map(|target| self.place(target))
         {
             let alias = Record::from_rdata(name.clone(), self.ttl_s, RData::CNAME(CNAME(host)));
-            let is_asked = matches!(kind, RecordType::A | RecordType::AAAA) || is_of(kind, &alias);
-            answer.add_answers(Some(alias).filter(|_| is_asked));
-        }
-    }
-
-    /// Adds an SRV record for each instance, and the address of its target.
-    fn add_places(&self, answer: &mut Message, name: &Name, chosen: &[&DnsTarget]) {
-        let heaviest = chosen.iter().map(|target| target.weight).max().unwrap_or_default();
-        let places = chosen.iter().filter_map(|target| Some((*target, self.place(target)?)));
-        for (target, place) in places.take(DNS_ANSWERS_MAX) {
-            let weight = scaled(target.weight, heaviest);
-            let srv = SRV::new(PRIORITY, weight, target.port, place.clone());
-            answer.add_answer(Record::from_rdata(name.clone(), self.ttl_s, RData::SRV(srv)));
-            // Also if instances on one host have the same target: HAProxy uses each address for one instance only.
-            if let Host::Address(address) = target.host {
-                answer.add_additional(self.address(&place, address));
+            if matches!(kind, RecordType::A | RecordType::AAAA) || is_of(kind, &alias) {
+                response.add_answer(alias);
             }
         }
     }
 
-    /// Returns the name of the host of an instance. `None` if it cannot be a name in DNS.
+    /// Adds an SRV record per instance, and its target's address to the additional section.
+    fn add_places(&self, response: &mut Message, name: &Name, targets: &[&DnsTarget]) {
+        let max_weight = targets.iter().map(|target| target.weight).max().unwrap_or_default();
+        let hosts = targets.iter().filter_map(|target| Some((*target, self.place(target)?)));
+        for (target, host) in hosts.take(DNS_ANSWERS_MAX) {
+            let weight = scaled(target.weight, max_weight);
+            let srv = SRV::new(PRIORITY, weight, target.port, host.clone());
+            response.add_answer(Record::from_rdata(name.clone(), self.ttl_s, RData::SRV(srv)));
+
+            // Repeat the address for instances that share a host, because HAProxy uses each address
+            // record for only one instance.
+            if let Host::Address(address) = target.host {
+                response.add_additional(self.address(&host, address));
+            }
+        }
+    }
+
+    /// Returns the DNS name of an instance's host, or `None` if it is not a valid name.
     fn place(&self, target: &DnsTarget) -> Option<Name> {
         match &target.host {
             Host::Address(address) => self.name_of(*address),
@@ -203,7 +222,7 @@ impl Zone {
         }
     }
 
-    /// Returns the name that stands for an address.
+    /// Returns the `HEX.addr` name that encodes `address`.
     fn name_of(&self, address: IpAddr) -> Option<Name> {
         let name = Name::from_ascii(format!("{}.addr", hex_of(address))).ok()?;
         name.append_domain(&self.domain).ok()
@@ -219,63 +238,71 @@ impl Zone {
 
     fn soa(&self, zxid: Zxid) -> RData {
         let name = |label: &str| self.domain.prepend_label(label).unwrap_or_else(|_| Name::root());
-        // It grows with the state, as far as 32 bits allow.
+        // The serial number is the zxid, truncated to 32 bits.
         let (serial, minimum) = (zxid.0 as u32, self.negative_ttl_s);
         let (server, contact) = (name("ns"), name("hostmaster"));
         RData::SOA(SOA::new(server, contact, serial, REFRESH_S, RETRY_S, EXPIRE_S, minimum))
     }
 }
 
-/// Returns the weight of an SRV record. The heaviest instance has the highest possible one, because HAProxy divides weights by 256: small
-/// ones would all be the same.
-fn scaled(weight: u32, heaviest: u32) -> u16 {
-    let scaled = (u64::from(weight) * u64::from(u16::MAX)).div_ceil(u64::from(heaviest.max(1)));
+/// Scales a weight for an SRV record, so that `max_weight` maps to 65535. HAProxy divides weights
+/// by 256, so small weights would otherwise all be equal.
+fn scaled(weight: u32, max_weight: u32) -> u16 {
+    let scaled = (u64::from(weight) * u64::from(u16::MAX)).div_ceil(u64::from(max_weight.max(1)));
     u16::try_from(scaled).unwrap_or(u16::MAX)
 }
 
+/// Returns whether `record` answers a query of type `kind`.
 fn is_of(kind: RecordType, record: &Record) -> bool {
     kind == RecordType::ANY || record.record_type() == kind
 }
 
-/// Returns an answer without records.
+/// Builds a response to `request` with `code` and no records.
 pub(super) fn refusal(request: &Message, code: ResponseCode) -> Message {
-    let mut answer = Message::response(request.metadata.id, request.metadata.op_code);
-    answer.metadata.recursion_desired = request.metadata.recursion_desired;
-    answer.metadata.response_code = code;
-    answer.add_queries(request.queries.iter().take(1).cloned());
-    if let Some(asked) = &request.edns {
+    let mut response = Message::response(request.metadata.id, request.metadata.op_code);
+    response.metadata.recursion_desired = request.metadata.recursion_desired;
+    response.metadata.response_code = code;
+    response.add_queries(request.queries.iter().take(1).cloned());
+
+    if let Some(request_edns) = &request.edns {
         let mut edns = Edns::new();
-        // It says how long a query can be.
+        // Advertise the largest query that this server can receive.
         edns.set_max_payload(DNS_QUERY_BYTES_MAX);
-        // Answers repeat this bit (RFC 3225), although there are no signatures.
-        edns.set_dnssec_ok(asked.flags().dnssec_ok);
-        answer.set_edns(edns);
+        // Responses must echo the DO bit (RFC 3225), even though the zone is not signed.
+        edns.set_dnssec_ok(request_edns.flags().dnssec_ok);
+        response.set_edns(edns);
     }
-    answer
+    response
 }
 
-/// Returns the answer to a query that cannot be read, which repeats its id. `None` if it is too short, or is itself an answer.
+/// Builds a FORMERR response that echoes the ID of an unparsable query. Returns `None` if the
+/// message is shorter than a header, or is itself a response.
 pub(super) fn malformed(query: &[u8]) -> Option<Vec<u8>> {
     const HEADER_BYTES: usize = 12;
-    const IS_ANSWER: u8 = 0x80;
+    const IS_RESPONSE: u8 = 0x80;
     const FORMAT_ERROR: u8 = 1;
-    let header = query.get(..HEADER_BYTES).filter(|header| header[2] & IS_ANSWER == 0)?;
-    let mut answer = vec![0; HEADER_BYTES];
-    answer[..2].copy_from_slice(&header[..2]);
-    answer[2] = IS_ANSWER | header[2] & 0x79;
-    answer[3] = FORMAT_ERROR;
-    Some(answer)
+
+    let header = query.get(..HEADER_BYTES).filter(|header| header[2] & IS_RESPONSE == 0)?;
+
+    // Copy the ID, the opcode and the RD bit.
+    let mut response = vec![0; HEADER_BYTES];
+    response[..2].copy_from_slice(&header[..2]);
+    response[2] = IS_RESPONSE | header[2] & 0x79;
+    response[3] = FORMAT_ERROR;
+    Some(response)
 }
 
-/// Returns whether a message asks for something. Answers are never answered, so that two servers cannot keep each other busy.
+/// Returns whether `message` is a query. Responses are ignored, so that two servers cannot be
+/// tricked into an endless exchange.
 pub(super) fn is_query(message: &Message) -> bool {
     message.metadata.message_type == MessageType::Query
 }
 
-/// Encodes an answer. If it is too long, it is cut and marked as truncated, so that the client asks over TCP. Returns also whether it was.
+/// Encodes `response` within the transport's size limit. Returns the bytes and whether the TC bit
+/// is set, which tells the client to retry over TCP.
 pub(super) fn encode(
     request: &Message,
-    answer: &Message,
+    response: &Message,
     transport: Transport,
 ) -> Option<(Vec<u8>, bool)> {
     let accepted = request.edns.as_ref().map_or(PLAIN_UDP_BYTES_MAX, Edns::max_payload);
@@ -283,24 +310,27 @@ pub(super) fn encode(
         Transport::Udp => accepted.clamp(PLAIN_UDP_BYTES_MAX, DNS_UDP_BYTES_MAX),
         Transport::Tcp => u16::MAX,
     };
+
     let mut bytes = Vec::with_capacity(usize::from(PLAIN_UDP_BYTES_MAX));
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(bytes_max);
-    answer.emit(&mut encoder).ok()?;
-    // Clients look up missing addresses of targets themselves, so these do not count (RFC 2181, 9). After an answer over TCP there is
-    // no other transport to try.
-    let count = usize::from(u16::from_be_bytes([*bytes.get(6)?, *bytes.get(7)?]));
-    let is_truncated = transport == Transport::Udp && count < answer.answers.len();
+    response.emit(&mut encoder).ok()?;
+
+    // Set TC only if answer records were dropped: clients can look up missing additional records
+    // themselves (RFC 2181, section 9). Never set it over TCP, where there is no other transport to
+    // try.
+    let encoded_answers = usize::from(u16::from_be_bytes([*bytes.get(6)?, *bytes.get(7)?]));
+    let is_truncated = transport == Transport::Udp && encoded_answers < response.answers.len();
     bytes[2] = bytes[2] & !TRUNCATED | if is_truncated { TRUNCATED } else { 0 };
     Some((bytes, is_truncated))
 }
 
-/// Returns the targets so that the share in which each comes first is its share of the weights. Source: Efraimidis and Spirakis,
-/// "Weighted random sampling with a reservoir".
-fn in_random_order<'a>(targets: &'a [DnsTarget], random: &mut impl Rng) -> Vec<&'a DnsTarget> {
+/// Shuffles `targets` so that each comes first with a probability proportional to its weight. See
+/// Efraimidis and Spirakis, "Weighted random sampling with a reservoir".
+fn in_random_order<'a>(targets: &'a [DnsTarget], rng: &mut impl Rng) -> Vec<&'a DnsTarget> {
     let mut keyed: Vec<(f64, &DnsTarget)> = targets
         .iter()
-        .map(|target| (-(1.0 - random.random::<f64>()).ln() / f64::from(target.weight), target))
+        .map(|target| (-(1.0 - rng.random::<f64>()).ln() / f64::from(target.weight), target))
         .collect();
     keyed.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     keyed.into_iter().map(|(_, target)| target).collect()
@@ -329,47 +359,50 @@ mod tests {
         message
     }
 
-    /// Returns the answer if all services have these instances and `none` does not exist.
+    /// Responds to `request` as if every service had `targets`, except `none`, which does not
+    /// exist.
     fn asked(targets: &[DnsTarget], request: &Message) -> Message {
-        let exists = zone().wanted(request).iter().any(|one| one.service != "none");
-        let found = if exists { Sought::Service(targets.into()) } else { Sought::Nothing };
-        zone().answer(request, Zxid(3), found)
+        let exists = zone().wanted(request).iter().any(|candidate| candidate.service != "none");
+        let lookup = if exists { Sought::Service(targets.into()) } else { Sought::Nothing };
+        zone().answer(request, Zxid(3), lookup)
     }
 
     fn shown(records: &[Record]) -> Vec<String> {
-        let mut shown: Vec<String> = records.iter().map(|one| one.data.to_string()).collect();
-        shown.sort();
-        shown
+        let mut lines: Vec<String> = records.iter().map(|record| record.data.to_string()).collect();
+        lines.sort();
+        lines
     }
 
     #[test]
-    fn an_answer_has_the_records_of_the_type_that_was_asked_for() {
+    fn response_has_records_of_the_queried_type() {
         let targets = [
             target("10.0.0.5", 80, 100),
             target("10.0.0.5", 81, 100),
             target("2001:db8::7", 82, 1),
             target("h.example", 83, 70_000),
         ];
-        let of = |kind| asked(&targets, &query("web.service.consul.", kind));
-        assert_eq!(shown(&of(RecordType::A).answers), ["10.0.0.5"]);
-        assert_eq!(shown(&of(RecordType::AAAA).answers), ["2001:db8::7"]);
-        let places = of(RecordType::SRV);
+        let resolve_type = |kind| asked(&targets, &query("web.service.consul.", kind));
+
+        assert_eq!(shown(&resolve_type(RecordType::A).answers), ["10.0.0.5"]);
+        assert_eq!(shown(&resolve_type(RecordType::AAAA).answers), ["2001:db8::7"]);
+
+        let srv = resolve_type(RecordType::SRV);
         let expected = [
             "1 1 82 20010db8000000000000000000000007.addr.consul.",
             "1 65535 83 h.example.",
             "1 94 80 0a000005.addr.consul.",
             "1 94 81 0a000005.addr.consul.",
         ];
-        assert_eq!(shown(&places.answers), expected);
-        assert_eq!(shown(&places.additionals), ["10.0.0.5", "10.0.0.5", "2001:db8::7"]);
-        assert!(places.answers.iter().all(|record| record.ttl == 5));
+        assert_eq!(shown(&srv.answers), expected);
+        assert_eq!(shown(&srv.additionals), ["10.0.0.5", "10.0.0.5", "2001:db8::7"]);
+        assert!(srv.answers.iter().all(|record| record.ttl == 5));
     }
 
     #[test]
-    fn a_canary_keeps_its_share_if_a_client_has_256_weights() {
+    fn canary_keeps_its_share_when_haproxy_divides_weights_by_256() {
         let shares = |weights: &[u32]| -> Vec<u16> {
-            let heaviest = *weights.iter().max().unwrap();
-            weights.iter().map(|weight| scaled(*weight, heaviest).div_ceil(256)).collect()
+            let max_weight = *weights.iter().max().unwrap();
+            weights.iter().map(|weight| scaled(*weight, max_weight).div_ceil(256)).collect()
         };
         assert_eq!(shares(&[5, 100]), [13, 256]);
         assert_eq!(shares(&[100, 100]), [256, 256]);
@@ -377,22 +410,24 @@ mod tests {
     }
 
     #[test]
-    fn the_host_name_of_an_instance_counts_if_none_has_an_address() {
+    fn cname_is_returned_only_if_no_instance_has_an_address() {
         let named = target("h.example", 80, 1);
-        let of = |targets: &[DnsTarget], kind| {
+        let answers_for = |targets: &[DnsTarget], kind| {
             shown(&asked(targets, &query("web.service.consul.", kind)).answers)
         };
+
         for kind in [RecordType::A, RecordType::AAAA, RecordType::CNAME, RecordType::ANY] {
-            assert_eq!(of(std::slice::from_ref(&named), kind), ["h.example."], "{kind}");
+            assert_eq!(answers_for(std::slice::from_ref(&named), kind), ["h.example."], "{kind}");
         }
-        assert!(of(std::slice::from_ref(&named), RecordType::TXT).is_empty());
+        assert!(answers_for(std::slice::from_ref(&named), RecordType::TXT).is_empty());
+
         let both = [named, target("10.0.0.5", 80, 1)];
-        assert_eq!(of(&both, RecordType::A), ["10.0.0.5"]);
-        assert!(of(&both, RecordType::AAAA).is_empty());
+        assert_eq!(answers_for(&both, RecordType::A), ["10.0.0.5"]);
+        assert!(answers_for(&both, RecordType::AAAA).is_empty());
     }
 
     #[test]
-    fn resolvers_learn_whether_a_name_exists_and_for_how_long() {
+    fn negative_answers_have_the_right_code_and_a_soa_record() {
         let web = [target("10.0.0.5", 80, 100)];
         for (name, kind, code) in [
             ("web.service.consul.", RecordType::AAAA, ResponseCode::NoError),
@@ -400,47 +435,56 @@ mod tests {
             ("none.service.consul.", RecordType::A, ResponseCode::NXDomain),
             ("web.consul.", RecordType::A, ResponseCode::NXDomain),
         ] {
-            let answer = asked(&web, &query(name, kind));
-            assert_eq!((answer.metadata.response_code, answer.answers.len()), (code, 0), "{name}");
-            let [soa] = &answer.authorities[..] else { panic!("{name} needs a SOA record") };
+            let response = asked(&web, &query(name, kind));
+            assert_eq!(
+                (response.metadata.response_code, response.answers.len()),
+                (code, 0),
+                "{name}"
+            );
+            let [soa] = &response.authorities[..] else { panic!("{name} needs a SOA record") };
             assert_eq!((soa.record_type(), soa.ttl), (RecordType::SOA, 7), "{name}");
         }
+
         let elsewhere = asked(&web, &query("web.example.", RecordType::A));
         assert_eq!(elsewhere.metadata.response_code, ResponseCode::Refused);
         assert!(!elsewhere.metadata.authoritative && elsewhere.authorities.is_empty());
     }
 
     #[test]
-    fn an_answer_that_is_too_long_for_udp_is_cut_and_says_so() {
+    fn oversized_udp_response_is_truncated() {
         let many: Vec<DnsTarget> =
             (0..2_000).map(|n| target(&format!("10.1.{}.{}", n / 200, n % 200), 80, 1)).collect();
         let mut request = query("web.service.consul.", RecordType::SRV);
-        let answer = asked(&many, &request);
-        assert_eq!(answer.answers.len(), DNS_ANSWERS_MAX);
-        let sent = |request: &Message, transport| {
-            let (bytes, is_truncated) = encode(request, &answer, transport).unwrap();
+        let response = asked(&many, &request);
+        assert_eq!(response.answers.len(), DNS_ANSWERS_MAX);
+
+        let round_trip = |request: &Message, transport| {
+            let (bytes, is_truncated) = encode(request, &response, transport).unwrap();
             let decoded = Message::from_vec(&bytes).unwrap();
             assert_eq!(decoded.metadata.truncation, is_truncated);
             (bytes.len(), is_truncated, decoded.answers.len())
         };
-        let (bytes, is_truncated, count) = sent(&request, Transport::Udp);
+
+        let (bytes, is_truncated, count) = round_trip(&request, Transport::Udp);
         assert!(bytes <= 512 && is_truncated && count > 8, "{bytes} {count}");
+
         let mut edns = Edns::new();
         edns.set_max_payload(u16::MAX);
         request.set_edns(edns);
-        let (bytes, is_truncated, more) = sent(&request, Transport::Udp);
-        assert!(bytes <= usize::from(DNS_UDP_BYTES_MAX) && is_truncated && more > count);
-        assert!(!sent(&request, Transport::Tcp).1);
+        let (bytes, is_truncated, edns_count) = round_trip(&request, Transport::Udp);
+        assert!(bytes <= usize::from(DNS_UDP_BYTES_MAX) && is_truncated && edns_count > count);
+        assert!(!round_trip(&request, Transport::Tcp).1);
     }
 
     #[test]
-    fn a_client_that_accepts_long_datagrams_gets_all_addresses_in_one() {
+    fn large_edns_payload_fits_all_addresses() {
         let many: Vec<DnsTarget> =
             (0..250).map(|n| target(&format!("10.1.{}.{}", n / 200, n % 200), 80, 1)).collect();
         let mut request = query("web.service.consul.", RecordType::A);
         let mut edns = Edns::new();
         edns.set_max_payload(8_192);
         request.set_edns(edns);
+
         let (bytes, is_truncated) =
             encode(&request, &asked(&many, &request), Transport::Udp).unwrap();
         let decoded = Message::from_vec(&bytes).unwrap();
@@ -448,15 +492,16 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_the_addresses_of_its_targets_is_complete() {
-        let some: Vec<DnsTarget> =
+    fn dropping_additional_records_does_not_set_the_tc_bit() {
+        let targets: Vec<DnsTarget> =
             (1..=25).map(|n| target(&format!("10.1.0.{n}"), 80, 1)).collect();
         let mut request = query("web.service.consul.", RecordType::SRV);
         let mut edns = Edns::new();
         edns.set_max_payload(1_232).set_dnssec_ok(true);
         request.set_edns(edns);
-        let answer = asked(&some, &request);
-        let (bytes, _) = encode(&request, &answer, Transport::Udp).unwrap();
+
+        let response = asked(&targets, &request);
+        let (bytes, _) = encode(&request, &response, Transport::Udp).unwrap();
         let decoded = Message::from_vec(&bytes).unwrap();
         assert_eq!((decoded.answers.len(), decoded.metadata.truncation), (25, false));
         assert!(decoded.additionals.len() < 25, "{}", decoded.additionals.len());
@@ -464,10 +509,10 @@ mod tests {
     }
 
     #[test]
-    fn instances_come_first_as_often_as_their_weight_says() {
+    fn instances_come_first_in_proportion_to_their_weight() {
         let targets = [target("10.0.0.1", 1, 300), target("10.0.0.2", 2, 100)];
-        let mut random = StdRng::seed_from_u64(7);
-        let first = |_| in_random_order(&targets, &mut random)[0].port == 1;
+        let mut rng = StdRng::seed_from_u64(7);
+        let first = |_| in_random_order(&targets, &mut rng)[0].port == 1;
         let count = (0..4_000).map(first).filter(|is_first| *is_first).count();
         assert!((2_850..3_150).contains(&count), "{count} of 4000");
     }

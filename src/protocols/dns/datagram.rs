@@ -1,4 +1,5 @@
-//! UDP for hosts with several addresses: an answer comes from the address to which the query went. Clients ignore others.
+//! A UDP socket for multi-homed hosts. It sends each response from the address that received the
+//! query, because clients ignore responses from any other address.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
@@ -13,10 +14,10 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// A socket for queries and their answers.
+/// A UDP socket that tracks the destination address of each query.
 pub(super) struct Datagrams(UdpSocket);
 
-/// The sender of a query, and the address of this host to which it was sent.
+/// The sender of a query, and the local address that it was sent to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QuerySender {
     pub(super) address: SocketAddr,
@@ -30,7 +31,7 @@ enum Local {
 }
 
 impl Datagrams {
-    /// Error: the system cannot say to which address a datagram went.
+    /// Enables packet info on `socket`. Fails if the operating system does not support it.
     pub(super) fn new(socket: UdpSocket) -> io::Result<Datagrams> {
         match socket.local_addr()? {
             SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
@@ -39,50 +40,53 @@ impl Datagrams {
         Ok(Datagrams(socket))
     }
 
-    /// Waits for a query. Returns its length and its sender.
+    /// Receives a query into `query`, and returns its length and sender.
     pub(super) async fn receive(&self, query: &mut [u8]) -> io::Result<(usize, QuerySender)> {
         self.0.async_io(Interest::READABLE, || receive(&self.0, query)).await
     }
 
-    pub(super) async fn send(&self, answer: &[u8], sender: QuerySender) -> io::Result<()> {
-        self.0.async_io(Interest::WRITABLE, || send(&self.0, answer, sender)).await
+    pub(super) async fn send(&self, response: &[u8], sender: QuerySender) -> io::Result<()> {
+        self.0.async_io(Interest::WRITABLE, || send(&self.0, response, sender)).await
     }
 }
 
 fn receive(socket: &UdpSocket, query: &mut [u8]) -> io::Result<(usize, QuerySender)> {
     let mut parts = [IoSliceMut::new(query)];
-    let mut space = cmsg_space!(in_pktinfo, in6_pktinfo);
+    let mut control = cmsg_space!(in_pktinfo, in6_pktinfo);
     let flags = MsgFlags::empty();
-    let got = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut space), flags)?;
-    let address = got.address.and_then(|from| {
+    let received =
+        recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut parts, Some(&mut control), flags)?;
+
+    let address = received.address.and_then(|from| {
         let v4 = from.as_sockaddr_in().map(|from| SocketAddrV4::from(*from).into());
         v4.or_else(|| from.as_sockaddr_in6().map(|from| SocketAddrV6::from(*from).into()))
     });
     let address = address.ok_or_else(|| io::Error::other("a datagram has no sender"))?;
-    // The system chooses the interface for the answer.
-    let to = got.cmsgs()?.find_map(|message| match message {
-        ControlMessageOwned::Ipv4PacketInfo(to) => {
-            Some(Local::V4(in_pktinfo { ipi_ifindex: 0, ..to }))
+
+    // Clear the interface index, so that the kernel routes the response.
+    let local = received.cmsgs()?.find_map(|message| match message {
+        ControlMessageOwned::Ipv4PacketInfo(local) => {
+            Some(Local::V4(in_pktinfo { ipi_ifindex: 0, ..local }))
         }
-        ControlMessageOwned::Ipv6PacketInfo(to) => {
-            Some(Local::V6(in6_pktinfo { ipi6_ifindex: 0, ..to }))
+        ControlMessageOwned::Ipv6PacketInfo(local) => {
+            Some(Local::V6(in6_pktinfo { ipi6_ifindex: 0, ..local }))
         }
         _ => None,
     });
-    Ok((got.bytes, QuerySender { address, to }))
+    Ok((received.bytes, QuerySender { address, to: local }))
 }
 
 fn send(
     socket: &UdpSocket,
-    answer: &[u8],
-    QuerySender { address, to }: QuerySender,
+    response: &[u8],
+    QuerySender { address, to: local }: QuerySender,
 ) -> io::Result<()> {
-    let from = match &to {
+    let from = match &local {
         Some(Local::V4(from)) => vec![ControlMessage::Ipv4PacketInfo(from)],
         Some(Local::V6(from)) => vec![ControlMessage::Ipv6PacketInfo(from)],
         None => Vec::new(),
     };
-    let (parts, address) = ([IoSlice::new(answer)], SockaddrStorage::from(address));
+    let (parts, address) = ([IoSlice::new(response)], SockaddrStorage::from(address));
     sendmsg(socket.as_raw_fd(), &parts, &from, MsgFlags::empty(), Some(&address))?;
     Ok(())
 }
@@ -92,8 +96,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_comes_from_the_address_that_was_asked() {
-        for (listen, asked) in [
+    async fn response_comes_from_the_queried_address() {
+        for (listen, destination) in [
             ("0.0.0.0:0", "127.0.0.2"),
             ("127.0.0.1:0", "127.0.0.1"),
             ("[::]:0", "127.0.0.2"),
@@ -102,17 +106,21 @@ mod tests {
             let Ok(socket) = UdpSocket::bind(listen).await else { continue };
             let port = socket.local_addr().unwrap().port();
             let server = Datagrams::new(socket).unwrap();
-            let client = UdpSocket::bind(if asked == "::1" { "[::1]:0" } else { "127.0.0.1:0" });
+            let client =
+                UdpSocket::bind(if destination == "::1" { "[::1]:0" } else { "127.0.0.1:0" });
             let Ok(client) = client.await else { continue };
-            // Like a resolver, a connected socket receives nothing from other addresses.
-            client.connect((asked, port)).await.unwrap();
+
+            // Like a resolver, a connected socket ignores datagrams from other addresses.
+            client.connect((destination, port)).await.unwrap();
             client.send(b"query").await.unwrap();
+
             let mut buffer = [0; 16];
             let (length, sender) = server.receive(&mut buffer).await.unwrap();
             assert_eq!(&buffer[..length], b"query");
+
             server.send(b"answer", sender).await.unwrap();
             let length = client.recv(&mut buffer).await.unwrap();
-            assert_eq!(&buffer[..length], b"answer", "{listen} {asked}");
+            assert_eq!(&buffer[..length], b"answer", "{listen} {destination}");
         }
     }
 }

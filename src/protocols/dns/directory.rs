@@ -1,4 +1,4 @@
-//! Finds services by names in any case.
+//! Looks up services by name, ignoring case.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use crate::services::{Catalogue, Projection, Registered, Selection, ServiceView}
 use crate::tree::Tree;
 use crate::types::{AclId, bare_host};
 
-/// The instances of services as DNS shows them.
+/// The projection of service instances to DNS targets.
 #[derive(Default)]
 pub(super) struct Targets;
 
-/// An instance, and whether it wants traffic.
+/// An instance's target, with the state that decides whether it is listed.
 #[derive(PartialEq)]
 pub(super) struct DnsInstance {
     target: DnsTarget,
@@ -28,8 +28,8 @@ impl Projection for Targets {
 
     const FINDS_ALL: bool = true;
 
-    fn instance(_: &str, one: &Registered<'_>) -> DnsInstance {
-        let instance = &one.instance;
+    fn instance(_: &str, registered: &Registered<'_>) -> DnsInstance {
+        let instance = &registered.instance;
         let bare = bare_host(&instance.host);
         let address = bare.parse::<IpAddr>().map(|address| Host::Address(address.to_canonical()));
         let target = DnsTarget {
@@ -38,54 +38,68 @@ impl Projection for Targets {
             port: instance.port,
             weight: instance.weight,
         };
+
         let wants_traffic = instance.wants_traffic();
-        DnsInstance { target, wants_traffic, health: one.health.0 }
+        DnsInstance { target, wants_traffic, health: registered.health.0 }
     }
 }
 
-/// Finds the first of these services that exists and that the client may follow.
+/// Looks up the first of `candidates` that exists and that the client may subscribe to.
 pub(super) async fn find(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
     authority: &[AclId],
-    wanted: Vec<ServiceQuery>,
+    candidates: Vec<ServiceQuery>,
 ) -> Sought {
-    let by_name = async |service: &str, one: &ServiceQuery| {
-        ServiceView::followed(tree, authority, Selection::of("", service)).ok()?;
-        let service = catalogue.service(authority, "", service).await.ok()??;
-        let targets = service.answer(targets).await;
-        let Some(tag) = &one.tag else { return Some(Sought::Service(targets)) };
-        let has_tag =
-            |target: &&DnsTarget| target.tags.iter().any(|other| other.eq_ignore_ascii_case(tag));
-        let tagged: Arc<[DnsTarget]> = targets.iter().filter(has_tag).cloned().collect();
-        // Without instances, a tag is as unknown as a service.
-        Some(if tagged.is_empty() { Sought::Nothing } else { Sought::Service(tagged) })
-    };
-    for one in &wanted {
-        if let Some(found) = by_name(&one.service, one).await {
-            return found;
+    for candidate in &candidates {
+        let name = &candidate.service;
+        if let Some(lookup) = find_exact(catalogue, tree, authority, name, candidate).await {
+            return lookup;
         }
     }
-    // Names in DNS have no case, but those in the registry do.
-    for one in &wanted {
-        // Names in lower case, which are the most usual, come last.
-        for name in catalogue.spelled_like(authority, &one.service).into_iter().rev() {
-            if let Some(found) = by_name(&name, one).await {
-                return found;
+
+    // DNS names are case-insensitive, but registry names are not, so try the other spellings.
+    for candidate in &candidates {
+        // Lowercase names are the most common but sort last, so iterate in reverse.
+        for name in catalogue.spelled_like(authority, &candidate.service).into_iter().rev() {
+            if let Some(lookup) = find_exact(catalogue, tree, authority, &name, candidate).await {
+                return lookup;
             }
         }
     }
-    // Resolvers look up the ends of names first, and stop if they do not exist.
-    match wanted.first().is_some_and(|one| catalogue.is_end_of_names(&one.service)) {
+
+    // Resolvers that use QNAME minimization query a name's suffixes first, and stop at NXDOMAIN.
+    match candidates.first().is_some_and(|first| catalogue.is_end_of_names(&first.service)) {
         true => Sought::Parent,
         false => Sought::Nothing,
     }
 }
 
-/// Returns those of the instances of a service that want traffic.
+/// Looks up the service called exactly `name`, and applies the tag of `query`. Returns `None` if
+/// the service does not exist or the client may not subscribe to it.
+async fn find_exact(
+    catalogue: &Catalogue<Targets>,
+    tree: &Tree,
+    authority: &[AclId],
+    name: &str,
+    query: &ServiceQuery,
+) -> Option<Sought> {
+    ServiceView::followed(tree, authority, Selection::of("", name)).ok()?;
+    let service = catalogue.service(authority, "", name).await.ok()??;
+    let targets = service.answer(targets).await;
+    let Some(tag) = &query.tag else { return Some(Sought::Service(targets)) };
+
+    let has_tag =
+        |target: &&DnsTarget| target.tags.iter().any(|other| other.eq_ignore_ascii_case(tag));
+    let tagged: Arc<[DnsTarget]> = targets.iter().filter(has_tag).cloned().collect();
+    // A tag without instances is treated like an unknown service.
+    Some(if tagged.is_empty() { Sought::Nothing } else { Sought::Service(tagged) })
+}
+
+/// Returns the targets of the instances that should receive traffic.
 fn targets(instances: &[Arc<DnsInstance>]) -> Arc<[DnsTarget]> {
-    let mut all: Vec<&DnsInstance> = instances.iter().map(|one| &**one).collect();
-    callable(&mut all, |one| one.health);
-    all.retain(|one| one.wants_traffic);
-    all.into_iter().map(|one| one.target.clone()).collect()
+    let mut routable: Vec<&DnsInstance> = instances.iter().map(|instance| &**instance).collect();
+    callable(&mut routable, |instance| instance.health);
+    routable.retain(|instance| instance.wants_traffic);
+    routable.into_iter().map(|instance| instance.target.clone()).collect()
 }

@@ -1,4 +1,4 @@
-//! What the program knows about this interface, and its section of the configuration.
+//! The DNS protocol's static description and configuration section.
 
 use std::net::SocketAddr;
 
@@ -10,7 +10,7 @@ use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined,
 use crate::tls::TlsMode;
 use crate::values;
 
-/// What never changes about it.
+/// Static information about the DNS protocol.
 pub const ABOUT: About = About {
     name: "dns",
     title: "DNS",
@@ -25,25 +25,27 @@ pub const ABOUT: About = About {
 section! {
     /// `[dns]`
     pub struct Section {
-        /// Address and port to listen on, over UDP and TCP. The port of Consul's DNS is 8600. There are no answers if it is empty.
+        /// The address and port to listen on, for both UDP and TCP. Consul's default DNS port
+        /// is 8600. Leave empty to disable DNS.
         #[serde(deserialize_with = "values::optional_address")]
         pub listen: Option<SocketAddr> = None,
-        /// DNS has no TLS.
+        /// Always off, because DNS over TLS is not supported.
         #[serde(skip)]
         pub(crate) tls: TlsMode = TlsMode::Off,
-        /// The domain below which the services are.
+        /// The domain under which services are published.
         #[serde(deserialize_with = "domain")]
         pub domain: String = "consul".to_owned(),
-        /// How long resolvers may keep an answer, s.
+        /// How long resolvers may cache an answer, in seconds.
         pub ttl_s: u32 = 0,
-        /// How long resolvers may remember that there is no answer, s.
+        /// How long resolvers may cache a negative answer, in seconds.
         pub negative_ttl_s: u32 = 0,
-        /// Networks whose hosts may look up services.
+        /// The networks from which hosts may look up services.
         #[serde(deserialize_with = "values::networks")]
         pub networks: Vec<Network> = values::private_networks(),
     }
 }
 
+/// Deserializes a domain, and rejects an invalid one.
 fn domain<'de, D: Deserializer<'de>>(text: D) -> Result<String, D::Error> {
     values::one(text, |text| check_domain(text).map(|_| text.to_owned()))
 }
@@ -58,10 +60,10 @@ impl Interface for Section {
         ]
     }
 
-    fn open(&self, mut opening: Opening) -> OpenInterface {
-        let server = DnsServer::new(opening.node, self.clone(), opening.common.datacenter);
-        let (udp, tcp) = (opening.sockets.next_udp(), opening.sockets.next_tcp().socket);
-        let serving = serve(udp, tcp, server.clone(), opening.stop);
+    fn open(&self, mut context: Opening) -> OpenInterface {
+        let server = DnsServer::new(context.node, self.clone(), context.common.datacenter);
+        let (udp, tcp) = (context.sockets.next_udp(), context.sockets.next_tcp().socket);
+        let serving = serve(udp, tcp, server.clone(), context.stop);
         OpenInterface::new(move || server.gauges(), serving)
     }
 }

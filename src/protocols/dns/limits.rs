@@ -1,16 +1,20 @@
-//! The limits of this interface. The manual lists the public ones.
+//! Limits of the DNS server. The public ones are listed in the manual.
 
 crate::limits! { LIMITS
-    /// Most instances in one DNS answer. If a service has more, each answer has others.
+    /// Maximum number of instances in one DNS answer. For a larger service, each answer is a
+    /// different random subset.
     pub const DNS_ANSWERS_MAX: usize = 500;
-    /// Most DNS connections over TCP of one node. Further ones are closed immediately.
+    /// Maximum number of DNS connections over TCP per node. Further connections are closed
+    /// immediately.
     pub const DNS_CONNECTIONS_MAX: usize = 1_024;
 }
 
-/// How long a DNS connection may be idle, or an answer may take to be read, ms. Then it is closed.
+/// How long a DNS connection may be idle, or take to accept a response, before it is closed, in
+/// milliseconds.
 pub(super) const DNS_IDLE_MS_MAX: u64 = 10_000;
-/// Bytes of a DNS query over UDP. Longer ones are malformed.
+/// Maximum size of a DNS query over UDP, in bytes. Longer queries are treated as malformed.
 pub(super) const DNS_QUERY_BYTES_MAX: u16 = 4_096;
-/// Bytes of a DNS answer over UDP, if the client accepts so many: what HAProxy's manual recommends at most, because HAProxy does not ask
-/// again over TCP. A longer answer is cut.
+/// Maximum size of a DNS response over UDP, in bytes, if the client advertises that much. Longer
+/// responses are truncated. This is the largest size that HAProxy's manual recommends; it matters
+/// because HAProxy does not retry over TCP.
 pub(super) const DNS_UDP_BYTES_MAX: u16 = 8_192;

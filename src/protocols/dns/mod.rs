@@ -1,21 +1,23 @@
-//! DNS: looks up services for programs that know no registry.
+//! Service discovery over DNS, for applications without a registry client.
 //!
-//! | name below the domain, `consul` by default | answer |
+//! | name under the domain (`consul` by default) | answer |
 //! |---|---|
-//! | `NAME.service`, `TAG.NAME.service` | addresses of the instances, or with type SRV also their ports |
-//! | `_NAME._tcp`, `_NAME._TAG` | the same |
-//! | `HEX.addr` | the address that these hex digits are: the target of SRV records |
+//! | `NAME.service`, `TAG.NAME.service` | the instances' addresses, and for SRV queries their ports too |
+//! | `_NAME._tcp`, `_NAME._TAG` | the same, in RFC 2782 syntax |
+//! | `HEX.addr` | the address encoded in the hex digits; SRV records use it as their target |
 //!
-//! Programs that use Consul's DNS find the same names here. Each may be followed by `dc1`, Consul's default datacenter.
+//! These are the names of Consul's DNS interface. Each may be followed by `dc1`, Consul's default
+//! datacenter.
 //!
-//! Every node answers from its own state, also without a leader. An answer lists only instances that want traffic, in random order by
-//! weight. DNS knows no logins, so the operator says which networks may ask.
+//! Every node answers from its local state, even without a leader. An answer lists only the
+//! instances that should receive traffic, in weighted random order. DNS has no authentication, so
+//! the operator configures which networks may send queries.
 //!
-//! - `name` reads what a name asks for.
-//! - `directory` finds the service and its instances.
-//! - `answer` makes the message: records, missing names, truncation.
-//! - `serve` has the sockets, and `datagram` the one for UDP.
-//! - `interface` has the section of the configuration, and is what `server` opens.
+//! - `name` parses query names.
+//! - `directory` finds a service and its instances.
+//! - `answer` builds the response: records, negative answers and truncation.
+//! - `serve` runs the listeners, and `datagram` wraps the UDP socket.
+//! - `interface` has the configuration section and starts the server.
 
 mod answer;
 mod datagram;
@@ -43,19 +45,23 @@ pub use answer::check_domain;
 pub use interface::{ABOUT, Section};
 pub use serve::serve;
 
-/// The interface for DNS.
+/// State shared by all DNS queries.
 pub struct DnsServer {
     node: Node,
     zone: Zone,
+
+    /// The networks that may send queries.
     networks: Vec<Network>,
     catalogue: Catalogue<Targets>,
     meters: DnsMeters,
+
+    /// Throttles log messages about refused queries.
     refused: LogThrottle,
-    /// The connections over TCP.
+    /// Limits the number of TCP connections.
     connections: FairLimit,
 }
 
-/// What has happened since the start.
+/// Counters since the server started.
 #[derive(Debug, Default)]
 struct DnsMeters {
     queries: AtomicU64,
@@ -65,21 +71,22 @@ struct DnsMeters {
 }
 
 impl DnsServer {
-    /// Returns the interface of a node. Names may contain the datacenter, as clients of Consul write them.
+    /// Creates a DNS server for `node`. As in Consul, query names may include `datacenter`.
     pub fn new(node: Node, section: Section, datacenter: String) -> Arc<DnsServer> {
         let Section { domain, ttl_s, negative_ttl_s, networks, .. } = section;
         let domain = check_domain(&domain).expect("it was checked when the section was read");
         let zone = Zone { domain, datacenter, ttl_s, negative_ttl_s };
+
         let (catalogue, connections) =
             (Catalogue::new(node.clone()), FairLimit::new(DNS_CONNECTIONS_MAX));
         let (meters, refused) = Default::default();
         Arc::new(DnsServer { node, zone, networks, catalogue, meters, refused, connections })
     }
 
-    /// Returns its metrics.
+    /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
         let DnsMeters { queries, refused, failed, truncated } = &self.meters;
-        let value = |meter: &AtomicU64| meter.load(Relaxed) as f64;
+        let value = |counter: &AtomicU64| counter.load(Relaxed) as f64;
         vec![
             ("roost_dns_queries", value(queries)),
             ("roost_dns_refused", value(refused)),

@@ -1,21 +1,22 @@
-//! Reads what a name below the domain asks for.
+//! Parses the part of a query name that precedes the domain.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// What a name stands for.
+/// What a query name refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DnsQuestion {
-    /// A name that has no records itself but has names below it.
+    /// An empty non-terminal: a name that has no records, but has names under it.
     Parent,
-    /// One of these services. The first that exists is meant, because both services and tags can contain dots.
+    /// The candidate services, of which the first existing one is used. A name can be ambiguous
+    /// because service names and tags may contain dots.
     Service(Vec<ServiceQuery>),
-    /// An address, written as hex digits.
+    /// An IP address, encoded as hex digits.
     Address(IpAddr),
-    /// Nothing that can exist.
+    /// A name that cannot exist.
     Nothing,
 }
 
-/// A service, and the tag that its instances must have.
+/// A service name, and optionally a tag that its instances must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ServiceQuery {
     pub(super) service: String,
@@ -23,7 +24,8 @@ pub(super) struct ServiceQuery {
 }
 
 impl DnsQuestion {
-    /// Reads the labels of a name in this datacenter, without those of the domain.
+    /// Parses `labels`, which exclude the domain. A name in a datacenter other than `datacenter` is
+    /// invalid.
     pub(super) fn of(labels: &[&str], datacenter: &str) -> DnsQuestion {
         match without_datacenter(labels, datacenter) {
             None => DnsQuestion::Nothing,
@@ -44,25 +46,27 @@ impl DnsQuestion {
     }
 }
 
-/// Returns the labels without the datacenter at their end, such as `dc1` or `dc1.dc`. `None` for another datacenter.
-fn without_datacenter<'a>(labels: &'a [&'a str], own: &str) -> Option<&'a [&'a str]> {
+/// Strips a trailing datacenter, such as `dc1` or `dc1.dc`, from `labels`. Returns `None` if it is
+/// not the `local` datacenter.
+fn without_datacenter<'a>(labels: &'a [&'a str], local: &str) -> Option<&'a [&'a str]> {
     let (rest, datacenter) = match labels {
-        [mark] if is(mark, "dc") => return Some(&[]),
-        [rest @ .., datacenter, mark] if is(mark, "dc") => (rest, datacenter),
+        [suffix] if is(suffix, "dc") => return Some(&[]),
+        [rest @ .., datacenter, suffix] if is(suffix, "dc") => (rest, datacenter),
         [.., kind] if is(kind, "service") || is(kind, "addr") || kind.starts_with('_') => {
             return Some(labels);
         }
         [rest @ .., datacenter] => (rest, datacenter),
         [] => return Some(labels),
     };
-    is(datacenter, own).then_some(rest)
+    is(datacenter, local).then_some(rest)
 }
 
 fn is(label: &str, word: &str) -> bool {
     label.eq_ignore_ascii_case(word)
 }
 
-/// Reads `_name` and `_tcp` or `_tag` (RFC 2782). Names with a part of that have no records, but there are names below them.
+/// Parses the RFC 2782 form: `_name`, followed by `_tcp` or `_tag`. A suffix of such a name is an
+/// empty non-terminal.
 fn underscored(name: &[&str], protocol: &str) -> DnsQuestion {
     let name = name.join(".");
     let Some(service) = name.strip_prefix('_') else { return DnsQuestion::Parent };
@@ -70,16 +74,19 @@ fn underscored(name: &[&str], protocol: &str) -> DnsQuestion {
     DnsQuestion::Service(vec![ServiceQuery { service: service.to_owned(), tag }])
 }
 
-/// Reads `name` or `tag.name`. The name of a service can contain dots, so the whole is tried first.
+/// Parses `name` or `tag.name`. A service name may contain dots, so the whole name is the first
+/// candidate.
 fn plain(names: &[&str]) -> DnsQuestion {
-    let whole = ServiceQuery { service: names.join("."), tag: None };
-    let tagged = names.split_first().filter(|(_, name)| !name.is_empty());
-    let tagged = tagged
-        .map(|(tag, name)| ServiceQuery { service: name.join("."), tag: Some((*tag).to_owned()) });
-    DnsQuestion::Service([whole].into_iter().chain(tagged).collect())
+    let mut candidates = vec![ServiceQuery { service: names.join("."), tag: None }];
+    if let Some((tag, name)) = names.split_first()
+        && !name.is_empty()
+    {
+        candidates.push(ServiceQuery { service: name.join("."), tag: Some((*tag).to_owned()) });
+    }
+    DnsQuestion::Service(candidates)
 }
 
-/// Returns the label that stands for an address.
+/// Encodes `address` as a label of hex digits.
 pub(super) fn hex_of(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => format!("{:08x}", address.to_bits()),
@@ -107,30 +114,32 @@ mod tests {
         )
     }
 
-    fn service(wanted: &[(&str, Option<&str>)]) -> DnsQuestion {
-        let one = |(service, tag): &(&str, Option<&str>)| ServiceQuery {
+    fn service(candidates: &[(&str, Option<&str>)]) -> DnsQuestion {
+        let to_query = |(service, tag): &(&str, Option<&str>)| ServiceQuery {
             service: (*service).to_owned(),
             tag: tag.map(str::to_owned),
         };
-        DnsQuestion::Service(wanted.iter().map(one).collect())
+        DnsQuestion::Service(candidates.iter().map(to_query).collect())
     }
 
     #[test]
-    fn a_service_is_found_by_each_name_that_consul_has_for_it() {
+    fn parses_every_form_of_consul_service_name() {
         let web = service(&[("web", None)]);
         for name in ["web.service", "web.SERVICE.dc1", "web.service.DC1.dc", "_web._tcp"] {
             assert_eq!(asked(name), web, "{name}");
         }
         assert_eq!(asked("_web._TCP.service.dc1"), web);
+
         assert_eq!(asked("_web._v2"), service(&[("web", Some("v2"))]));
         assert_eq!(asked("v2.web.service"), service(&[("v2.web", None), ("web", Some("v2"))]));
+
         let dotted = [("com.shop.Pay", None), ("shop.Pay", Some("com"))];
         assert_eq!(asked("com.shop.Pay.service"), service(&dotted));
         assert_eq!(asked("_com.shop.Pay._tcp"), service(&[("com.shop.Pay", None)]));
     }
 
     #[test]
-    fn an_address_survives_its_label() {
+    fn address_labels_round_trip() {
         for address in ["10.0.0.7", "::1", "2001:db8::a"] {
             let address: IpAddr = address.parse().unwrap();
             assert_eq!(
@@ -138,6 +147,7 @@ mod tests {
                 DnsQuestion::Address(address)
             );
         }
+
         for bad in ["0a00.addr", "+a000007.addr", "0a00000g.addr"] {
             assert_eq!(asked(bad), DnsQuestion::Nothing, "{bad}");
         }
@@ -158,8 +168,9 @@ mod tests {
         ] {
             assert_eq!(asked(parent), DnsQuestion::Parent, "{parent:?}");
         }
-        for none in ["web", "web.service.dc2", "web.query", "h1.node", "web.service.dc2.dc"] {
-            assert_eq!(asked(none), DnsQuestion::Nothing, "{none:?}");
+
+        for invalid in ["web", "web.service.dc2", "web.query", "h1.node", "web.service.dc2.dc"] {
+            assert_eq!(asked(invalid), DnsQuestion::Nothing, "{invalid:?}");
         }
     }
 }

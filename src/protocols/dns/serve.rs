@@ -1,4 +1,4 @@
-//! The sockets: one for UDP, and connections over TCP for answers that do not fit.
+//! The listeners: a UDP socket, and TCP connections for responses that do not fit in a datagram.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -26,10 +26,10 @@ use crate::panics::for_one_client;
 use crate::process::Holder;
 use crate::types::Zxid;
 
-/// Pause after a socket has failed, for example because no file descriptor is left.
+/// The delay after a socket error, for example when no file descriptors are left.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Answers queries on these sockets until `shutdown`. Returns when no connection is left.
+/// Serves DNS on `udp` and `tcp` until `shutdown` is cancelled, which also closes open connections.
 pub async fn serve(
     udp: UdpSocket,
     tcp: TcpListener,
@@ -52,6 +52,7 @@ async fn datagrams(server: &DnsServer, socket: UdpSocket) {
             return;
         }
     };
+
     let mut query = vec![0; usize::from(DNS_QUERY_BYTES_MAX)];
     loop {
         let (length, sender) = match socket.receive(&mut query).await {
@@ -62,9 +63,10 @@ async fn datagrams(server: &DnsServer, socket: UdpSocket) {
                 continue;
             }
         };
+
         let client = sender.address.ip();
-        if let Some(answer) = server.answer(&query[..length], client, Transport::Udp).await
-            && let Err(error) = socket.send(&answer, sender).await
+        if let Some(response) = server.answer(&query[..length], client, Transport::Udp).await
+            && let Err(error) = socket.send(&response, sender).await
         {
             tracing::debug!(%error, %client, "cannot send a DNS answer");
         }
@@ -76,50 +78,56 @@ async fn connections(server: &Arc<DnsServer>, listener: TcpListener, shutdown: &
     let mut acceptor = server.node.sessions().acceptor(listener);
     loop {
         let (stream, peer) = acceptor.next("DNS").await;
-        // A connection that is dropped is closed: the client asks another server.
-        let Some(place) = server.connections.take(ClientNetwork::of(peer.ip()), 1) else {
+
+        // Over the limit, drop the connection. The client will try another server.
+        let Some(permit) = server.connections.take(ClientNetwork::of(peer.ip()), 1) else {
             continue;
         };
         let Some((Holder::Client, descriptor)) = server.node.sessions().admit(peer.ip(), &stream)
         else {
             continue;
         };
+
         let (server, shutdown) = (server.clone(), shutdown.clone());
         connections.spawn(async move {
-            let served = shutdown.run_until_cancelled(connection(&server, stream, peer)).await;
-            if let Some(Err(error)) = served {
+            let result = shutdown.run_until_cancelled(connection(&server, stream, peer)).await;
+            if let Some(Err(error)) = result {
                 tracing::debug!(%error, %peer, "a DNS connection ended");
             }
-            drop((place, descriptor));
+            drop((permit, descriptor));
         });
     }
 }
 
-/// Answers the queries of one connection. Each message begins with its length (RFC 1035, 4.2.2).
+/// Serves queries on one TCP connection. Each message is prefixed with its length (RFC 1035,
+/// section 4.2.2).
 async fn connection(server: &DnsServer, mut stream: TcpStream, peer: SocketAddr) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let patience = Duration::from_millis(DNS_IDLE_MS_MAX);
+    let idle_timeout = Duration::from_millis(DNS_IDLE_MS_MAX);
+
     loop {
-        let receiving = async {
+        let read_query = async {
             let mut query = vec![0; usize::from(stream.read_u16().await?)];
             stream.read_exact(&mut query).await?;
             io::Result::Ok(query)
         };
-        let query = tokio::time::timeout(patience, receiving).await??;
-        let Some(answer) = server.answer(&query, peer.ip(), Transport::Tcp).await else {
+        let query = tokio::time::timeout(idle_timeout, read_query).await??;
+
+        let Some(response) = server.answer(&query, peer.ip(), Transport::Tcp).await else {
             return Ok(());
         };
-        let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
-        let message = [&length.to_be_bytes()[..], &answer].concat();
-        tokio::time::timeout(patience, stream.write_all(&message)).await??;
+        let length = u16::try_from(response.len()).map_err(io::Error::other)?;
+        let message = [&length.to_be_bytes()[..], &response].concat();
+        tokio::time::timeout(idle_timeout, stream.write_all(&message)).await??;
     }
 }
 
 impl DnsServer {
-    /// Returns the answer to a query. `None` if the client gets no answer, also after a panic.
+    /// Returns the encoded response to `query`, or `None` if none should be sent. A panic is
+    /// contained and also yields `None`.
     async fn answer(&self, query: &[u8], client: IpAddr, transport: Transport) -> Option<Vec<u8>> {
-        let answering = for_one_client(self.answer_checked(query, client, transport));
-        AssertUnwindSafe(answering).catch_unwind().await.ok().flatten()
+        let future = for_one_client(self.answer_checked(query, client, transport));
+        AssertUnwindSafe(future).catch_unwind().await.ok().flatten()
     }
 
     async fn answer_checked(
@@ -136,36 +144,33 @@ impl DnsServer {
         if !is_query(&request) {
             return None;
         }
-        let answer = match self.networks.iter().any(|network| network.contains(client)) {
-            false => {
-                self.report_refused(client);
-                refusal(&request, ResponseCode::Refused)
-            }
-            true => match self.node.read(Consistency::Stale, Zxid(0)).await {
-                Err(_) => {
-                    self.meters.failed.fetch_add(1, Relaxed);
-                    refusal(&request, ResponseCode::ServFail)
-                }
-                Ok(View { tree, .. }) => {
-                    // These hosts may read all services that the rules about subscribing allow for their addresses.
-                    let authority = [of_address(client), guest()];
-                    let wanted = self.zone.wanted(&request);
-                    let found = directory::find(&self.catalogue, &tree, &authority, wanted).await;
-                    self.zone.answer(&request, tree.zxid(), found)
-                }
-            },
+
+        let response = if !self.networks.iter().any(|network| network.contains(client)) {
+            self.report_refused(client);
+            refusal(&request, ResponseCode::Refused)
+        } else if let Ok(View { tree, .. }) = self.node.read(Consistency::Stale, Zxid(0)).await {
+            // The client may look up any service that the subscription rules allow for its address.
+            let authority = [of_address(client), guest()];
+            let candidates = self.zone.wanted(&request);
+            let lookup = directory::find(&self.catalogue, &tree, &authority, candidates).await;
+            self.zone.answer(&request, tree.zxid(), lookup)
+        } else {
+            self.meters.failed.fetch_add(1, Relaxed);
+            refusal(&request, ResponseCode::ServFail)
         };
-        let (bytes, is_truncated) = encode(&request, &answer, transport)?;
+
+        let (bytes, is_truncated) = encode(&request, &response, transport)?;
         self.meters.truncated.fetch_add(u64::from(is_truncated), Relaxed);
         Some(bytes)
     }
 
+    /// Counts a query from outside the allowed networks, and logs it at a limited rate.
     fn report_refused(&self, client: IpAddr) {
         self.meters.refused.fetch_add(1, Relaxed);
         if let Some(queries) = self.refused.note(self.node.now_micros() / 1_000) {
-            // For `roost doctor`.
-            let why = "it sends DNS queries, but its network is not in dns.networks";
-            self.node.access().refuse_login(&client.to_canonical().to_string(), why);
+            // Record the refusal for `roost doctor`.
+            let reason = "it sends DNS queries, but its network is not in dns.networks";
+            self.node.access().refuse_login(&client.to_canonical().to_string(), reason);
             tracing::warn!(
                 %client,
                 queries,

@@ -1,4 +1,4 @@
-//! Calls of clients: each method is served as gRPC, and as JSON on a path of its own.
+//! Method dispatch. Every method is served over gRPC, and as JSON on its gateway path.
 
 use std::any::TypeId;
 use std::convert::Infallible;
@@ -36,15 +36,16 @@ use crate::types::{self, AclId};
 /// The metadata with which a client requires a leader, in gRPC and in JSON requests.
 const REQUIRE_LEADER_HEADERS: [&str; 2] = ["hasleader", "grpc-metadata-hasleader"];
 
+/// The authenticated caller and the metadata of one call.
 pub(super) struct EtcdClient {
     pub(super) server: EtcdServer,
     pub(super) peer: Option<Peer>,
     pub(super) authority: Vec<AclId>,
     pub(super) credentials: Option<Credentials>,
-    /// Under which address it has found this node.
+    /// The address that the client used to reach this node.
     pub(super) host: Option<String>,
     pub(super) uses_tls: bool,
-    /// Whether it is the library for Go.
+    /// Whether the caller uses grpc-go, as the Go client does.
     pub(super) is_go: bool,
     /// Whether the call must fail on a node without a leader, as with Go's `WithRequireLeader`.
     requires_leader: bool,
@@ -56,58 +57,68 @@ pub(super) struct EtcdClient {
     _place: Permit,
 }
 
-/// Who may call a method.
+/// Whether a method requires authentication.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Open {
-    /// Who has logged in, where that is required.
+    /// Callers must authenticate if the cluster requires it.
     ToClients,
+
+    /// Anyone may call the method.
     ToAnyone,
 }
 
 impl EtcdClient {
-    /// Returns the client of a request. It does not borrow the request, whose body is not `Sync`.
+    /// Admits and authenticates the caller of `request`. The future does not borrow the request,
+    /// whose body is not `Sync`.
     fn new(
         server: EtcdServer,
         request: &Request,
-        open: Open,
+        policy: Open,
     ) -> impl Future<Output = Result<EtcdClient, Status>> + Send + use<> {
         let headers = request.headers();
         let peer: Option<Peer> = request.extensions().get().cloned();
         let presence = request.extensions().get::<Presence>().cloned().unwrap_or_default();
         let credentials = credentials(headers);
-        let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-        let host = request.uri().authority().map(|host| host.as_str()).or_else(|| text(HOST));
+
+        let header_str =
+            |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
+        let host = request.uri().authority().map(|host| host.as_str()).or_else(|| header_str(HOST));
         let host = host.map(str::to_owned);
         let uses_tls = request.uri().scheme() == Some(&Scheme::HTTPS);
-        let is_go = text(USER_AGENT).is_some_and(|agent| agent.starts_with("grpc-go/"));
+        let is_go = header_str(USER_AGENT).is_some_and(|agent| agent.starts_with("grpc-go/"));
         let requires_leader = REQUIRE_LEADER_HEADERS
             .iter()
             .any(|name| headers.get(*name).is_some_and(|value| value == "true"));
+
         async move {
             if requires_leader && server.0.node.cluster().is_isolated() {
                 return Err(Refusal::NoLeader.into());
             }
 
-            let predates_logins = !server.0.node.local().access().are_logins_required();
-            let place = server.0.calls.take(Peer::site_of(peer.as_ref()), 1);
-            let _place = place.ok_or(Refusal::NothingDone)?;
-            let authority = match open {
+            let predates_auth = !server.0.node.local().access().are_logins_required();
+            let permit = server.0.calls.take(Peer::site_of(peer.as_ref()), 1);
+            let _permit = permit.ok_or(Refusal::NothingDone)?;
+
+            let authority = match policy {
                 Open::ToClients => {
-                    let login = Caller::log_in(&server.0.node, peer.as_ref(), credentials.clone());
-                    let caller = login.await.map_err(|failed| match credentials {
-                        None if failed.is(types::Code::AuthFailed) => Refusal::UserEmpty.into(),
-                        _ => status(failed),
+                    let authenticate =
+                        Caller::log_in(&server.0.node, peer.as_ref(), credentials.clone());
+                    let caller = authenticate.await.map_err(|err| match credentials {
+                        None if err.is(types::Code::AuthFailed) => Refusal::UserEmpty.into(),
+                        _ => status(err),
                     });
                     caller?.authority
                 }
                 Open::ToAnyone => peer.iter().flat_map(Peer::identities).collect(),
             };
+
             let _token_use = match &credentials {
                 Some(Credentials::Token(token)) => {
                     server.0.tokens.record_use(&server.0.node, token)
                 }
                 _ => None,
             };
+
             Ok(EtcdClient {
                 _token_use,
                 presence,
@@ -119,8 +130,8 @@ impl EtcdClient {
                 uses_tls,
                 is_go,
                 requires_leader,
-                predates_logins,
-                _place,
+                predates_logins: predates_auth,
+                _place: _permit,
             })
         }
     }
@@ -143,7 +154,7 @@ impl EtcdClient {
     }
 }
 
-/// Returns the token of a client, as gRPC or as JSON has it.
+/// Reads the caller's token from the gRPC metadata or the gateway's headers.
 fn credentials(headers: &HeaderMap) -> Option<Credentials> {
     let names = ["token", "authorization", "grpc-metadata-token"];
     let token = names.into_iter().find_map(|name| headers.get(name))?.to_str().ok()?;
@@ -151,11 +162,12 @@ fn credentials(headers: &HeaderMap) -> Option<Credentials> {
     Some(Credentials::Token(token.to_owned()))
 }
 
-/// Encoded messages, as they come or go.
+/// A stream of encoded messages, in either direction.
 type Encoded = BoxStream<'static, Result<Bytes, Status>>;
-/// The requests of a client on a stream.
+/// The decoded requests of a streaming call.
 pub(super) type CallRequests<Q> = BoxStream<'static, Result<Q, Status>>;
 
+/// Decodes a request. An oversized transaction is rejected before it is decoded.
 fn decode<Q: EtcdMessage>(message: Bytes) -> Result<Q, Status> {
     if TypeId::of::<Q>() == TypeId::of::<TxnRequest>() && !size::is_small(&message) {
         return Err(Refusal::TooManyOps.into());
@@ -163,6 +175,7 @@ fn decode<Q: EtcdMessage>(message: Bytes) -> Result<Q, Status> {
     Q::decode(message).map_err(|err| Status::new(Code::InvalidArgument, err.to_string()))
 }
 
+/// Splits the body of a gRPC request into its messages.
 fn messages(request: Request) -> Encoded {
     let messages = stream::unfold(Messages::of(request), async |mut messages| {
         Some((messages.next().await.transpose()?, messages))
@@ -170,8 +183,8 @@ fn messages(request: Request) -> Encoded {
     messages.fuse().boxed()
 }
 
-/// Returns the JSON messages in the body of a request, encoded with these fields. There is at least
-/// one.
+/// Reads the JSON messages in a request body, and converts them to protobuf using the schema
+/// `fields`. Returns at least one message.
 async fn read_json(
     server: &EtcdServer,
     request: Request,
@@ -180,15 +193,16 @@ async fn read_json(
     let (parts, body) = request.into_parts();
     check_client(&parts).map_err(status)?;
     let request = Request::from_parts(parts, body);
-    let what = "the body of the request";
-    let body = read_body(request, &server.0.bodies, what, ETCD_BODY_BYTES_MAX).await;
+
+    let label = "the body of the request";
+    let body = read_body(request, &server.0.bodies, label, ETCD_BODY_BYTES_MAX).await;
     let messages = gateway::read(fields(), &body.map_err(status)?);
     let messages = messages.map_err(|reason| Status::new(Code::InvalidArgument, reason))?;
     Ok(messages.into_iter().map(Bytes::from).collect())
 }
 
-/// Returns the routes of a method, each with whether it takes JSON. Clients that were written for
-/// etcd 3.3 use the prefix `/v3beta`.
+/// Returns a method's paths, each with whether it uses JSON. Clients written for etcd 3.3 use the
+/// prefix `/v3beta`.
 fn routes(grpc: &str, json: &[&str]) -> Vec<(String, bool)> {
     let mut routes = vec![(grpc.to_owned(), false)];
     for path in json {
@@ -198,23 +212,24 @@ fn routes(grpc: &str, json: &[&str]) -> Vec<(String, bool)> {
     routes
 }
 
-/// An answer: its length, and what encodes it.
+/// A response's encoded length, and a closure that encodes it.
 type EncodedLater = (usize, Box<dyn FnOnce() -> Vec<u8> + Send>);
 type Answering = BoxFuture<'static, Result<EncodedLater, Status>>;
 
-/// Decodes a request, and carries it out.
+/// A type-erased handler that decodes a request and executes it.
 type UnaryCall = dyn Fn(EtcdClient, Bytes) -> Answering + Send + Sync;
 
+/// A builder for the router that serves all methods.
 pub(super) struct Methods {
     pub(super) server: EtcdServer,
     pub(super) router: Router,
 }
 
 impl Methods {
-    /// Adds a method with one answer to one request.
+    /// Adds a unary method at the gRPC path `grpc` and the gateway paths `json`.
     pub(super) fn unary<Q, A, F>(
         self,
-        open: Open,
+        policy: Open,
         grpc: &str,
         json: &[&str],
         method: fn(EtcdClient, Q) -> F,
@@ -226,32 +241,34 @@ impl Methods {
     {
         let call = move |client: EtcdClient, message: Bytes| -> Answering {
             Box::pin(async move {
-                let answer = method(client, decode(message)?).await?;
-                let (length, encode) = (answer.encoded_len(), move || answer.encode_to_vec());
+                let response = method(client, decode(message)?).await?;
+                let (length, encode) = (response.encoded_len(), move || response.encode_to_vec());
                 Ok::<EncodedLater, Status>((length, Box::new(encode)))
             })
         };
-        self.add_unary(open, grpc, json, [Q::fields, A::fields], Arc::new(call))
+        self.add_unary(policy, grpc, json, [Q::fields, A::fields], Arc::new(call))
     }
 
-    /// Adds such a method. Only `call` knows the types of its messages, so this is compiled once for all methods.
+    /// The non-generic part of `unary`. Only `call` knows the message types, so this is compiled
+    /// once for all methods.
     fn add_unary(
         mut self,
-        open: Open,
+        policy: Open,
         grpc: &str,
         json: &[&str],
-        [asked, answered]: [Fields; 2],
+        [request_fields, response_fields]: [Fields; 2],
         call: Arc<UnaryCall>,
     ) -> Methods {
         for (path, is_json) in routes(grpc, json) {
             let (server, call) = (self.server.clone(), call.clone());
-            let answer = async move |request: Request| {
+            let handler = async move |request: Request| {
                 let site = Peer::site_of(request.extensions().get());
-                let answering = async {
-                    let client = EtcdClient::new(server.clone(), &request, open).await?;
+                let execute = async {
+                    let client = EtcdClient::new(server.clone(), &request, policy).await?;
                     if is_json {
                         // Like etcd, ignore whatever follows the first message.
-                        let message = read_json(&server, request, asked).await?.swap_remove(0);
+                        let message =
+                            read_json(&server, request, request_fields).await?.swap_remove(0);
                         return call(client, message).await;
                     }
 
@@ -259,35 +276,37 @@ impl Methods {
                     let mut messages = Messages::of(request);
                     call(client, messages.only().await?).await
                 };
-                let answer = answering.await;
-                server.count(&answer);
-                let (length, encode) = match answer {
-                    Ok(answer) => answer,
+                let result = execute.await;
+                server.count(&result);
+                let (length, encode) = match result {
+                    Ok(deferred) => deferred,
                     Err(status) => return refused(status, is_json),
                 };
-                let encode = || match is_json {
-                    true => {
-                        let json = gateway::json(answered(), &encode());
+
+                let build = || {
+                    if is_json {
+                        let json = gateway::json(response_fields(), &encode());
                         json_response(StatusCode::OK, Body::from(json))
+                    } else {
+                        grpc::unary(Ok(Bytes::from(encode()).into()))
                     }
-                    false => grpc::unary(Ok(Bytes::from(encode()).into())),
                 };
-                // While a long answer is encoded, other tasks go on.
-                let answer = make_answer(&server.0.node, site, length, encode).await;
-                // The request may have written something, so clients must not repeat it as if nothing was done.
-                answer.unwrap_or_else(|_| refused(Status::no_room(), is_json))
+                // Encoding a large response must not block other tasks.
+                let response = make_answer(&server.0.node, site, length, build).await;
+                // The request may have written something, so the error must not invite a retry.
+                response.unwrap_or_else(|_| refused(Status::no_room(), is_json))
             };
-            self.router = self.router.route(&path, post(answer));
+            self.router = self.router.route(&path, post(handler));
         }
         self
     }
 
-    /// Adds a method that is a conversation.
+    /// Adds a bidirectional streaming method.
     pub(super) fn conversation<T: StreamingCall>(mut self, grpc: &str, json: &str) -> Methods {
         for (path, is_json) in routes(grpc, &[json]) {
             let server = self.server.clone();
-            let answer = async move |request: Request| {
-                let beginning = async {
+            let handler = async move |request: Request| {
+                let start = async {
                     let client = EtcdClient::new(server.clone(), &request, Open::ToClients).await?;
                     let requests = match is_json {
                         true => {
@@ -298,22 +317,24 @@ impl Methods {
                     };
                     Ok::<_, Status>(answers::<T>(client, requests))
                 };
-                match beginning.await {
-                    Ok(answers) if is_json => {
-                        let line = |answer| ready(line(answer, T::Answer::fields));
-                        json_response(StatusCode::OK, Body::from_stream(answers.filter_map(line)))
+
+                match start.await {
+                    Ok(responses) if is_json => {
+                        let to_line = |response| ready(line(response, T::Answer::fields));
+                        let lines = responses.filter_map(to_line);
+                        json_response(StatusCode::OK, Body::from_stream(lines))
                     }
-                    Ok(answers) => grpc::stream(answers),
+                    Ok(responses) => grpc::stream(responses),
                     Err(status) => refused(status, is_json),
                 }
             };
-            self.router = self.router.route(&path, post(answer));
+            self.router = self.router.route(&path, post(handler));
         }
         self
     }
 }
 
-/// Returns the answer to a call that has failed.
+/// Builds the gRPC or JSON response for a failed call.
 pub(super) fn refused(status: Status, is_json: bool) -> Response {
     match is_json {
         true => written(http_status(status.code), &failure(&status)),
@@ -321,58 +342,63 @@ pub(super) fn refused(status: Status, is_json: bool) -> Response {
     }
 }
 
-/// Returns an answer of a conversation as a line of JSON.
-fn line(answer: Result<Bytes, Status>, fields: Fields) -> Option<Result<String, Infallible>> {
-    match answer {
-        Ok(answer) => {
-            let answer = gateway::json(fields(), &answer);
-            Some(Ok(format!("{{\"result\":{answer}}}\n")))
+/// Formats an item of a response stream as a line of JSON. The final `Ok` status produces no line.
+fn line(response: Result<Bytes, Status>, fields: Fields) -> Option<Result<String, Infallible>> {
+    match response {
+        Ok(response) => {
+            let response = gateway::json(fields(), &response);
+            Some(Ok(format!("{{\"result\":{response}}}\n")))
         }
         Err(status) if status.code == Code::Ok => None,
         Err(status) => Some(Ok(format!("{}\n", json!({ "error": failure(&status) })))),
     }
 }
 
-/// A call on which the client sends requests and gets answers at any time.
+/// A bidirectional streaming call.
 pub(super) trait StreamingCall: Send + 'static {
     type Request: EtcdMessage;
     type Answer: EtcdMessage;
 
     fn new(client: EtcdClient, requests: CallRequests<Self::Request>) -> Self;
 
-    /// Returns the next answer. Error: how the call ends.
+    /// Returns the next response. An error is the status that closes the stream, and may be `Ok`.
     fn next(&mut self) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
 }
 
-/// Returns the answers of a conversation, which ends with this node's service or with the login of the client.
+/// Runs a streaming call and returns its encoded responses. The stream also closes when this node
+/// stops serving, or when the client's credentials become invalid.
 fn answers<T: StreamingCall>(client: EtcdClient, requests: Encoded) -> Encoded {
     let requests = requests.map(|request| decode(request?)).boxed();
     let login = Login::new(client.node(), &client.authority, client.credentials.as_ref());
-    let reading = client.node().access().note_stream(&client.authority);
+    let stream_guard = client.node().access().note_stream(&client.authority);
     let server = client.server.clone();
     let requires_leader = client.requires_leader;
-    let begun = Some(Box::new((T::new(client, requests), server, login, reading)));
-    let answers = stream::unfold(begun, move |going| async move {
-        let mut going = going?;
-        let (conversation, server, login, _) = &mut *going;
-        let answer = tokio::select! {
+
+    // The state becomes `None` after an error, which closes the stream.
+    let initial = Some(Box::new((T::new(client, requests), server, login, stream_guard)));
+    let responses = stream::unfold(initial, move |state| async move {
+        let mut state = state?;
+        let (call, server, login, _) = &mut *state;
+        let result = tokio::select! {
             biased;
             () = server.0.node.cluster().isolated(), if requires_leader => Err(Refusal::NoLeader.into()),
             () = http_server::ends(&server.0.node, &server.0.stop) => Err(Refusal::Stopped.into()),
-            answer = conversation.next() => answer,
+            result = call.next() => result,
         };
-        let answer = match login.has_ended(&server.0.node) {
-            // The client logs in again and continues. After `InvalidToken`, its watches would end for good.
-            true => Err(Refusal::Stopped.into()),
-            false => answer,
-        };
-        let goes_on = answer.is_ok();
-        let answer = answer.map(|answer| Bytes::from(answer.encode_to_vec()));
-        Some((answer, goes_on.then_some(going)))
+
+        // `Stopped` makes the client authenticate again and resume. `InvalidToken` would cancel its
+        // watches for good.
+        let result =
+            if login.has_ended(&server.0.node) { Err(Refusal::Stopped.into()) } else { result };
+
+        let is_open = result.is_ok();
+        let encoded = result.map(|response| Bytes::from(response.encode_to_vec()));
+        Some((encoded, is_open.then_some(state)))
     });
-    answers.boxed()
+    responses.boxed()
 }
 
+/// Renders an error as the gRPC gateway does.
 pub(super) fn failure(status: &Status) -> Value {
     json!({ "error": status.message, "code": status.code as u16, "message": status.message })
 }

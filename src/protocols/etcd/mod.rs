@@ -1,30 +1,34 @@
-//! etcd: programs keep their keys, leases and watches here without a change. docs/ETCD.md is the manual.
+//! The etcd v3 API: unmodified etcd clients can use keys, leases and watches. See `docs/ETCD.md`
+//! for the manual.
 //!
-//! Each key is a znode below `/etcd`, a revision is a zxid, and a lease is a session.
+//! Each key is a znode under `/etcd`, a revision is a zxid, and a lease is a session.
 //!
-//! | file | task |
+//! | file | purpose |
 //! |---|---|
-//! | `messages` | the messages of the protocol |
-//! | `gateway` | the same messages as JSON |
-//! | `error` | refusals, with the texts that clients compare |
-//! | `calls` | how a client calls a method, with gRPC or JSON |
-//! | `kv` `size` | keys: ranges, changes and transactions |
+//! | `messages` | protobuf messages |
+//! | `gateway` | their JSON encoding, as in etcd's gRPC gateway |
+//! | `error` | errors, with the exact messages that clients compare |
+//! | `calls` | method dispatch for gRPC and JSON |
+//! | `kv` `size` | the KV service: ranges, writes and transactions |
 //! | `conditional` | transactions whose comparisons select a branch without writes |
-//! | `lease` | leases |
-//! | `watch` `events` `catch_up` | watches |
-//! | `services` `service_watch` | the services of all protocols as keys |
-//! | `candidates` | locks and elections |
+//! | `lease` | the Lease service |
+//! | `watch` `events` `catch_up` | the Watch service |
+//! | `services` `service_watch` | the services of all protocols, exposed as keys |
+//! | `candidates` | the Lock and Election services |
 //! | `cluster` | members, status and maintenance |
 //! | `health` | health checks |
-//! | `login` `tokens` | authentication, and tokens that stay valid while they are used |
+//! | `login` `tokens` | authentication, and tokens that stay valid while they are in use |
 //! | `prefix` | prefixes without a trailing slash, for users who may read only one directory |
-//! | `interface` | the section of the configuration, and how `server` opens the interface |
+//! | `interface` | configuration section and startup |
 //!
 //! **Rules:**
 //!
-//! - Clients repeat a write by themselves only if the refusal says that nothing was done. So a write whose outcome is unknown has another text.
-//! - A watch survives only the code `Unavailable`. After any other one, a program in Go hears of no change any more.
-//! - Clients believe an empty answer. So a node without a state, or with one older than the client has seen, does not answer.
+//! - Clients retry a write automatically only if the error says that nothing was applied. A write
+//!   with an unknown outcome must therefore fail with a different message.
+//! - A watch survives only the status code `Unavailable`. After any other code, the Go client stops
+//!   delivering events for good.
+//! - Clients trust an empty response. A node therefore does not respond if it has no state, or an
+//!   older state than the client has seen.
 
 mod calls;
 mod candidates;
@@ -81,30 +85,34 @@ use watch::WatchStream;
 
 pub use interface::{ABOUT, Section};
 
-/// Clients refuse servers that are older than themselves by more than one minor version.
+/// The etcd version to report. Clients reject servers that are more than one minor version older
+/// than they are.
 const VERSION: &str = "3.6.0";
 
-/// The interface of one node. A clone is the same one.
+/// The etcd server of one node. Clones share the same state.
 #[derive(Clone)]
 pub struct EtcdServer(Arc<Inner>);
 
 struct Inner {
     node: Node,
-    /// The port of this interface.
+    /// The port that the etcd API listens on.
     port: u16,
     stop: CancellationToken,
     connections: FairLimit,
+
+    /// Limits the number of concurrent calls.
     calls: FairLimit,
-    /// Answered requests, and requests that have failed because of this node.
+    /// The number of requests served, and the number that failed with `Unavailable`.
     answered: [AtomicU64; 2],
-    /// The room that is left for requests with JSON, in bytes.
+    /// Limits the memory used by JSON request bodies, in bytes.
     bodies: FairLimit,
     services: Catalogue<ServiceKeys>,
     tokens: ActiveTokens,
 }
 
 impl EtcdServer {
-    /// Returns the interface of a node on this port. Its streams end when `stop` is cancelled.
+    /// Creates a server for `node` that listens on `port`. Its streams close when `stop` is
+    /// cancelled.
     pub fn new(node: Node, port: u16, stop: CancellationToken) -> EtcdServer {
         EtcdServer(Arc::new(Inner {
             services: Catalogue::new(node.clone()),
@@ -119,7 +127,7 @@ impl EtcdServer {
         }))
     }
 
-    /// Returns its metrics.
+    /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
         let [requests, failed] = &self.0.answered;
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
@@ -132,16 +140,17 @@ impl EtcdServer {
         ]
     }
 
-    /// Counts the answer to a request.
-    fn count<T>(&self, answer: &Result<T, Status>) {
+    /// Updates the request counters with the result of a call.
+    fn count<T>(&self, result: &Result<T, Status>) {
         let [requests, failed] = &self.0.answered;
         requests.fetch_add(1, Ordering::Relaxed);
-        if answer.as_ref().is_err_and(|status| status.code == Code::Unavailable) {
+        if result.as_ref().is_err_and(|status| status.code == Code::Unavailable) {
             failed.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Returns the head of an answer that has everything up to this zxid. No client gets a zero.
+    /// Builds the header of a response that reflects all changes up to `zxid`. No field is ever
+    /// zero.
     fn header(&self, zxid: Zxid) -> Option<ResponseHeader> {
         let node = &self.0.node;
         Some(ResponseHeader {
@@ -153,26 +162,28 @@ impl EtcdServer {
     }
 }
 
-/// Returns the revision that a zxid is for clients.
+/// Converts a zxid to an etcd revision.
 fn revision(zxid: Zxid) -> i64 {
     i64::try_from(zxid.0).unwrap_or(i64::MAX)
 }
 
-/// Serves etcd's clients on this socket until the interface's `stop`. Returns when all connections are closed. Error: the address of the socket
-/// cannot be read.
+/// Serves etcd clients on `listener` until the server's `stop` token is cancelled. Returns once all
+/// connections are closed.
+///
+/// Fails if the listener's local address cannot be read.
 pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
-    let why = "this port requires TLS: use https://";
+    let tls_required = "this port requires TLS: use https://";
     let served = Served {
         name: ABOUT.title,
         router: router(&server),
-        without_tls: Some(
-            Router::new()
-                .fallback(async move || grpc::unary(Err(Status::new(Code::Unavailable, why)))),
-        ),
+        without_tls: Some(Router::new().fallback(async move || {
+            grpc::unary(Err(Status::new(Code::Unavailable, tls_required)))
+        })),
         connections: server.0.connections.clone(),
         http2: Some(Http2 { requests_max: ETCD_CALLS_PER_CONNECTION_MAX, is_in_handshake: true }),
         refuse: http_server::refused,
     };
+
     let (node, stop) = (server.0.node.clone(), server.0.stop.clone());
     tokio::select! {
         biased;
@@ -186,11 +197,16 @@ fn router(server: &EtcdServer) -> Router {
         || written(StatusCode::OK, &json!({ "etcdserver": VERSION, "etcdcluster": VERSION }));
     let router =
         Router::new().route("/version", get(async move || version())).fallback(cluster::unknown);
-    let methods = Methods { server: server.clone(), router };
-    let methods = [kv::add, lease::add, candidates::add, cluster::add, health::add, login::add]
-        .into_iter()
-        .fold(methods, |methods, add: fn(Methods) -> Methods| add(methods));
+
+    let mut methods = Methods { server: server.clone(), router };
+    methods = kv::add(methods);
+    methods = lease::add(methods);
+    methods = candidates::add(methods);
+    methods = cluster::add(methods);
+    methods = health::add(methods);
+    methods = login::add(methods);
     let methods = methods.conversation::<WatchStream>("/etcdserverpb.Watch/Watch", "/v3/watch");
-    // Without a state, axum would put the service of a method together again for each request.
+
+    // Unless a state is set, axum rebuilds a method's service for every request.
     methods.router.with_state(())
 }
