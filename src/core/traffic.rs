@@ -1,6 +1,9 @@
-//! The notes by which operators and the registry control traffic to instances: znodes below `/roost/`, so they are replicated.
+//! System records that control traffic to instances, such as blocks, drains and the effects of
+//! overrides.
 //!
-//! The tree calls these functions while it applies transactions. So they are pure, and use no floating-point numbers.
+//! The records are znodes under `/roost/`, so they are replicated. The tree calls the functions in
+//! this module while it applies transactions, so they must be pure and must not use floating-point
+//! numbers.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +16,16 @@ pub use crate::policy::pointer_to;
 use crate::registry::Finding;
 use crate::types::{PathError, SessionId, ZnodePath, Zxid, escaped, is_below_keys};
 
-/// Defines how notes become the data of their znodes, and the reverse.
+/// Implements JSON encoding and decoding for each of the given record types.
 macro_rules! notes {
     ($($note:ty),+) => {
         $(impl $note {
-            /// Parses the data of a note; `None` if they are invalid.
+            /// Decodes a record from the data of its znode. Returns `None` if the data is invalid.
             pub fn read(data: &[u8]) -> Option<$note> {
                 serde_json::from_slice(data).ok()
             }
 
-            /// Returns the data of the note.
+            /// Encodes the record as the data of its znode.
             pub fn to_data(&self) -> Vec<u8> {
                 serde_json::to_vec(self).expect("JSON, texts and numbers always encode")
             }
@@ -32,32 +35,38 @@ macro_rules! notes {
 
 notes!(Drain, Effect, Finding, IncidentNote, LastBackup, Loss, Remark, Suspect);
 
-/// Returns whether a znode is a note that the registry makes by itself: after the loss of a rack, there are thousands.
+/// Returns whether `path` belongs to a record that the registry creates automatically. Losing a
+/// rack can produce thousands of them.
 pub fn is_note(path: &str) -> bool {
     [EFFECTS, INCIDENTS, LOSSES, SUSPECTS].iter().any(|folder| path.starts_with(folder))
 }
 
-/// The parent of all tombstones.
+/// The parent znode of all tombstones.
 pub const TOMBSTONES: &str = "/roost/tombstones";
 
-/// Prevents registrations while its znode exists. The name of the znode has all that is checked, so the tree finds it without parsing data.
+/// Blocks registrations for as long as its znode exists.
+///
+/// All matching criteria are encoded in the name of the znode, so the tree can look up a tombstone
+/// without parsing any data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tombstone {
     /// Blocks the znode at this path.
     Path(ZnodePath),
-    /// Blocks registrations for an address, and by clients at this address.
+    /// Blocks registrations of an address, and registrations made by clients connecting from that
+    /// address.
     Address {
-        /// The address, in its normal form.
+        /// The address in canonical form.
         host: String,
-        /// If set, only registrations for this port are blocked, whatever address their client has.
+        /// If set, only registrations of this port are blocked, regardless of the client's own
+        /// address.
         port: Option<u16>,
-        /// The pattern of the blocked paths.
+        /// The paths to which the block applies.
         scope: Pattern,
     },
 }
 
 impl Tombstone {
-    /// Returns the path of its znode. Error: it would be too long.
+    /// Returns the path of the tombstone's znode. Fails if the path would be too long.
     pub fn path(&self) -> Result<ZnodePath, PathError> {
         let path = match self {
             Tombstone::Path(path) => {
@@ -72,7 +81,8 @@ impl Tombstone {
     }
 }
 
-/// Returns the common prefix of the paths of all tombstones for an address. The rest is the scope.
+/// Returns the path prefix shared by all tombstones for an address. The encoded scope follows the
+/// prefix.
 pub fn address_prefix(host: &str, port: Option<u16>) -> String {
     let host = escaped(host);
     match port {
@@ -81,12 +91,14 @@ pub fn address_prefix(host: &str, port: Option<u16>) -> String {
     }
 }
 
-/// Parses the scope of a tombstone for an address, which follows the prefix; `None` if it is invalid.
+/// Parses the scope of an address tombstone from `rest`, the part of its path after the prefix.
+/// Returns `None` if the scope is invalid.
 pub fn scope_of(rest: &str) -> Option<Pattern> {
     Pattern::parse(&percent_decode_str(rest).decode_utf8().ok()?).ok()
 }
 
-/// Returns the paths that the tombstone at a path blocks, according to its name; `None` if it is no tombstone.
+/// Returns the pattern that the tombstone at `path` blocks, as encoded in its name. Returns `None`
+/// if `path` is not a tombstone.
 pub fn tombstone_scope(path: &str) -> Option<Pattern> {
     let name = path.strip_prefix(TOMBSTONES)?.strip_prefix('/')?;
     let scope =
@@ -94,27 +106,31 @@ pub fn tombstone_scope(path: &str) -> Option<Pattern> {
     scope_of(scope?)
 }
 
-/// The parent of the notes about drains, each named after the path of a registration. A note is a TTL znode: when it ends, the
-/// registration is removed.
+/// The parent znode of drain records, each named after the path of a registration.
+///
+/// A drain record is a TTL znode. When it expires, the registration is removed.
 pub const DRAINS: &str = "/roost/drains";
 
-/// An instance is leaving. While the note exists, it is shown as draining, without weight.
+/// Marks an instance as shutting down. While the record exists, the instance is listed as draining
+/// and has no weight.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
-    /// The zxid at which its registration was created.
+    /// The zxid at which the drained registration was created.
     pub czxid: u64,
-    /// The session that owns the registration; empty if it has none, or if version 0.1 wrote the note. If the session registers
-    /// the same Dubbo provider under another URL, the drain continues.
+    /// The session that owns the registration. Empty if there is none, or if version 0.1 wrote the
+    /// record. The drain carries over if this session registers the same Dubbo provider under
+    /// another URL.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub session: String,
-    /// Who started the drain, for people.
+    /// Who started the drain. For display only.
     pub set_by: String,
-    /// Why, for people.
+    /// Why the drain was started. For display only.
     pub reason: String,
-    /// When the registration is removed, ms since 1970, for people. The note's TTL decides.
+    /// When the registration will be removed, in ms since the Unix epoch. For display only: the
+    /// record's TTL determines the actual deadline.
     pub expires_at_ms: u64,
-    /// Whether the deadline has passed and the registration was removed. The note then stays for
-    /// clients that register again as soon as they notice the removal.
+    /// Whether the deadline has passed and the registration has been removed. The record is then
+    /// kept to catch clients that re-register as soon as they notice the removal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_overdue: bool,
 }
@@ -123,8 +139,8 @@ impl Drain {
     /// Returns whether the drain applies to the znode at `path`, which was created at `czxid` and
     /// belongs to `owner`.
     ///
-    /// A drain belongs to one registration. A restarted instance has another session or lease, so it
-    /// is not affected, although an etcd put keeps the znode of its predecessor.
+    /// A drain targets a single registration. A restarted instance has a different session or
+    /// lease, so it is not affected, even though an etcd put reuses its predecessor's znode.
     pub fn applies_to(&self, path: &ZnodePath, czxid: Zxid, owner: Option<SessionId>) -> bool {
         let is_same_znode = czxid.0 == self.czxid;
         let is_key = is_below_keys(path.as_str());
@@ -135,129 +151,143 @@ impl Drain {
         }
     }
 
-    /// Returns the name of the drain among overrides. No policy can have such a name.
+    /// Returns the name under which the drain appears among overrides. It cannot collide with a
+    /// policy name.
     pub fn name(&self) -> String {
         format!("drain/{}", self.czxid)
     }
 
-    /// Returns the path of the note about the registration at this path. Error: it would be too long.
+    /// Returns the path of the drain record for the registration at `target`. Fails if the path
+    /// would be too long.
     pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(&format!("{DRAINS}/{}", escaped(target.as_str())))
     }
 
-    /// Returns the path of the registration to which a note belongs; `None` if the znode is no note.
-    pub fn target_of(note: &ZnodePath) -> Option<ZnodePath> {
-        let name = note.as_str().strip_prefix(DRAINS)?.strip_prefix('/')?;
+    /// Returns the path of the registration that the drain at `record` targets, or `None` if
+    /// `record` is not a drain record.
+    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
+        let name = record.as_str().strip_prefix(DRAINS)?.strip_prefix('/')?;
         ZnodePath::parse(&percent_decode_str(name).decode_utf8().ok()?).ok()
     }
 }
 
-/// The parent of the notes about effects of overrides, each named after the path of the changed znode.
+/// The parent znode of the records that track the effects of overrides, each named after the path
+/// of the affected znode.
 pub const EFFECTS: &str = "/roost/effects";
 
-/// What overrides have changed in a znode.
+/// The effect that overrides have had on a znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum Effect {
-    /// An override has created it.
+    /// An override created the znode.
     Made {
-        /// The override.
+        /// The name of the override.
         policy: String,
-        /// The zxid at which it was last set. An override that is set again counts as another one.
+        /// The zxid at which the override was last set. Setting it again counts as a new override.
         set_at: u64,
     },
-    /// Overrides have changed values in its data.
+    /// Overrides changed values in the znode's data.
     Patched(Patched),
 }
 
-/// The values that overrides have changed in the data of an instance. The keys are JSON pointers (RFC 6901).
+/// The values that overrides have changed in an instance's data, keyed by JSON pointer (RFC 6901).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patched {
-    /// The present values.
+    /// The overridden values, as consumers currently see them.
     pub shown: BTreeMap<String, Value>,
-    /// The values of the instance itself; null if it has none.
+    /// The values that the instance registered, or null where it had none.
     pub before: BTreeMap<String, Value>,
-    /// The override that determines each value.
+    /// The name of the override that determines each value.
     #[serde(default)]
     pub by: BTreeMap<String, String>,
 }
 
 impl Patched {
-    /// Puts the instance's own values back into its JSON.
+    /// Restores the instance's original values in `json`.
     ///
-    /// A value that differs from the operator's has been written since, and is left as it is.
+    /// A value that differs from the overridden one has been written in the meantime and is left
+    /// unchanged.
     pub fn restore(&self, json: &mut Value) {
-        for (pointer, own) in &self.before {
+        for (pointer, original) in &self.before {
             if json.pointer(pointer) == self.shown.get(pointer) {
-                put_at(json, pointer, own.clone());
+                put_at(json, pointer, original.clone());
             }
         }
     }
 }
 
-/// Sets the value at a JSON pointer, and creates missing objects on the way. Null removes it.
+/// Sets the value at a JSON pointer, creating missing parent objects. A null `value` removes the
+/// field.
 pub fn put_at(json: &mut Value, pointer: &str, value: Value) {
     let Some((parent, key)) = pointer.rsplit_once('/') else { return };
-    let mut at = json;
+
+    let mut current = json;
     for element in parent.split('/').skip(1) {
-        let Value::Object(fields) = at else { return };
-        at = fields.entry(element).or_insert_with(|| Value::Object(Map::new()));
+        let Value::Object(fields) = current else { return };
+        current = fields.entry(element).or_insert_with(|| Value::Object(Map::new()));
     }
-    let Value::Object(fields) = at else { return };
+    let Value::Object(fields) = current else { return };
+
     let key = key.replace("~1", "/").replace("~0", "~");
-    match value {
-        Value::Null => drop(fields.remove(&key)),
-        value => drop(fields.insert(key, value)),
+    if value.is_null() {
+        fields.remove(&key);
+    } else {
+        fields.insert(key, value);
     }
 }
 
 impl Effect {
-    /// Returns the path of the note about this znode. Error: it would be too long.
+    /// Returns the path of the effect record for the znode at `target`. Fails if the path would be
+    /// too long.
     pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(&format!("{EFFECTS}/{}", escaped(target.as_str())))
     }
 
-    /// Returns the path of the znode to which a note belongs.
-    pub fn target_of(note: &ZnodePath) -> Option<ZnodePath> {
-        ZnodePath::parse(&percent_decode_str(note.name()).decode_utf8().ok()?).ok()
+    /// Returns the path of the znode that the effect at `record` describes.
+    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
+        ZnodePath::parse(&percent_decode_str(record.name()).decode_utf8().ok()?).ok()
     }
 }
 
-/// The parent of the notes about silent sessions that are kept, each named after the session.
+/// The parent znode of the records for held sessions, each named after its session.
 pub const SUSPECTS: &str = "/roost/suspects";
-/// The parent of the notes about expired providers, by the path of the list of the service.
+/// The parent znode of the records that count expired providers, grouped by the path of each
+/// service's provider list.
 pub const LOSSES: &str = "/roost/losses";
 
-/// A silent session that is kept, because a service would lose too many providers at once. Times are in ms of the cluster clock.
+/// An unresponsive session that is being held because a service would otherwise lose too many
+/// providers simultaneously. Times are in ms on the cluster clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Suspect {
-    /// When it was first kept.
+    /// When the hold started.
     pub since_cluster_ms: u64,
-    /// When it expires at the latest.
+    /// The latest time at which the session expires.
     pub hold_until_cluster_ms: u64,
-    /// The services that would lose too many providers: the paths of their lists.
+    /// The provider list paths of the services that would lose too many providers.
     pub services: Vec<String>,
-    /// The removal policy of the first of them.
+    /// The removal policy of the first service in `services`.
     pub policy: String,
-    /// Whether the session is kept because its address answers a probe.
+    /// Whether the session is held because its address responds to probes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answers: bool,
 }
 
 impl Suspect {
-    /// Returns the path of the note about a session.
+    /// Returns the path of the record for `session`.
     pub fn note_of(session: SessionId) -> ZnodePath {
         ZnodePath::parse(&format!("{SUSPECTS}/{session}")).expect("hex digits are a name")
     }
 
-    /// Returns the session to which a note belongs.
-    pub fn session_of(note: &ZnodePath) -> Option<SessionId> {
-        let session = note.name().parse().ok()?;
-        // A session has one note, whose name is the usual form of its id.
-        (Suspect::note_of(session) == *note).then_some(session)
+    /// Returns the session that the suspect at `record` describes, or `None` if `record` is not a
+    /// suspect record.
+    pub fn session_of(record: &ZnodePath) -> Option<SessionId> {
+        let session = record.name().parse().ok()?;
+        // Each session has exactly one record, named after the canonical form of its ID.
+        (Suspect::note_of(session) == *record).then_some(session)
     }
 
-    /// Returns in words why a session is kept, if its address answers, or if it does not.
+    /// Returns a human-readable reason for holding a session. `answers` is whether its address
+    /// responds to probes.
     pub fn reason(answers: bool) -> &'static str {
         match answers {
             true => "it is silent, but its port answers",
@@ -266,85 +296,93 @@ impl Suspect {
     }
 }
 
-/// The providers of a service that have expired within one second of the cluster clock. The note is deleted after the window.
+/// Counts the providers of a service that expired within one second of the cluster clock. The
+/// record is deleted once it falls out of the removal policy's window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Loss {
-    /// The number of providers.
+    /// The number of expired providers.
     pub lost: u64,
 }
 
 impl Loss {
-    /// Returns the parent of the notes about a service. Error: its path would be too long.
+    /// Returns the parent znode of the loss records for `service`. Fails if the path would be too
+    /// long.
     pub fn notes_of(service: &str) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(&format!("{LOSSES}/{}", escaped(service)))
     }
 
-    /// Returns the note about the losses of a service at this time, ms.
+    /// Returns the path of the record that counts the losses of `service` during the second that
+    /// contains `at_ms`.
     pub fn note_of(service: &str, at_ms: u64) -> Result<ZnodePath, PathError> {
         Loss::notes_of(service)?.child(&(at_ms / 1000).to_string())
     }
 
-    /// Returns the path of the list to which the notes below a znode belong.
-    pub fn service_of(notes: &ZnodePath) -> Option<ZnodePath> {
-        ZnodePath::parse(&percent_decode_str(notes.name()).decode_utf8().ok()?).ok()
+    /// Returns the path of the provider list whose loss records are stored under `parent`.
+    pub fn service_of(parent: &ZnodePath) -> Option<ZnodePath> {
+        ZnodePath::parse(&percent_decode_str(parent.name()).decode_utf8().ok()?).ok()
     }
 }
 
-/// The parent of the notes about incidents that somebody takes care of, each named after its id.
+/// The parent znode of incident acknowledgements, each named after the incident's ID.
 const ACKNOWLEDGED: &str = "/roost/acknowledged";
-/// The parent of the notes about incidents, each named after its id.
+/// The parent znode of incident records, each named after the incident's ID.
 pub const INCIDENTS: &str = "/roost/incidents";
-/// The parent of the notes about services that were given up.
+/// The parent znode of the records that mark services as retired.
 pub const RETIRED: &str = "/roost/retired";
 
-/// What a person says about an incident or a service. Only the registry writes such notes, for people who may steer the service.
+/// An operator's comment on an incident or a service. Only the registry writes these records, on
+/// behalf of users with the `steer` permission for the service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Remark {
-    /// The path of an instance that it concerns.
+    /// The path of one of the affected instances.
     pub at: String,
-    /// Who.
+    /// Who made the remark.
     pub set_by: String,
-    /// What others have to know.
+    /// The message for other operators.
     pub reason: String,
 }
 
 impl Remark {
-    /// Returns the path of the note about an incident. Error: it is no id.
+    /// Returns the path of the acknowledgement for incident `id`. Fails if `id` is not a valid
+    /// znode name.
     pub fn on_incident(id: &str) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(ACKNOWLEDGED)?.child(id)
     }
 
-    /// Returns the path of the note about a service. Error: it would be too long.
+    /// Returns the path of the record that retires a service. Fails if the path would be too long.
     pub fn on_service(namespace: &str, name: &str) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(&format!("{RETIRED}/{}", escaped(&format!("{namespace}/{name}"))))
     }
 }
 
-/// What the leader remembers of an incident. Its id is the time of its first problem, ms since 1970, and its kind, which stands for its cause:
-/// `1766500000000-5f1c2a3b`.
+/// The state that the leader persists for an incident.
+///
+/// An incident ID, such as `1766500000000-5f1c2a3b`, consists of the time of the first problem (in
+/// ms since the Unix epoch) and the incident's kind, which identifies its cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IncidentNote {
-    /// When the last problem began, ms since 1970.
+    /// When the most recent problem started, in ms since the Unix epoch.
     pub to_ms: u64,
-    /// What people were told when it began.
+    /// The notification that was sent when the incident started.
     pub told: Option<String>,
-    /// Whether they were told that services are down.
+    /// Whether a notification has reported that services are down.
     #[serde(default)]
     pub is_critical: bool,
 }
 
 impl IncidentNote {
-    /// Returns the path of the note. Error: it is no id.
+    /// Returns the path of the record for incident `id`. Fails if `id` is not a valid znode name.
     pub fn path(id: &str) -> Result<ZnodePath, PathError> {
         ZnodePath::parse(INCIDENTS)?.child(id)
     }
 
-    /// Returns when the incident with this id began, ms since 1970.
+    /// Returns the start time of incident `id`, in ms since the Unix epoch.
     pub fn from_ms(id: &str) -> u64 {
         id.split('-').next().and_then(|ms| ms.parse().ok()).unwrap_or(0)
     }
 
-    /// Returns whether problems of this kind that began at these times belong to the incident with this id.
+    /// Returns whether problems of `kind` that started between `from_ms` and `to_ms` belong to
+    /// incident `id`. A gap longer than `pause_ms` starts a new incident.
     pub fn has(&self, id: &str, kind: &str, (from_ms, to_ms): (u64, u64), pause_ms: u64) -> bool {
         id.ends_with(kind)
             && IncidentNote::from_ms(id) <= to_ms
@@ -358,11 +396,13 @@ pub const BACKUP: &str = "/roost/backup";
 /// The last complete backup of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastBackup {
-    /// When it was recorded, ms since 1970 by the clock of the node that recorded it.
+    /// When the backup was recorded, in ms since the Unix epoch, according to the node that
+    /// recorded it.
     pub at_ms: u64,
-    /// The last transaction that it contains.
+    /// The last transaction in the backup.
     pub zxid: u64,
-    /// Whether secrets were left out, so that users and sessions cannot be restored from it.
+    /// Whether secrets were omitted, in which case users and sessions cannot be restored from the
+    /// backup.
     #[serde(default)]
     pub plain: bool,
 }
@@ -372,16 +412,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_tombstone_says_all_that_decides() {
-        let of_path = Tombstone::Path(ZnodePath::parse("/dubbo/a/providers/x%3A").unwrap());
-        let path = of_path.path().unwrap();
+    fn tombstone_name_encodes_all_matching_criteria() {
+        let by_path = Tombstone::Path(ZnodePath::parse("/dubbo/a/providers/x%3A").unwrap());
+        let path = by_path.path().unwrap();
         assert_eq!(path.as_str(), "/roost/tombstones/path=%2Fdubbo%2Fa%2Fproviders%2Fx%253A");
         let blocked = tombstone_scope(path.as_str()).unwrap();
         assert_eq!(blocked.as_str(), "/dubbo/a/providers/x%3A");
+
         let scope = Pattern::parse("/dubbo/**").unwrap();
-        let of_ip =
+        let by_address =
             Tombstone::Address { host: "::1".to_owned(), port: Some(80), scope: scope.clone() };
-        let path = of_ip.path().unwrap();
+        let path = by_address.path().unwrap();
         let rest = path.as_str().strip_prefix(&address_prefix("::1", Some(80))).unwrap();
         assert_eq!(scope_of(rest), Some(scope.clone()));
         assert_eq!(tombstone_scope(path.as_str()), Some(scope));
@@ -389,16 +430,18 @@ mod tests {
     }
 
     #[test]
-    fn only_the_path_of_a_note_names_its_session() {
+    fn record_paths_and_data_round_trip() {
         let session = SessionId(0x0100_0000_0000_0007);
-        let note = Suspect::note_of(session);
-        assert_eq!(note.as_str(), "/roost/suspects/0x0100000000000007");
-        assert_eq!(Suspect::session_of(&note), Some(session));
+        let record = Suspect::note_of(session);
+        assert_eq!(record.as_str(), "/roost/suspects/0x0100000000000007");
+        assert_eq!(Suspect::session_of(&record), Some(session));
         for other in ["/roost/suspects/0x7", "/roost/suspects/x", "/a/0x0100000000000007"] {
             assert_eq!(Suspect::session_of(&ZnodePath::parse(other).unwrap()), None, "{other}");
         }
-        let notes = Loss::notes_of("/services/a%2f/providers").unwrap();
-        assert_eq!(Loss::service_of(&notes).unwrap().as_str(), "/services/a%2f/providers");
+
+        let parent = Loss::notes_of("/services/a%2f/providers").unwrap();
+        assert_eq!(Loss::service_of(&parent).unwrap().as_str(), "/services/a%2f/providers");
+
         assert_eq!(Loss::read(&Loss { lost: 3 }.to_data()), Some(Loss { lost: 3 }));
         assert!(Loss::read(b"3").is_none() && Suspect::read(b"{}").is_none());
     }

@@ -1,4 +1,5 @@
-//! Reads values of the configuration as people write them. An error says what to write instead.
+//! Deserializers for human-friendly configuration values. Each error message explains what to write
+//! instead.
 
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
@@ -23,20 +24,20 @@ const PRIVATE_NETWORKS: [&str; 9] = [
     "fe80::/10",
 ];
 
-/// Returns the networks whose addresses nobody can use on the internet.
+/// Returns the networks that are not routable on the internet.
 pub fn private_networks() -> Vec<Network> {
     PRIVATE_NETWORKS.iter().filter_map(|text| Network::parse(text)).collect()
 }
 
-/// Reads a value from a text.
+/// Deserializes a string and converts it with `parse`.
 pub fn one<'de, D: Deserializer<'de>, T, E: Display>(
-    text: D,
+    deserializer: D,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<T, D::Error> {
-    parse(&String::deserialize(text)?).map_err(D::Error::custom)
+    parse(&String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
-/// Reads a value from a text that can be empty.
+/// Deserializes a string and converts it with `parse`. An empty string yields `None`.
 pub fn optional<'de, D: Deserializer<'de>, T, E: Display>(
     text: D,
     parse: impl FnOnce(&str) -> Result<T, E>,
@@ -44,7 +45,7 @@ pub fn optional<'de, D: Deserializer<'de>, T, E: Display>(
     one(text, |text| if text.is_empty() { Ok(None) } else { parse(text).map(Some) })
 }
 
-/// Reads a list of values from texts.
+/// Deserializes a list of strings and converts each with `parse`.
 pub fn all<'de, D: Deserializer<'de>, T, E: Display>(
     texts: D,
     parse: impl Fn(&str) -> Result<T, E>,
@@ -53,23 +54,26 @@ pub fn all<'de, D: Deserializer<'de>, T, E: Display>(
     texts.iter().map(|text| parse(text).map_err(D::Error::custom)).collect()
 }
 
-/// Reads an address to listen on.
-pub fn address<'de, D: Deserializer<'de>>(text: D) -> Result<SocketAddr, D::Error> {
-    one(text, parse_address)
+/// Deserializes a listen address.
+pub fn address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketAddr, D::Error> {
+    one(deserializer, parse_address)
 }
 
-/// Reads an address that can be empty.
+/// Deserializes a listen address. An empty string yields `None`.
 pub fn optional_address<'de, D: Deserializer<'de>>(
-    text: D,
+    deserializer: D,
 ) -> Result<Option<SocketAddr>, D::Error> {
-    optional(text, parse_address)
+    optional(deserializer, parse_address)
 }
 
+/// Parses `IP:PORT` or `localhost:PORT`. Other host names are rejected, with a suggestion that
+/// reuses the given port.
 fn parse_address(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     if let Ok(address) = text.parse() {
         return Ok(address);
     }
+
     let port = text.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
     match port {
         Some(("localhost", port)) => Ok((Ipv4Addr::LOCALHOST, port).into()),
@@ -83,28 +87,31 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
     }
 }
 
-/// Reads a list of networks.
-pub fn networks<'de, D: Deserializer<'de>>(texts: D) -> Result<Vec<Network>, D::Error> {
-    all(texts, |text| {
+/// Deserializes a list of networks in CIDR notation.
+pub fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Network>, D::Error> {
+    all(deserializer, |text| {
         Network::parse(text).ok_or_else(|| {
             format!("{text:?} is not a network: write it as ADDRESS/BITS, e.g. 10.0.0.0/8")
         })
     })
 }
 
-/// Writes a list of networks so that the same ones give the same text.
+/// Formats `networks` in sorted order, so that the same set always produces the same string.
 pub fn listed(networks: &[Network]) -> String {
     let mut texts: Vec<String> = networks.iter().map(Network::to_string).collect();
     texts.sort();
     if texts.is_empty() { "none".to_owned() } else { texts.join(" ") }
 }
 
-/// Reads a path.
+/// Deserializes a file system path.
 pub fn path<'de, D: Deserializer<'de>>(text: D) -> Result<PathBuf, D::Error> {
     one(text, |text| parse_path(text, Path::exists))
 }
 
-/// No shell replaces a `~` in the configuration. Earlier versions took it for the name of a directory, which may have data.
+/// Parses a path, rejecting a leading `~` because no shell expands it in the configuration.
+///
+/// Earlier versions treated `~` as a literal directory name. Such a directory may contain data, so
+/// the path is accepted if it already exists.
 fn parse_path(text: &str, exists: impl Fn(&Path) -> bool) -> Result<PathBuf, String> {
     let path = Path::new(text);
     match text.strip_prefix('~') {
@@ -118,13 +125,13 @@ fn parse_path(text: &str, exists: impl Fn(&Path) -> bool) -> Result<PathBuf, Str
     }
 }
 
-/// Reads a number of bytes, or a size with a unit.
-pub fn bytes<'de, D, T>(value: D) -> Result<T, D::Error>
+/// Deserializes a number of bytes, given as an integer or as a string with a unit.
+pub fn bytes<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
     T: TryFrom<u64>,
 {
-    value.deserialize_any(Bytes(PhantomData))
+    deserializer.deserialize_any(Bytes(PhantomData))
 }
 
 struct Bytes<T>(PhantomData<T>);
@@ -147,11 +154,12 @@ impl<T: TryFrom<u64>> Visitor<'_> for Bytes<T> {
     }
 }
 
-/// Reads a size such as `64MiB`. Memory is counted in powers of two.
+/// Parses a size such as `64MiB`. All units are powers of two, including `kb`, `mb` and `gb`.
 fn parse_size(text: &str) -> Option<u64> {
     let text = text.trim().to_ascii_lowercase();
     let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
+
     let unit: u64 = match unit.trim() {
         "" => 1,
         "k" | "kb" | "kib" => 1 << 10,
@@ -159,6 +167,7 @@ fn parse_size(text: &str) -> Option<u64> {
         "g" | "gb" | "gib" => 1 << 30,
         _ => return None,
     };
+
     number.parse::<u64>().ok()?.checked_mul(unit)
 }
 
@@ -185,19 +194,20 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_whose_name_is_a_tilde_can_still_be_used() {
+    fn existing_directory_named_tilde_is_accepted() {
         assert_eq!(parse_path("~/data", |_| true), Ok(PathBuf::from("~/data")));
         assert!(parse_path("~/data", |_| false).unwrap_err().contains("write the whole path"));
         assert_eq!(parse_path("data", |_| false), Ok(PathBuf::from("data")));
     }
 
     #[test]
-    fn an_address_is_that_of_this_machine_with_a_port() {
+    fn listen_address_requires_an_ip_and_a_port() {
         assert_eq!(parse_address("localhost:8081"), Ok("127.0.0.1:8081".parse().unwrap()));
         assert_eq!(parse_address(" [::]:1 "), Ok("[::]:1".parse().unwrap()));
+
         for text in ["roost-1:9000", ":9000", "*:9000"] {
-            let why = parse_address(text).unwrap_err();
-            assert!(why.contains("\"0.0.0.0:9000\""), "{why}");
+            let err = parse_address(text).unwrap_err();
+            assert!(err.contains("\"0.0.0.0:9000\""), "{err}");
         }
         assert!(parse_address("10.0.0.1").unwrap_err().contains("10.0.0.1:8081"));
     }

@@ -5,21 +5,22 @@ use crate::policy::{FieldError, Fields, Pattern};
 use crate::types::table;
 use std::fmt;
 
-/// A client or group of clients that a grant names.
+/// The client or set of clients that a grant applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Who {
-    /// Every client, also without a login.
+    /// Every client, including anonymous ones.
     Anyone,
-    /// A user.
+    /// The user with this name.
     User(String),
-    /// All users of a group.
+    /// All members of this group.
     Group(String),
     /// The clients whose certificate has this subject.
     Certificate(String),
 }
 
 impl Who {
-    /// Reads `anyone`, `user:NAME`, `group:NAME` or `x509:SUBJECT`. Error: a sentence that says what to write.
+    /// Parses `anyone`, `user:NAME`, `group:NAME` or `x509:SUBJECT`. Fails with a message that
+    /// describes the expected format.
     pub fn parse(text: &str) -> Result<Who, String> {
         let text = text.trim();
         match text.split_once(':') {
@@ -35,7 +36,10 @@ impl Who {
         }
     }
 
-    /// Checks that a client can match this. Earlier versions have stored grants without this check. Error: what to write instead.
+    /// Checks that some client could match this grantee. Fails with a message that explains what to
+    /// write instead.
+    ///
+    /// This is separate from parsing because earlier versions stored grants without the check.
     pub fn check(&self) -> Result<(), String> {
         match self {
             Who::Certificate(subject) => check_subject(subject),
@@ -55,39 +59,42 @@ impl fmt::Display for Who {
     }
 }
 
-/// A right for the paths of a pattern.
+/// Gives clients a right on all paths that match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// The right, which includes all lesser ones.
     pub right: Right,
-    /// Where.
+    /// The paths on which the right is granted.
     pub pattern: Pattern,
-    /// The clients that get the right.
+    /// The clients that receive the right.
     pub to: Vec<Who>,
 }
 
 impl Grant {
-    /// Reads the data of a grant's znode.
+    /// Parses the data of a grant znode.
     pub fn parse(data: &[u8]) -> Result<Grant, FieldError> {
         let mut fields = Fields::parse(data)?;
         let right = fields.need_text("may")?;
-        let right = Right::parse(&right).map_err(|why| fields.wrong("may", why))?;
+        let right = Right::parse(&right).map_err(|reason| fields.wrong("may", reason))?;
         let pattern = fields.need_text("pattern")?;
-        let pattern = Pattern::parse(&pattern).map_err(|why| fields.wrong("pattern", why))?;
+        let pattern = Pattern::parse(&pattern).map_err(|reason| fields.wrong("pattern", reason))?;
+
         let to = fields.texts("to")?.unwrap_or_default();
         if !(1..=GRANT_WHO_MAX).contains(&to.len()) {
-            let why = format!("it must list 1 to {GRANT_WHO_MAX} users, groups or certificates");
-            return Err(fields.wrong("to", why));
+            let reason = format!("it must list 1 to {GRANT_WHO_MAX} users, groups or certificates");
+            return Err(fields.wrong("to", reason));
         }
         let to = to.iter().map(|text| Who::parse(text)).collect::<Result<Vec<Who>, String>>();
-        let to = to.map_err(|why| fields.wrong("to", why))?;
+        let to = to.map_err(|reason| fields.wrong("to", reason))?;
+
         Ok(Grant { right, pattern, to })
     }
 }
 
 table! {
-    /// What a client may do. Each right includes the earlier ones, except that [`Steer`](Right::Steer) includes neither
-    /// [`Register`](Right::Register) nor [`Write`](Right::Write).
+    /// A permission that can be granted to a client. Each right includes the preceding ones, except
+    /// that [`Steer`](Right::Steer) includes neither [`Register`](Right::Register) nor
+    /// [`Write`](Right::Write).
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Right {
         /// Read znodes and list services.
@@ -106,12 +113,12 @@ table! {
         Administer = "administer",
     }
 
-    /// Returns the word for it.
+    /// Returns the name that identifies the right in grants and in the API.
     pub fn name(self) -> &'static str;
 }
 
 impl Right {
-    /// Returns whether this right also allows what the other one allows.
+    /// Returns whether this right allows everything that `other` allows.
     pub fn includes(self, other: Right) -> bool {
         match (self, other) {
             (Right::Steer, Right::Register | Right::Write) => false,
@@ -119,7 +126,7 @@ impl Right {
         }
     }
 
-    /// Reads the word, in any case. Error: a sentence that lists all.
+    /// Parses the name of a right, ignoring case. Fails with a message that lists the valid names.
     pub fn parse(text: &str) -> Result<Right, String> {
         let found =
             Right::ALL.into_iter().find(|right| right.name().eq_ignore_ascii_case(text.trim()));

@@ -1,18 +1,20 @@
-//! Users, their tokens and their permissions.
+//! Users, tokens and permissions.
 //!
-//! Everything is stored as znodes below [`ROOT`], whose access control list permits nobody. Only the registry itself writes there,
-//! on behalf of administrators. [`Access`] is a persistent value that the tree keeps in step with these znodes.
+//! All access control state is stored in znodes under [`ROOT`], whose ACL denies everyone. Only the
+//! registry itself writes there, on behalf of administrators. [`Access`] is a persistent data
+//! structure that the tree keeps in sync with those znodes.
 //!
-//! - There are seven [rights](Right). Each includes most of the earlier ones.
-//! - A [`Grant`] gives a right for a pattern of paths to users, groups, client certificates, or anyone. What concerns the whole
-//!   cluster needs the right for the path `/`.
-//! - Unless logins are required, everybody may do everything. [`Access::may`] then always answers yes.
-//! - A client's identities are its authority, as in [`identity`](crate::identity). A user has the scheme `sasl`, as in ZooKeeper,
-//!   however it logged in.
+//! - There are seven [rights](Right). Each includes most of the preceding ones.
+//! - A [`Grant`] gives users, groups, client certificates or anyone a right on a path pattern.
+//!   Cluster-wide operations require the right on the path `/`.
+//! - Unless authentication is required, every client may do everything, and [`Access::may`] always
+//!   returns `true`.
+//! - A client's identities make up its authority, as described in [`identity`](crate::identity). As
+//!   in ZooKeeper, a user has the scheme `sasl`, regardless of how it authenticated.
 //!
-//! What is stored may have more fields than this version knows, so later versions can add some.
+//! Unknown fields in stored records are ignored, so later versions can add fields.
 //!
-//! This module does not verify passwords: that takes time, and `node` does it.
+//! This module does not verify passwords. Verification is slow, so `node` does it.
 
 mod grant;
 mod user;
@@ -29,33 +31,33 @@ use crate::types::{AclId, Zxid};
 pub use grant::{Grant, Right, Who};
 pub use user::{StoredPassword, Token, User, check_name, check_token_id};
 
-/// The znode below which everything is.
+/// The root znode of all access control state.
 pub const ROOT: &str = "/roost/access";
-/// The znodes of users.
+/// The parent znode of all users.
 pub const USERS: &str = "/roost/access/users";
-/// The znodes of tokens.
+/// The parent znode of all tokens.
 pub const TOKENS: &str = "/roost/access/tokens";
-/// The znodes of grants.
+/// The parent znode of all grants.
 pub const GRANTS: &str = "/roost/access/grants";
-/// The znode that says whether logins are required.
+/// The znode that records whether authentication is required.
 pub const LOGINS: &str = "/roost/access/logins";
-/// The scheme of users in an authority and in access control lists.
+/// The scheme that identifies users in an authority and in ACLs.
 pub const USER_SCHEME: &str = "sasl";
 
-/// What a znode below [`ROOT`] describes.
+/// The kind of record that a znode under [`ROOT`] stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessZnode<'a> {
-    /// The user of this name.
+    /// The user with this name.
     User(&'a str),
-    /// The token with this id.
+    /// The token with this ID.
     Token(&'a str),
-    /// The grant of this name.
+    /// The grant with this name.
     Grant(&'a str),
-    /// Whether logins are required.
+    /// The setting that requires authentication.
     Logins,
 }
 
-/// Returns what a znode describes. `None` if it is elsewhere.
+/// Returns the kind of access record stored at `path`, or `None` if `path` is not an access record.
 pub fn at(path: &str) -> Option<AccessZnode<'_>> {
     let rest = path.strip_prefix(ROOT)?.strip_prefix('/')?;
     match rest.split_once('/') {
@@ -68,47 +70,57 @@ pub fn at(path: &str) -> Option<AccessZnode<'_>> {
     }
 }
 
-/// Returns whether a path is [`ROOT`] or below it.
+/// Returns whether `path` is [`ROOT`] or one of its descendants.
 pub fn is_own(path: &str) -> bool {
     path.strip_prefix(ROOT).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// What a znode says, and when.
+/// The data of an access znode, along with the transactions that wrote it.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
-    /// Its data.
+    /// The znode's data.
     pub data: &'a [u8],
-    /// The transaction that created it.
+    /// The transaction that created the znode.
     pub created: Zxid,
-    /// The transaction that last changed its data.
+    /// The transaction that last modified the znode's data.
     pub changed: Zxid,
 }
 
-/// The users, tokens and grants at one point of history. A clone is O(1).
+/// A point-in-time view of all users, tokens and grants. Cloning is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     users: OrdMap<Arc<str>, Arc<User>>,
     tokens: OrdMap<Arc<str>, Arc<Token>>,
     grants: OrdMap<Arc<str>, Arc<Grant>>,
-    /// The same grants, by the clients that they name.
+    /// An index of `grants` by grantee.
     by_who: OrdMap<Who, OrdMap<Arc<str>, Arc<Grant>>>,
     are_logins_required: bool,
 }
 
 impl Access {
-    /// Applies what a znode says; `None` if nothing. Ignores data that it cannot read, but logins stay required then.
-    pub fn follow(&mut self, place: AccessZnode<'_>, znode: Option<Record<'_>>) {
-        match place {
-            AccessZnode::User(name) => match znode.and_then(|record| User::parse(record).ok()) {
-                Some(user) => drop(self.users.insert(Arc::from(name), Arc::new(user))),
-                None => drop(self.users.remove(name)),
-            },
-            AccessZnode::Token(id) => match znode.and_then(|record| Token::parse(record).ok()) {
-                Some(token) => drop(self.tokens.insert(Arc::from(id), Arc::new(token))),
-                None => drop(self.tokens.remove(id)),
-            },
+    /// Applies the new content of an access znode. `znode` is `None` if it was deleted.
+    ///
+    /// An unparsable user, token or grant is treated as deleted. An unparsable authentication
+    /// setting fails closed and requires authentication.
+    pub fn follow(&mut self, kind: AccessZnode<'_>, znode: Option<Record<'_>>) {
+        match kind {
+            AccessZnode::User(name) => {
+                if let Some(user) = znode.and_then(|record| User::parse(record).ok()) {
+                    self.users.insert(Arc::from(name), Arc::new(user));
+                } else {
+                    self.users.remove(name);
+                }
+            }
+            AccessZnode::Token(id) => {
+                if let Some(token) = znode.and_then(|record| Token::parse(record).ok()) {
+                    self.tokens.insert(Arc::from(id), Arc::new(token));
+                } else {
+                    self.tokens.remove(id);
+                }
+            }
             AccessZnode::Grant(name) => {
                 self.remove_grant(name);
+
                 if let Some(grant) = znode.and_then(|record| Grant::parse(record.data).ok()) {
                     let (name, grant) = (Arc::from(name), Arc::new(grant));
                     for who in &grant.to {
@@ -126,17 +138,19 @@ impl Access {
         }
     }
 
-    /// Returns the state after a change of a znode below [`ROOT`]. Without `data`, it is deleted.
+    /// Returns the state that would result from writing `data` to the znode at `path`, or from
+    /// deleting the znode if `data` is `None`.
     pub fn with(&self, path: &str, data: Option<&[u8]>, now: Zxid) -> Access {
         let mut after = self.clone();
-        if let Some(place) = at(path) {
-            after.follow(place, data.map(|data| Record { data, created: Zxid(0), changed: now }));
+        if let Some(kind) = at(path) {
+            after.follow(kind, data.map(|data| Record { data, created: Zxid(0), changed: now }));
         }
         after
     }
 
     fn remove_grant(&mut self, name: &str) {
         let Some(grant) = self.grants.remove(name) else { return };
+
         for who in &grant.to {
             if let Some(grants) = self.by_who.get_mut(who) {
                 grants.remove(name);
@@ -147,22 +161,23 @@ impl Access {
         }
     }
 
-    /// Returns whether clients must log in.
+    /// Returns whether clients must authenticate.
     pub fn are_logins_required(&self) -> bool {
         self.are_logins_required
     }
 
-    /// Returns a user.
+    /// Looks up a user by name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(Arc::as_ref)
     }
 
-    /// Yields the users by name.
+    /// Iterates over all users, ordered by name.
     pub fn users(&self) -> impl Iterator<Item = (&str, &User)> {
         self.users.iter().map(|(name, user)| (&**name, &**user))
     }
 
-    /// Returns a token, if it belongs to a user that exists. A user of the same name that was removed is another one.
+    /// Looks up a token by ID, provided that its user still exists. A deleted user's tokens stay
+    /// invalid when the name is reused.
     pub fn token(&self, id: &str) -> Option<&Token> {
         self.tokens.get(id).map(Arc::as_ref).filter(|token| self.is_valid(token))
     }
@@ -171,28 +186,28 @@ impl Access {
         self.user(&token.user).is_some_and(|user| user.created < token.created)
     }
 
-    /// Yields the valid tokens by id.
+    /// Iterates over all valid tokens, ordered by ID.
     pub fn tokens(&self) -> impl Iterator<Item = (&str, &Token)> {
         let valid = self.tokens.iter().filter(|(_, token)| self.is_valid(token));
         valid.map(|(id, token)| (&**id, &**token))
     }
 
-    /// Yields the grants by name.
+    /// Iterates over all grants, ordered by name.
     pub fn grants(&self) -> impl Iterator<Item = (&str, &Grant)> {
         self.grants.iter().map(|(name, grant)| (&**name, &**grant))
     }
 
-    /// Yields the grants of a client. Cost: O(identities · log n + result).
+    /// Iterates over the grants that apply to a client. Runs in O(identities · log n + result).
     pub fn grants_of<'a>(
         &'a self,
         authority: &'a [AclId],
     ) -> impl Iterator<Item = (&'a str, &'a Grant)> {
-        let whos = authority.iter().flat_map(|id| self.whos(id)).chain([Who::Anyone]);
-        let grants = whos.filter_map(|who| self.by_who.get(&who));
+        let grantees = authority.iter().flat_map(|id| self.whos(id)).chain([Who::Anyone]);
+        let grants = grantees.filter_map(|who| self.by_who.get(&who));
         grants.flatten().map(|(name, grant)| (&**name, &**grant))
     }
 
-    /// Returns the names by which grants can mean an identity. A removed user has none.
+    /// Returns the grantees that match the identity `id`. A deleted user matches none.
     fn whos(&self, id: &AclId) -> Vec<Who> {
         match id.scheme.as_str() {
             USER_SCHEME => {
@@ -205,12 +220,13 @@ impl Access {
         }
     }
 
-    /// Returns the name by which a grant can mean this client. `None` if it has not logged in.
+    /// Returns the grantee that identifies a client, or `None` if the client has not authenticated.
     pub fn name_of(&self, authority: &[AclId]) -> Option<Who> {
         authority.iter().find_map(|id| self.whos(id).into_iter().next())
     }
 
-    /// Returns whether a client has logged in: as a user that exists, as the superuser, or by a certificate that a grant names.
+    /// Returns whether a client has authenticated as an existing user, as the superuser, or with a
+    /// certificate that appears in a grant.
     pub fn knows(&self, authority: &[AclId]) -> bool {
         is_super(authority)
             || authority.iter().flat_map(|id| self.whos(id)).any(|who| match who {
@@ -223,51 +239,59 @@ impl Access {
         !self.are_logins_required || is_super(authority)
     }
 
-    /// Returns whether a client may do something at a path.
+    /// Returns whether a client has `right` on `path`.
     pub fn may(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.permits_all(authority) || self.rule(authority, path, right).is_some()
     }
 
-    /// Returns whether a client may do something at a path and at everything below it.
+    /// Returns whether a client has `right` on `path` and on all of its descendants.
     pub fn may_below(&self, authority: &[AclId], path: &str, right: Right) -> bool {
-        self.has(authority, right, |its| !is_own(path) && its.has_rest && its.matches(path))
+        self.has(authority, right, |granted| {
+            !is_own(path) && granted.has_rest && granted.matches(path)
+        })
     }
 
-    /// Returns whether a client may do something at some path at least.
+    /// Returns whether a client has `right` on at least one path.
     pub fn may_anywhere(&self, authority: &[AclId], right: Right) -> bool {
         self.has(authority, right, |_| true)
     }
 
-    /// Returns whether a client may do something at a pattern for which `is_meant` is true.
-    fn has(&self, authority: &[AclId], right: Right, is_meant: impl Fn(&Pattern) -> bool) -> bool {
-        let is_right = |grant: &Grant| grant.right.includes(right) && is_meant(&grant.pattern);
-        self.permits_all(authority) || self.grants_of(authority).any(|(_, grant)| is_right(grant))
+    /// Returns whether a client has `right` on a pattern that satisfies `predicate`.
+    fn has(&self, authority: &[AclId], right: Right, predicate: impl Fn(&Pattern) -> bool) -> bool {
+        let is_match = |grant: &Grant| grant.right.includes(right) && predicate(&grant.pattern);
+        self.permits_all(authority) || self.grants_of(authority).any(|(_, grant)| is_match(grant))
     }
 
-    /// Returns why a client may not do something at a path, or at all paths of a pattern, with the least grant that permits it.
+    /// Builds the error message for a client that lacks `right` on `path`, which may be a pattern.
+    /// The message suggests the narrowest grant that would allow the request.
     pub fn refusal(&self, authority: &[AclId], path: &str, right: Right) -> String {
         let (right, pattern) = match path {
             path if is_own(path) => (Right::Administer, "/".to_owned()),
             path if path == "/" || path.contains('*') => (right, path.to_owned()),
             path => (right, format!("{path}/**")),
         };
+
         let remedy = match self.name_of(authority) {
             Some(who) => format!(
                 "an administrator can run `roost access grant {right} '{pattern}' --to '{who}'`"
             ),
             None => "log in as a user that has it".to_owned(),
         };
+
         format!("this needs the permission {right} for {path}: {remedy}")
     }
 
-    /// Returns whether a path leads to others at which a client may do something.
+    /// Returns whether a client has `right` on `path` or on any of its descendants.
     pub fn leads_to(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.may(authority, path, right)
-            || self.has(authority, right, |its| !is_own(path) && its.is_below(path))
+            || self.has(authority, right, |granted| !is_own(path) && granted.is_below(path))
     }
 
-    /// Returns the wanted patterns of the paths that a client may read. `None` if it may read everything. Patterns within one like `/a/**`
-    /// are left out, so clients that may read the same usually have the same ones.
+    /// Returns the patterns that a client may read and that satisfy `is_wanted`, or `None` if the
+    /// client may read everything.
+    ///
+    /// Patterns that fall inside a subtree pattern such as `/a/**` are omitted, so clients with
+    /// equivalent permissions usually get the same set.
     pub fn readable<'a>(
         &'a self,
         authority: &'a [AclId],
@@ -276,59 +300,68 @@ impl Access {
         if self.permits_all(authority) {
             return None;
         }
+
         let patterns = self.grants_of(authority).map(|(_, grant)| &grant.pattern);
         let patterns = patterns.filter(|pattern| is_wanted(pattern));
         let mut all: BTreeSet<&str> = patterns.map(Pattern::as_str).collect();
-        let wholes: BTreeSet<&str> = all.iter().copied().filter_map(whole).collect();
+
+        // Drop each pattern that is covered by the subtree pattern of one of its ancestors.
+        let subtrees: BTreeSet<&str> = all.iter().copied().filter_map(whole).collect();
         all.retain(|pattern| {
-            let above = pattern.match_indices('/').map(|(at, _)| &pattern[..at]).chain([*pattern]);
-            let mut above = above.filter(|path| whole(pattern) != Some(*path));
-            !above.any(|path| wholes.contains(path))
+            let ancestors =
+                pattern.match_indices('/').map(|(index, _)| &pattern[..index]).chain([*pattern]);
+            let mut ancestors = ancestors.filter(|path| whole(pattern) != Some(*path));
+            !ancestors.any(|path| subtrees.contains(path))
         });
+
         Some(all)
     }
 
-    /// Returns whether a client may do something at all paths of a pattern.
+    /// Returns whether a client has `right` on every path that `pattern` matches.
     pub fn covers(&self, authority: &[AclId], pattern: &Pattern, right: Right) -> bool {
-        self.has(authority, right, |its| {
-            its.has_rest && its.matches(&pattern.prefix) || its == pattern
+        self.has(authority, right, |granted| {
+            granted.has_rest && granted.matches(&pattern.prefix) || granted == pattern
         })
     }
 
-    /// Returns the grant that permits something to a user, a group or a certificate at a path.
+    /// Returns the name of a grant that gives `who` the `right` on `path`.
     pub fn rule_for(&self, who: &Who, path: &str, right: Right) -> Option<&str> {
         let groups = match who {
             Who::User(name) => self.user(name).map(|user| user.groups.iter()),
             _ => None,
         };
         let groups = groups.into_iter().flatten().cloned().map(Who::Group);
-        let whos = [who.clone()].into_iter().chain(groups).chain([Who::Anyone]);
-        let grants = whos.filter_map(|who| self.by_who.get(&who)).flatten();
+        let grantees = [who.clone()].into_iter().chain(groups).chain([Who::Anyone]);
+
+        let grants = grantees.filter_map(|who| self.by_who.get(&who)).flatten();
         allowing(grants.map(|(name, grant)| (&**name, &**grant)), path, right)
     }
 
-    /// Returns the grant that permits something to a client at a path, whether logins are required or not.
+    /// Returns the name of a grant that gives a client `right` on `path`, regardless of whether
+    /// authentication is required.
     pub fn rule<'a>(&'a self, authority: &'a [AclId], path: &str, right: Right) -> Option<&'a str> {
         allowing(self.grants_of(authority), path, right)
     }
 }
 
-/// Returns the path in a pattern like `/a/**`, which matches this path and everything below it.
+/// Returns the root of a subtree pattern: `/a` for `/a/**`, which matches `/a` and all of its
+/// descendants. Returns `None` for any other pattern.
 fn whole(pattern: &str) -> Option<&str> {
     pattern.strip_suffix("/**").filter(|path| !path.contains('*'))
 }
 
-/// Returns the first of these grants that allows something at a path.
+/// Returns the name of the first of `grants` that gives `right` on `path`.
 fn allowing<'a>(
     mut grants: impl Iterator<Item = (&'a str, &'a Grant)>,
     path: &str,
     right: Right,
 ) -> Option<&'a str> {
     let (path, right) = match is_own(path) {
-        // A client that could change this could give itself all rights.
+        // A client that can modify access records could grant itself every right.
         true => ("/", Right::Administer),
         false => (path, right),
     };
+
     let found =
         grants.find(|(_, grant)| grant.right.includes(right) && grant.pattern.matches(path));
     found.map(|(name, _)| name)

@@ -7,60 +7,65 @@ use crate::limits::{GROUPS_PER_USER_MAX, NAME_CHARS_MAX};
 use crate::policy::{FieldError, Fields};
 use crate::types::Zxid;
 
-/// What is stored of a password.
+/// The stored hashes of a password.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct StoredPassword {
-    /// The slow hash.
+    /// The deliberately slow password hash.
     pub password: Option<String>,
-    /// As [`User::md5`].
+    /// See [`User::md5`].
     pub md5: Option<String>,
-    /// Until when it works, ms of the cluster clock.
+    /// When the password expires, in ms on the cluster clock.
     pub until_ms: u64,
 }
 
 /// A user of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
-    /// Its groups.
+    /// The groups that the user belongs to.
     pub groups: BTreeSet<String>,
-    /// The slow hash of its password. Without one it can only use tokens.
+    /// The deliberately slow hash of the user's password. A user without a password can only
+    /// authenticate with tokens.
     pub password: Option<String>,
-    /// What SASL DIGEST-MD5 needs: the MD5 of name, realm and password, in hex.
+    /// The hex-encoded MD5 hash of name, realm and password, which SASL DIGEST-MD5 requires.
     pub md5: Option<String>,
-    /// Its earlier passwords, which still work for a time. Versions before 0.5.0 do not read them.
+    /// Previous passwords that remain valid for a grace period. Versions before 0.5.0 ignore them.
     pub former: Vec<StoredPassword>,
-    /// The transaction that created it.
+    /// The transaction that created the user.
     pub created: Zxid,
-    /// The transaction that last changed it.
+    /// The transaction that last modified the user.
     pub changed: Zxid,
 }
 
 impl User {
-    /// Reads the znode of a user.
+    /// Parses a user znode.
     pub fn parse(record: Record<'_>) -> Result<User, FieldError> {
         let Record { data, created, changed } = record;
         let mut fields = Fields::parse(data)?;
+
         let groups = fields.texts("groups")?.unwrap_or_default();
         if groups.len() > GROUPS_PER_USER_MAX {
-            let why = format!("it lists {} groups: at most {GROUPS_PER_USER_MAX}", groups.len());
-            return Err(fields.wrong("groups", why));
+            let reason = format!("it lists {} groups: at most {GROUPS_PER_USER_MAX}", groups.len());
+            return Err(fields.wrong("groups", reason));
         }
-        groups
-            .iter()
-            .try_for_each(|name| check_name(name))
-            .map_err(|why| fields.wrong("groups", why))?;
+        for name in &groups {
+            check_name(name).map_err(|reason| fields.wrong("groups", reason))?;
+        }
+
         let (password, md5) = (fields.text("password")?, fields.text("md5")?);
-        // A wrong one is ignored: for nodes of earlier versions, which do not read them, the user exists.
+
+        // Skip invalid entries instead of failing. Nodes running earlier versions ignore this
+        // field, and all nodes must agree that the user exists.
         let former = fields.objects("former").into_iter().flatten().filter_map(|mut fields| {
             let until_ms = fields.whole("until_ms", 0..=u64::MAX).ok()??;
             let (password, md5) = (fields.text("password").ok()?, fields.text("md5").ok()?);
             Some(StoredPassword { password, md5, until_ms })
         });
         let former = former.collect();
+
         Ok(User { groups: groups.into_iter().collect(), password, md5, former, created, changed })
     }
 
-    /// Yields the passwords that work at this time of the cluster clock, the present one first.
+    /// Iterates over the passwords that are valid at `cluster_ms`, starting with the current one.
     pub fn passwords(&self, cluster_ms: u64) -> impl Iterator<Item = StoredPassword> {
         let (password, md5) = (self.password.clone(), self.md5.clone());
         let former = self.former.iter().filter(move |former| former.until_ms > cluster_ms);
@@ -68,21 +73,22 @@ impl User {
     }
 }
 
-/// A secret of a user for machines. It ends with its znode.
+/// A secret with which an application authenticates as a user. The token is valid for as long as
+/// its znode exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// The user.
+    /// The name of the user that the token belongs to.
     pub user: String,
-    /// The SHA-256 of the secret, in hex.
+    /// The hex-encoded SHA-256 hash of the secret.
     pub hash: String,
-    /// When it ends, ms since 1970, to be shown.
+    /// When the token expires, in ms since the Unix epoch. For display only.
     pub expires_at_ms: u64,
-    /// The transaction that created it.
+    /// The transaction that created the token.
     pub created: Zxid,
 }
 
 impl Token {
-    /// Reads the znode of a token.
+    /// Parses a token znode.
     pub fn parse(record: Record<'_>) -> Result<Token, FieldError> {
         let mut fields = Fields::parse(record.data)?;
         let (user, hash) = (fields.need_text("user")?, fields.need_text("hash")?);
@@ -91,22 +97,24 @@ impl Token {
     }
 }
 
-/// Checks the name of a user, a group or a grant. Error: a sentence that says what is allowed.
+/// Validates the name of a user, group or grant. Fails with a message that describes the allowed
+/// names.
 pub fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
     let count = name.chars().count();
-    match name.chars().all(is_allowed)
+    let is_valid = name.chars().all(is_allowed)
         && (1..=NAME_CHARS_MAX).contains(&count)
-        && !name.starts_with('.')
-    {
-        true => Ok(()),
-        false => Err(format!(
+        && !name.starts_with('.');
+
+    if !is_valid {
+        return Err(format!(
             "{name:?} is not a name: expected 1 to {NAME_CHARS_MAX} letters, digits and -_.@, not beginning with a dot"
-        )),
+        ));
     }
+    Ok(())
 }
 
-/// Returns whether a text can be the id of a token: 16 hex digits.
+/// Returns whether `id` is a well-formed token ID: 16 lowercase hex digits.
 pub fn check_token_id(id: &str) -> bool {
     id.len() == 16 && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }

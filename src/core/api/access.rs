@@ -4,15 +4,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Access {
-    /// Whether clients must log in. Otherwise everybody may do everything.
+    /// Whether clients must authenticate. If false, every client may do everything.
     pub logins_required: bool,
-    /// The users, by name.
+    /// The users, sorted by name.
     pub users: Vec<AccessUser>,
-    /// The tokens, by id.
+    /// The tokens, sorted by ID.
     pub tokens: Vec<AccessToken>,
-    /// The permissions, by name.
+    /// The grants, sorted by name.
     pub grants: Vec<AccessGrant>,
-    /// The state that the answer shows.
+    /// The zxid of the state that the response reflects.
     pub zxid: u64,
 }
 
@@ -20,11 +20,11 @@ pub struct Access {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct AccessUser {
-    /// The name.
+    /// The user name.
     pub name: String,
-    /// The user's groups.
+    /// The groups that the user belongs to.
     pub groups: Vec<String>,
-    /// Whether the user can log in with SASL DIGEST-MD5.
+    /// Whether the user can authenticate with SASL DIGEST-MD5.
     pub sasl: bool,
 }
 
@@ -32,219 +32,230 @@ pub struct AccessUser {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct AccessToken {
-    /// The id.
+    /// The token ID.
     pub id: String,
-    /// The user.
+    /// The user that the token belongs to.
     pub user: String,
-    /// When it expires, in ms since 1970.
+    /// When the token expires, in ms since the Unix epoch.
     pub expires_at_ms: u64,
 }
 
-/// A permission for the paths of a pattern.
+/// A permission on all paths that match a pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct AccessGrant {
     /// The name of the grant.
     pub name: String,
-    /// The permission: `read`, `follow`, `register`, `write`, `steer`, `operate` or `administer`. Each includes those before it,
-    /// except that `steer` includes neither `register` nor `write`.
+    /// The permission: `read`, `follow`, `register`, `write`, `steer`, `operate` or `administer`.
+    /// Each includes the preceding ones, except that `steer` includes neither `register` nor
+    /// `write`.
     pub may: String,
-    /// The paths: `*` matches one element, `**` at the end any rest.
+    /// The path pattern. `*` matches one path segment, and a trailing `**` matches any number of
+    /// segments.
     pub pattern: String,
-    /// The clients that get it: `user:NAME`, `group:NAME`, `x509:SUBJECT` or `anyone`.
+    /// The clients that receive the permission: `user:NAME`, `group:NAME`, `x509:SUBJECT` or
+    /// `anyone`.
     pub to: Vec<String>,
 }
 
-/// The clients that hold a session and have not logged in.
+/// The clients that have a session but have not authenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct AccessClients {
-    /// The clients, by session.
+    /// The clients, sorted by session.
     pub clients: Vec<AccessClient>,
-    /// Whether there are more than a node names.
+    /// Whether the list is truncated because a node has more clients than it reports.
     #[serde(default)]
     pub more: bool,
-    /// Nodes whose clients may be missing: they do not answer, or have just started.
+    /// Nodes whose clients may be missing from the list, because the node is unreachable or has
+    /// just started.
     #[serde(default)]
     pub unknown: Vec<u64>,
-    /// How long after its start a node knows all its clients, in ms.
+    /// How long a node must have been running before it knows all of its clients, in ms.
     #[serde(default)]
     pub known_after_ms: u64,
-    /// The state that the answer shows.
+    /// The zxid of the state that the response reflects.
     pub zxid: u64,
 }
 
-/// A client without a login.
+/// A client that has not authenticated, or that a change of permissions would affect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct AccessClient {
-    /// Its session; null if it only reads.
+    /// The client's session. Null if the client only reads.
     pub session: Option<String>,
-    /// Its IP address.
+    /// The client's IP address.
     pub address: String,
-    /// Its user, if it has logged in.
+    /// The user that the client has authenticated as, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Its registrations and other ephemeral znodes.
+    /// The client's registrations and other ephemeral znodes.
     pub ephemerals: Vec<String>,
-    /// Whether the present permissions are not enough for it where logins are required, or whether the change in question takes away what
-    /// it uses: its login, its registrations, or what it may read.
+    /// Whether the client would lose access: either its current permissions are insufficient once
+    /// authentication is required, or the proposed change revokes its credentials, its
+    /// registrations or its read access.
     pub at_risk: bool,
 }
 
-/// What to change of a user, or how to create one.
+/// A request to create or update a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetUser {
-    /// The password. If it is left out, a new user gets a random one, and an existing user keeps the old one.
+    /// The password. If omitted, a new user gets a random password and an existing user keeps the
+    /// current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// Replace the password by a random one.
+    /// Replace the password with a random one.
     #[serde(default)]
     pub new_password: bool,
-    /// With a new password: how long the old one also works, in seconds. By default it ends at once.
+    /// How long the old password remains valid after a password change, in seconds. By default, it
+    /// is revoked immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_old_s: Option<u64>,
-    /// All groups of the user. If they are left out, an existing user keeps the old ones.
+    /// The complete list of the user's groups. If omitted, an existing user's groups are unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups: Option<Vec<String>>,
-    /// Whether the user can log in with SASL DIGEST-MD5, which needs a weaker hash of the password. It takes effect with the next
-    /// password.
+    /// Whether the user can authenticate with SASL DIGEST-MD5, which requires storing a weaker
+    /// password hash. Takes effect the next time the password is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sasl: Option<bool>,
-    /// The reason, for the audit.
+    /// The reason to record in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// A user that was created or changed.
+/// The result of creating or updating a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct UserSet {
-    /// The password, if it is a new random one. It is shown only here.
+    /// The generated password, if a random one was set. It cannot be retrieved later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// The transaction.
+    /// The zxid of the write.
     pub zxid: u64,
 }
 
-/// How to create a token.
+/// A request to create a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateToken {
-    /// The user.
+    /// The user that the token authenticates as.
     pub user: String,
-    /// How long it is valid, in seconds. Default: 90 days.
+    /// How long the token is valid, in seconds. Default: 90 days.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_s: Option<u64>,
-    /// The reason, for the audit.
+    /// The reason to record in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// A new token.
+/// A newly created token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct TokenCreated {
-    /// What the client sends as `Authorization: Bearer`. It is shown only here.
+    /// The secret to send in the `Authorization: Bearer` header. It cannot be retrieved later.
     pub token: String,
-    /// The id, to revoke it.
+    /// The token ID, which is needed to revoke the token.
     pub id: String,
-    /// When it expires, in ms since 1970.
+    /// When the token expires, in ms since the Unix epoch.
     pub expires_at_ms: u64,
-    /// The transaction.
+    /// The zxid of the write.
     pub zxid: u64,
 }
 
-/// What to grant.
+/// A request to create or replace a grant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetGrant {
-    /// The permission: `read`, `follow`, `register`, `write`, `steer`, `operate` or `administer`. Each includes those before it,
-    /// except that `steer` includes neither `register` nor `write`.
+    /// The permission: `read`, `follow`, `register`, `write`, `steer`, `operate` or `administer`.
+    /// Each includes the preceding ones, except that `steer` includes neither `register` nor
+    /// `write`.
     pub may: String,
-    /// The paths: `*` matches one element, `**` at the end any rest.
+    /// The path pattern. `*` matches one path segment, and a trailing `**` matches any number of
+    /// segments.
     pub pattern: String,
-    /// The clients that get it: `user:NAME`, `group:NAME`, `x509:SUBJECT` or `anyone`.
+    /// The clients that receive the permission: `user:NAME`, `group:NAME`, `x509:SUBJECT` or
+    /// `anyone`.
     pub to: Vec<String>,
-    /// The reason, for the audit.
+    /// The reason to record in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// Whether clients must log in.
+/// A request to turn mandatory authentication on or off.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct SetLogins {
-    /// Whether they must.
+    /// Whether clients must authenticate.
     pub required: bool,
-    /// The reason, for the audit.
+    /// The reason to record in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
 
-/// A question: may somebody do something at a path?
+/// A request to check whether a client has a permission on a path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TestAccess {
-    /// `user:NAME`, `group:NAME`, `x509:SUBJECT` or `anyone`.
+    /// The client to check: `user:NAME`, `group:NAME`, `x509:SUBJECT` or `anyone`.
     pub who: String,
-    /// The permission.
+    /// The permission to check.
     pub may: String,
-    /// The path.
+    /// The path to check.
     pub path: String,
 }
 
-/// The answer to a question about permissions.
+/// The result of a permission check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct AccessTested {
-    /// Whether it is allowed, once logins are required.
+    /// Whether the operation is allowed when authentication is required.
     pub allowed: bool,
-    /// The grant that allows it.
+    /// The name of the grant that allows the operation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grant: Option<String>,
-    /// Whether logins are required now. Otherwise everybody may do everything.
+    /// Whether authentication is currently required. If false, every client may do everything.
     pub logins_required: bool,
 }
 
-/// Who a client is, and what it may do at a path.
+/// The caller's identity and its permissions on a path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct WhoAmI {
-    /// The user; without a login, the identity that the audit shows.
+    /// The user name or, for an anonymous client, the identity that appears in the audit log.
     pub name: String,
-    /// The user that has logged in; null if nobody has.
+    /// The authenticated user. Null if the caller has not authenticated as a user.
     pub user: Option<String>,
-    /// The user's groups.
+    /// The groups that the user belongs to.
     pub groups: Vec<String>,
-    /// Whether it is the superuser.
+    /// Whether the caller is the superuser.
     pub superuser: bool,
-    /// Whether clients must log in. Otherwise everybody may do everything.
+    /// Whether clients must authenticate. If false, every client may do everything.
     pub logins_required: bool,
-    /// The path.
+    /// The path that was checked.
     pub path: String,
-    /// The permissions at this path: `read`, `follow`, `register`, `write`, `steer`, `operate`, `administer`. Access control lists of znodes
-    /// may allow less.
+    /// The caller's permissions on the path: `read`, `follow`, `register`, `write`, `steer`,
+    /// `operate`, `administer`. Znode ACLs may restrict access further.
     pub may: Vec<String>,
-    /// What the caller may do at other paths.
+    /// The caller's permissions on other paths.
     #[serde(default)]
     pub patterns: Vec<PermittedPattern>,
-    /// The state of the node that answered.
+    /// The zxid of the responding node's state.
     pub zxid: u64,
 }
 
-/// What a client may do at all paths of a pattern.
+/// A client's permissions on all paths that match a pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct PermittedPattern {
-    /// The pattern: `*` matches one element, and `**` at the end any rest.
+    /// The path pattern. `*` matches one path segment, and a trailing `**` matches any number of
+    /// segments.
     pub pattern: String,
-    /// The permissions.
+    /// The permissions on the matching paths.
     pub may: Vec<String>,
 }

@@ -4,203 +4,209 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::types::Member;
 
-/// New addresses of a member.
+/// A request to change a member's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct NewAddresses {
-    /// The member's id.
+    /// The member's node ID.
     pub node: u64,
-    /// `host:port` for other nodes. Unchanged if left out.
+    /// The `host:port` that other nodes connect to. Unchanged if omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_addr: Option<String>,
-    /// `host:port` for HTTP clients. Unchanged if left out.
+    /// The `host:port` that HTTP clients connect to. Unchanged if omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_addr: Option<String>,
-    /// `host:port` for ZooKeeper clients. Unchanged if left out; an empty text removes it.
+    /// The `host:port` that ZooKeeper clients connect to. Unchanged if omitted. An empty string
+    /// removes the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zk_addr: Option<String>,
 }
 
-/// A member as the leader sees it.
+/// A cluster member, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Member))]
 pub struct MemberStatus {
-    /// The member.
+    /// The member's ID and addresses.
     #[serde(flatten)]
     pub member: Member,
     /// `voter` or `learner`.
     pub role: String,
-    /// The index up to which the member's log is known to equal the leader's.
+    /// The highest log index known to be replicated on the member.
     pub matched: Option<u64>,
-    /// How many log entries the member lacks.
+    /// The number of log entries by which the member lags behind the leader.
     pub lag: Option<u64>,
-    /// The version of its program. This and the two fields below are null if the member does not answer or runs version 0.1.
+    /// The roost version that the member runs. This field, `feature_level` and `clock_ahead_ms` are
+    /// null if the member is unreachable or runs version 0.1.
     pub version: Option<String>,
-    /// The highest feature level that its program knows.
+    /// The highest feature level that the member supports.
     pub feature_level: Option<u32>,
-    /// How far its wall clock is ahead of the leader's, in ms (approximately).
+    /// Approximately how far the member's wall clock is ahead of the leader's, in ms.
     pub clock_ahead_ms: Option<i64>,
 }
 
-/// The cluster as one node and its leader see it.
+/// The state of the cluster, as seen by the responding node and its leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Cluster {
-    /// 32 hex digits; null before the cluster is initialised.
+    /// The cluster ID, as 32 hex digits. Null until the cluster is initialised.
     pub cluster_id: Option<String>,
-    /// The node that answered.
+    /// The ID of the responding node.
     pub node: u64,
-    /// The leader; null if the node does not know one.
+    /// The leader's node ID. Null if the responding node does not know of a leader.
     pub leader: Option<u64>,
     /// The Raft term.
     pub term: u64,
-    /// The role of the node that answered: `leader`, `follower`, `candidate`, `learner`, …
+    /// The Raft role of the responding node, such as `leader`, `follower`, `candidate` or
+    /// `learner`.
     pub state: String,
-    /// The members.
+    /// The cluster members.
     #[serde(default)]
     pub members: Vec<MemberStatus>,
-    /// The feature level in force: the highest one that every member knows.
+    /// The active feature level, which is the highest level that every member supports.
     #[serde(default)]
     pub feature_level: u32,
-    /// Whether writes through this node succeed. Version 0.1 does not say.
+    /// Whether writes through this node succeed. Not reported by version 0.1.
     pub accepts_writes: Option<bool>,
-    /// Why writes fail; null if they succeed.
+    /// The reason that writes fail. Null if they succeed.
     pub obstacle: Option<String>,
-    /// Whether clients must log in. Otherwise everybody who reaches a node may do everything. Version 0.1 does not say.
+    /// Whether clients must authenticate. If false, anyone who can reach a node may do everything.
+    /// Not reported by version 0.1.
     pub logins_required: Option<bool>,
-    /// The change of the members that is not finished; null if there is none.
+    /// The membership change in progress. Null if there is none.
     pub change: Option<String>,
     /// The index of the last entry in the node's log.
     pub last_log: Option<u64>,
-    /// The index up to which the log is committed, as far as the node knows.
+    /// The highest log index that the node knows to be committed.
     pub committed: Option<u64>,
-    /// The index up to which the node has applied the log.
+    /// The highest log index that the node has applied.
     pub applied: Option<u64>,
-    /// The index that the node's latest snapshot covers.
+    /// The last log index included in the node's latest snapshot.
     pub snapshot: Option<u64>,
-    /// The index up to which the node has deleted its log.
+    /// The highest log index that the node has purged.
     pub purged: Option<u64>,
     /// The zxid of the node's state.
     pub zxid: u64,
-    /// 16 hex digits: the hash of the state. Nodes at the same zxid have the same digest.
+    /// A hash of the state, as 16 hex digits. Nodes at the same zxid have the same digest.
     pub digest: String,
 }
 
-/// The state of one node, and whether its process runs normally.
+/// The state of a node and the health of its process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Digest))]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// Its state.
+    /// The node's replicated state.
     #[serde(flatten)]
     pub state: DigestAnswer,
-    /// The share of the last minute, in percent, in which the node's process stood still. Version 0.1 does not say.
+    /// The percentage of the last minute during which the node's process was stalled. Not reported
+    /// by version 0.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalled_percent: Option<u64>,
-    /// The addresses on which the node serves clients of other registries, by the name of the registry.
+    /// The addresses on which the node serves other registries' protocols, keyed by registry name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub serves: BTreeMap<String, String>,
-    /// Why the node is not ready for clients, if it is not.
+    /// The reason that the node is not ready to serve clients. Omitted if it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
 }
 
 impl NodeStatus {
-    /// Returns the status of a node that is ready for clients.
+    /// Creates the status of a node that is ready to serve clients.
     pub fn new(state: DigestAnswer, stalled_percent: u64) -> NodeStatus {
         let (stalled_percent, serves) = (Some(stalled_percent), BTreeMap::new());
         NodeStatus { state, stalled_percent, serves, not_ready: None }
     }
 }
 
-/// The state of one node.
+/// The position and digest of a node's replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct DigestAnswer {
     /// The zxid of the state.
     pub zxid: u64,
-    /// 16 hex digits: the hash of the state. Nodes at the same zxid have the same digest.
+    /// A hash of the state, as 16 hex digits. Nodes at the same zxid have the same digest.
     pub digest: String,
-    /// The index up to which the node has applied the log.
+    /// The highest log index that the node has applied.
     pub applied: Option<u64>,
-    /// The node.
+    /// The node ID.
     pub node: u64,
 }
 
-/// A complete backup, which the cluster records.
+/// A request to record that a backup has completed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct RecordBackup {
-    /// The last transaction in the backup: the `Roost-Zxid` of the answer that contained it.
+    /// The last transaction in the backup, taken from the `Roost-Zxid` header of the backup
+    /// response.
     pub zxid: u64,
-    /// Whether secrets were left out. Default: false.
+    /// Whether secrets were omitted from the backup. Default: false.
     #[serde(default)]
     pub plain: bool,
 }
 
-/// How soon somebody should act.
+/// How urgently a problem needs attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Urgency {
-    /// Now: clients are affected, or will be soon.
+    /// Act now: clients are affected, or will be soon.
     Critical,
-    /// Within days.
+    /// Act within days.
     Warning,
-    /// When there is time.
+    /// Act when convenient.
     Notice,
 }
 
-/// A problem of a cluster, and what to do about it.
+/// A problem with the cluster, and how to fix it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Finding {
-    /// How soon somebody should act.
+    /// How urgently the problem needs attention.
     pub urgency: Urgency,
-    /// The kind of problem, such as `node_down`. Later versions can have more kinds.
+    /// The kind of problem, such as `node_down`. Later versions may add more kinds.
     pub code: String,
-    /// The nodes that it concerns. Empty if it concerns the whole cluster.
+    /// The affected nodes. Empty if the problem affects the whole cluster.
     #[serde(default)]
     pub nodes: Vec<u64>,
-    /// The services that it concerns, at most 100.
+    /// The affected services, up to a maximum of 100.
     #[serde(default)]
     pub services: Vec<String>,
-    /// The problem, in one sentence.
+    /// A one-sentence description of the problem.
     pub message: String,
-    /// What to do about it.
+    /// How to fix the problem.
     pub remedy: String,
 }
 
 impl Finding {
-    /// Returns a problem of the whole cluster.
+    /// Creates a finding that affects the whole cluster.
     pub fn new(urgency: Urgency, code: &str, message: String, remedy: &str) -> Finding {
         let (code, remedy) = (code.to_owned(), remedy.to_owned());
         Finding { urgency, code, nodes: Vec::new(), services: Vec::new(), message, remedy }
     }
 
-    /// Names the nodes that it concerns.
+    /// Sets the affected nodes.
     pub fn of_nodes(self, nodes: Vec<u64>) -> Finding {
         Finding { nodes, ..self }
     }
 
-    /// Names the services that it concerns.
+    /// Sets the affected services.
     pub fn of_services(self, services: Vec<String>) -> Finding {
         Finding { services, ..self }
     }
 }
 
-/// The problems of a cluster, as one node has found them.
+/// The problems that a node found when it checked the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Checkup {
-    /// The node that has asked all others.
+    /// The node that ran the check by querying all other nodes.
     pub node: u64,
-    /// The nodes that have answered.
+    /// The nodes that responded.
     pub answered: Vec<u64>,
-    /// The problems, the most urgent first.
+    /// The problems found, most urgent first.
     pub findings: Vec<Finding>,
-    /// The zxid of the examined state.
+    /// The zxid of the state that was checked.
     pub zxid: u64,
 }

@@ -1,32 +1,37 @@
-//! The optional fields of an instance, for all types that describe one: its registration, its data in the tree, and the answers.
+//! The optional fields of an instance, shared by every type that describes one: the registration
+//! request, the data stored in the tree, and the responses.
 //!
 //! To add a field:
 //!
-//! 1. Add it to the list here, for registrations, the HTTP interface and the SDK.
-//! 2. Read it in `src/core/registry/parse/`, for each framework that has it.
-//! 3. Give it a value in `tests/blackbox/fields.rs`. The test names the interfaces that do not show it: translate it there, or note that
-//!    the protocol has no such field.
+//! 1. Add it to the list in this file, which covers registrations, the HTTP API and the SDK.
+//! 2. Parse it in `src/core/registry/parse/` for each framework that supports it.
+//! 3. Give it a value in `tests/blackbox/fields.rs`. That test reports the protocols that do not
+//!    expose the field. For each one, either map the field or record that the protocol has no
+//!    equivalent.
 //!
-//! Older nodes keep the field without reading it. A rule of the tree may use it only from a new feature level on.
+//! Older nodes preserve the field without interpreting it, so the tree's rules may only depend on
+//! it behind a new feature level.
 
-/// Passes the optional fields of instances to a macro, behind what is given. This is the only list of them.
+/// Invokes a macro with the given tokens, followed by the optional instance fields. This is the
+/// single definition of those fields.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! with_optional_fields {
     ($macro:ident! $given:tt) => {
         $macro! { $given
-            /// The group within the service.
+            /// The instance's group within the service.
             group: String,
-            /// The revision of the metadata that instances of the service share.
+            /// The revision of the metadata shared by the service's instances.
             metadata_revision: String,
-            /// If it is set, the instance stays when its session times out, as one whose program is gone, and is removed after this
-            /// further time of silence, in ms. It needs a session of its own. Default: the registration ends with the session.
+            /// If set, the instance stays registered when its session times out. It is marked as
+            /// dead, and removed after this many additional ms without a heartbeat. Requires a
+            /// dedicated session. By default, the registration is removed when its session expires.
             removed_after_ms: u64,
         }
     };
 }
 
-/// Defines a type that describes an instance: its own fields, and the optional ones.
+/// Defines a struct that describes an instance, appending the optional fields to the struct's own.
 macro_rules! describes_instance {
     ({ $(#[$about:meta])* pub struct $name:ident { $($own:tt)* } } $($(#[$meaning:meta])* $field:ident: $type:ty,)+) => {
         $(#[$about])*
@@ -42,7 +47,7 @@ macro_rules! describes_instance {
     };
 }
 
-/// Moves the optional fields from one description of an instance to another.
+/// Moves the optional fields from one instance struct to another.
 #[doc(hidden)]
 #[cfg(feature = "server")]
 #[macro_export]

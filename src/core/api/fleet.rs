@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// How a service is.
+/// The overall health of a service.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -11,120 +11,127 @@ use serde_json::Value;
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Condition {
-    /// No instance is known to serve: all have expired or were removed by operators, all are silent or fail their probes, or none gets
-    /// traffic.
+    /// No instance is known to be serving: all have expired or were removed by operators, all are
+    /// unresponsive or failing their probes, or none receives traffic.
     Down,
-    /// Instances have expired within the last hour and have not returned, are silent, or fail their probes.
+    /// Some instances are unresponsive, are failing their probes, or expired within the last hour
+    /// and have not come back.
     Degraded,
-    /// No problem is known.
+    /// The service has no known problems.
     Ok,
-    /// It has no instances, and the last one deregistered itself.
+    /// The service has no instances, and the last one deregistered itself.
     #[default]
     Empty,
 }
 
-/// What is wrong with instances.
+/// The cause of a problem with instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Cause {
-    /// Their programs have ended without deregistering them.
+    /// The processes exited without deregistering.
     Died,
-    /// They fell silent: their sessions have expired, or removal protection keeps them.
+    /// The instances stopped sending heartbeats. Their sessions have expired or are held by removal
+    /// protection.
     Silent,
-    /// Their probes fail.
+    /// The instances are failing their health probes.
     Unhealthy,
-    /// Somebody has removed them, or they have deregistered although clients still follow their service.
+    /// Someone removed the instances, or they deregistered while clients were still subscribed to
+    /// the service.
     Removed,
-    /// They are registered, but get no traffic.
+    /// The instances are registered but receive no traffic.
     Unserved,
-    /// They have deregistered themselves, and nobody misses them.
+    /// The instances deregistered themselves, and no client depends on them.
     Left,
 }
 
-/// Who has changed what consumers see of an instance, and why.
+/// Who overrode or drained an instance, and why.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct EffectReason {
-    /// The name of the override; null for a drain.
+    /// The name of the override. Null for a drain.
     pub policy: Option<String>,
-    /// The person.
+    /// Who made the change.
     pub set_by: Option<String>,
-    /// The reason.
+    /// The reason given for the change.
     pub reason: Option<String>,
-    /// When the override ends, or the drained instance is removed, in ms since 1970; null for an override without an end.
+    /// When the override expires or the drained instance is removed, in ms since the Unix epoch.
+    /// Null for an override that never expires.
     pub ends_at_ms: Option<u64>,
 }
 
-/// What a person can do about an incident.
+/// An action that an operator can take in response to an incident.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct IncidentAction {
-    /// What it does, in a few words.
+    /// A short label for the action.
     pub label: String,
-    /// When to do it, in one sentence.
+    /// One sentence that explains when to take the action.
     pub about: String,
-    /// The command. Replace its reason by yours.
+    /// The command that performs the action. Replace the reason in it with your own.
     pub command: String,
-    /// The requests that do the same, one after the other. Add your `reason` to `json`, or else to `params`.
+    /// The equivalent HTTP requests, to be sent in order. Add your `reason` to `json` if it is
+    /// present, otherwise to `params`.
     pub requests: Vec<ActionRequest>,
-    /// The permission that it needs.
+    /// The permission that the action requires.
     pub right: String,
-    /// The paths or patterns for which it needs the permission.
+    /// The paths or patterns on which the permission is required.
     pub at: Vec<String>,
 }
 
-/// A request that carries out an action.
+/// An HTTP request that performs an action.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct ActionRequest {
-    /// The method.
+    /// The HTTP method.
     pub method: String,
-    /// The path of the URL.
+    /// The URL path.
     pub path: String,
-    /// The parameters, for a request without a body.
+    /// The query parameters, for a request without a body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub params: Option<BTreeMap<String, String>>,
-    /// The body.
+    /// The JSON request body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub json: Option<Value>,
 }
 
-/// The instances of a service. Each counts once, also if it is registered in several layouts.
+/// Instance counts for a service. Each instance is counted once, even if it is registered in
+/// several layouts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct ServiceInstances {
-    /// They get traffic, and no problem is known.
+    /// Instances that receive traffic and have no known problem.
     pub up: u64,
-    /// They are silent, and kept by removal protection.
+    /// Unresponsive instances that are held by removal protection.
     pub suspect: u64,
-    /// Their health probes fail.
+    /// Instances that are failing their health probes.
     pub unhealthy: u64,
-    /// They start or are draining.
+    /// Instances that are starting or draining.
     pub moving: u64,
-    /// They are out of service or have the weight 0.
+    /// Instances that are out of service or have a weight of 0.
     pub out: u64,
-    /// The versions of the instances, as their metadata `version` says, or the version in their registrations.
+    /// Counts by version, taken from the `version` metadata key or else from the version in the
+    /// registration.
     pub versions: BTreeMap<String, VersionShare>,
 }
 
-/// The instances of a service with the same value of a label.
+/// Counts for the instances of a service that share a label value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct LabelShare {
-    /// The registered instances without a problem.
+    /// Registered instances that have no known problem.
     pub healthy: u64,
-    /// The ones that are lost or silent, or fail their probes.
+    /// Instances that have expired, are unresponsive, or are failing their probes.
     pub troubled: u64,
 }
 
-/// The instances of one version.
+/// Counts for the instances that run one version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct VersionShare {
     /// The number of instances.
     pub instances: u64,
-    /// The sum of the weights of instances that get traffic.
+    /// The total weight of the instances that receive traffic.
     pub weight: u64,
 }

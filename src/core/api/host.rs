@@ -2,11 +2,14 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use crate::types::ensure;
 
-/// The longest name that DNS can have.
+/// The maximum length of a DNS name.
 const NAME_CHARS_MAX: usize = 253;
 
-/// Returns a host as the address of an instance has it: an IP address in its canonical form and without brackets, a name as it
-/// is. Error: why no consumer can call it, as the end of a sentence that begins with the host.
+/// Validates `host` and normalizes it for use in an instance address. An IP address is converted to
+/// its canonical form without brackets, and a host name is returned unchanged.
+///
+/// Fails if consumers could not connect to the host. The error is the rest of a sentence that
+/// starts with the host.
 pub fn callable_host(host: &str) -> Result<String, String> {
     ensure!(!host.is_empty(), "is empty: write the name or IP address of the instance");
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -18,40 +21,49 @@ pub fn callable_host(host: &str) -> Result<String, String> {
 }
 
 fn callable_ip(ip: IpAddr) -> Result<String, String> {
-    let is_nowhere = match ip {
+    let is_unroutable = match ip {
         IpAddr::V4(ip) => ip.octets()[0] == 0 || ip == Ipv4Addr::BROADCAST,
         IpAddr::V6(ip) => ip.is_unspecified(),
     };
+
     ensure!(
-        !is_nowhere,
+        !is_unroutable,
         "is no address that consumers can call: write the address at which they reach the instance"
     );
     ensure!(!ip.is_multicast(), "is a multicast address: write the address of one instance");
+
     Ok(ip.to_string())
 }
 
 fn callable_name(host: &str) -> Result<String, String> {
     ensure!(!host.contains("://"), "is a URL: write only the name or IP address");
+
     let ends_in_port = |(_, port): (&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());
     let has_port = host.rsplit_once(':').is_some_and(ends_in_port);
     ensure!(!has_port, "contains a port: write it only in the field port");
+
     ensure!(!host.contains(char::is_whitespace), "contains a space");
     if let Some((_, zone)) = host.split_once('%') {
         return Err(format!("has the zone {zone:?}, which only this machine knows"));
     }
-    // A name may have letters of any language: resolvers translate them.
+
+    // Allow letters of any script, because resolvers convert internationalized names.
     let is_allowed = |c: char| c.is_alphanumeric() || "-._".contains(c);
-    if let Some(wrong) = host.chars().find(|c| !is_allowed(*c)) {
-        return Err(format!("contains {wrong:?}, which no name has"));
+    if let Some(invalid) = host.chars().find(|c| !is_allowed(*c)) {
+        return Err(format!("contains {invalid:?}, which no name has"));
     }
+
     let mut labels = host.strip_suffix('.').unwrap_or(host).split('.');
     let is_valid = host.chars().count() <= NAME_CHARS_MAX && !labels.clone().any(str::is_empty);
     ensure!(is_valid, "is no valid name");
-    // Resolvers take these for IP addresses. The id of a container may consist of digits, too, but is longer.
+
+    // Resolvers interpret a name that ends in a number as an IP address. A container ID may also be
+    // all digits, but it is too long to be one.
     let ends_in_number =
-        labels.next_back().is_some_and(|it| it.bytes().all(|byte| byte.is_ascii_digit()));
+        labels.next_back().is_some_and(|label| label.bytes().all(|byte| byte.is_ascii_digit()));
     let is_address = ends_in_number && (host.contains('.') || host.parse::<u32>().is_ok());
     ensure!(!is_address, "is no valid IP address");
+
     Ok(host.to_owned())
 }
 
@@ -60,7 +72,7 @@ mod tests {
     use super::callable_host;
 
     #[test]
-    fn an_ip_address_has_one_form_and_a_name_stays_as_it_is() {
+    fn ip_addresses_are_normalized_and_names_are_unchanged() {
         for (host, expected) in [
             ("10.0.0.1", "10.0.0.1"),
             ("::1", "::1"),
@@ -80,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_consumer_can_call_is_refused_with_the_reason() {
+    fn unreachable_hosts_are_rejected_with_a_reason() {
         for (host, word) in [
             ("", "empty"),
             ("127.0.0.1:9002", "port"),
@@ -106,9 +118,10 @@ mod tests {
             ("8080", "IP address"),
             ("[10.0.0.1]", "brackets"),
         ] {
-            let why = callable_host(host).unwrap_err();
-            assert!(why.contains(word), "{host:?} {why}");
+            let err = callable_host(host).unwrap_err();
+            assert!(err.contains(word), "{host:?} {err}");
         }
+
         assert!(callable_host(&"a".repeat(254)).is_err());
     }
 }

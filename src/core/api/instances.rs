@@ -8,87 +8,92 @@ use crate::registry;
 /// A service to watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchedService {
-    /// Its name.
+    /// The service name.
     pub name: String,
-    /// Begin with the changes after this zxid instead of the whole list.
+    /// Resume with the changes after this zxid, instead of starting with the full list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
 }
 
-/// An event of a stream of services.
+/// An event in a service watch stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServiceEvent {
-    /// The whole list of a service. It replaces everything that the client has of it.
+    /// The full instance list of a service. It replaces the client's copy.
     Snapshot(ServiceDelta),
-    /// What has changed in a service.
+    /// An incremental update to a service.
     Delta(ServiceDelta),
-    /// Changes were skipped. The whole lists follow.
+    /// Some changes were skipped. Snapshots of the services follow.
     Reset(Reset),
-    /// The client may no longer read a service.
+    /// The client is no longer allowed to read a service.
     Refused(ServiceRefusal),
-    /// The client has received everything up to this zxid.
+    /// The client has received all changes up to `zxid`.
     Progress {
-        /// That zxid.
+        /// The zxid that the stream has reached.
         zxid: u64,
     },
 }
 
-/// Changed registrations of a service, each as in its znode, in any layout.
+/// Changes to the registrations of a service, in any layout. Each registration is reported as
+/// stored in its znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceDelta {
-    /// The service.
+    /// The service name.
     pub service: String,
-    /// The state that the client has after applying the delta.
+    /// The zxid that the client's copy reflects after applying the delta.
     pub to: u64,
-    /// Registrations that are new or have changed.
+    /// New or changed registrations.
     pub upsert: Vec<Instance>,
-    /// Registrations that are new or have changed, and could not be read.
+    /// New or changed registrations that could not be parsed.
     #[serde(default)]
     pub unparsable: Vec<Opaque>,
-    /// Paths of the registrations that were removed.
+    /// The paths of the removed registrations.
     pub remove: Vec<String>,
-    /// The paths in `remove` whose instances fell silent. The other instances left. `None` from nodes that do not say.
+    /// The paths in `remove` whose instances stopped sending heartbeats. The other instances
+    /// deregistered. `None` if the node does not report the difference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent: Option<Vec<String>>,
-    /// 16 hex digits: the sign of the list that the client has after applying the delta, if the node knows it.
+    /// The checksum of the client's list after applying the delta, as 16 hex digits. Absent if the
+    /// node does not know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sign: Option<String>,
 }
 
 describes_instance! {
-/// An instance of a service as consumers see it: one registration, in any layout.
+/// A service instance as consumers see it. It corresponds to one registration, in any layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// Its id, unique within the service.
+    /// The instance ID, unique within the service.
     pub id: String,
-    /// Its name or IP address.
+    /// The host name or IP address.
     pub host: String,
-    /// Its port.
+    /// The port.
     pub port: u16,
-    /// Its share of traffic relative to the other instances; 0 for none.
+    /// The instance's share of traffic relative to the other instances. A weight of 0 means no
+    /// traffic.
     pub weight: u32,
     /// `up`, `starting`, `draining` or `out_of_service`.
     pub status: String,
-    /// `unhealthy` or `suspect` if the registry knows of a problem.
+    /// `unhealthy` or `suspect` if the registry has detected a problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<String>,
-    /// Further information for consumers.
+    /// Arbitrary key-value data for consumers.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
-    /// The path of its znode, which is unique.
+    /// The path of the instance's znode, which identifies it uniquely.
     pub path: String,
-    /// The layout of its registration: `roost`, `dubbo`, `spring`, …
+    /// The layout of the registration, such as `roost`, `dubbo` or `spring`.
     pub layout: String,
-    /// The transaction that created the registration. A different number means a different process, even with the same id and
-    /// address.
+    /// The zxid that created the registration. A different value indicates a different process,
+    /// even if the ID and address are the same.
     pub incarnation: u64,
-    /// The transaction of its latest change.
+    /// The zxid of the most recent change.
     pub modified: u64,
 }
 }
 
 impl Instance {
-    /// Returns an instance that no registry knows. It has the layout `static`, and its address is also its id and path.
+    /// Creates a static instance that does not come from a registry. It has the layout `static`,
+    /// and its address also serves as its ID and path.
     pub fn fixed(host: &str, port: u16) -> Instance {
         let mut instance = Instance {
             host: host.to_owned(),
@@ -98,54 +103,59 @@ impl Instance {
             layout: "static".to_owned(),
             ..Instance::default()
         };
+
         instance.id = instance.addr();
         instance.path = instance.addr();
         instance
     }
 
-    /// Returns `host:port`, the host in brackets if it is an IPv6 address.
+    /// Returns `host:port`, with brackets around an IPv6 address.
     pub fn addr(&self) -> String {
         registry::addr(&self.host, self.port)
     }
 
-    /// Returns whether it has announced that it takes no further calls.
+    /// Returns whether the instance has announced that it accepts no new requests.
     pub fn has_announced_leave(&self) -> bool {
         matches!(self.status.as_str(), "draining" | "out_of_service")
     }
 
-    /// Returns whether it wants traffic: a weight above 0, and neither starting nor leaving.
+    /// Returns whether the instance should receive traffic: it has a positive weight and is neither
+    /// starting nor shutting down.
     pub fn wants_traffic(&self) -> bool {
         self.weight > 0 && !self.has_announced_leave() && self.status != "starting"
     }
 
-    /// Returns false if the registry's health probes fail. A `suspect` instance is only silent. If many instances fall silent
-    /// together, most of them still work, and without them the others would get too much load.
+    /// Returns `false` if the instance is failing the registry's health probes.
+    ///
+    /// A `suspect` instance counts as healthy, because it has only missed heartbeats. When many
+    /// instances miss heartbeats together, most of them are usually still working, and avoiding
+    /// them would overload the rest.
     pub fn is_healthy(&self) -> bool {
         self.health.as_deref() != Some("unhealthy")
     }
 }
 
-/// A registration that could not be read.
+/// A registration that could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = UnparsableBase))]
 pub struct Opaque {
-    /// Its id.
+    /// The instance ID.
     pub id: String,
-    /// Why it could not be read.
+    /// The reason that parsing failed.
     pub reason: String,
-    /// The path of its znode.
+    /// The path of the registration's znode.
     pub path: String,
-    /// The transaction that created it.
+    /// The zxid that created the registration.
     pub incarnation: u64,
-    /// The transaction of its latest change.
+    /// The zxid of the most recent change.
     pub modified: u64,
 }
 
 /// See [`ServiceEvent::Refused`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRefusal {
-    /// The service.
+    /// The service name.
     pub service: String,
-    /// The code of the reason.
+    /// The error code that explains the rejection.
     pub code: String,
 }

@@ -1,12 +1,15 @@
-//! The JSON of the HTTP interface: requests and answers as values, defined once for the server and the client.
+//! The JSON request and response types of the HTTP API, shared by the server and the client.
 //!
-//! The server adds its checks and the client its calls; neither defines a field a second time. Programs name these types as
-//! `roost::client::model::…`. The comments are also the descriptions in the OpenAPI document, so they speak to users of HTTP.
+//! The server adds validation and the client adds methods, but neither redefines a field.
+//! Applications refer to these types as `roost::client::model::…`. The doc comments double as
+//! descriptions in the OpenAPI document, so they are written for users of the HTTP API.
 //!
-//! **Compatibility.** Programs build requests field by field. A new field may therefore be added only to a request that
-//! implements `Default`, because programs build such values with `..Default::default()`. Programs only read answers, so answers
-//! may gain fields. Each has a default for nodes that do not send it. Some answers of the server have more fields than the client
-//! reads; their types contain the common one (`#[serde(flatten)]`).
+//! **Compatibility.** Applications build requests with struct literals. A field may therefore only
+//! be added to a request type that implements `Default`, because those are built with
+//! `..Default::default()`. Applications only read responses, so a response type may always gain
+//! fields. Each new field needs a default for nodes that do not send it. Where the server's
+//! response has more fields than the client reads, the server's type embeds the shared one with
+//! `#[serde(flatten)]`.
 
 mod access;
 mod cluster;

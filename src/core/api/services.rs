@@ -6,32 +6,32 @@ use serde_json::{Map, Value};
 
 use super::describes_instance;
 
-/// Returns the name of a service for people, with its namespace if it has one.
+/// Returns the display name of a service, prefixed with its namespace unless that is empty.
 pub fn full_name(namespace: &str, service: &str) -> String {
     if namespace.is_empty() { service.to_owned() } else { format!("{namespace}/{service}") }
 }
 
-/// One service in a list.
+/// An entry in the list of services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = ServiceSummaryBase))]
 pub struct ServiceSummary {
-    /// The service's name.
+    /// The service name.
     pub name: String,
-    /// How many instances are registered. Instances that the caller may not list do not count.
+    /// The number of registered instances, excluding those that the caller may not list.
     pub providers: u64,
-    /// How many consumers are registered. Consumers that the caller may not list do not count.
+    /// The number of registered consumers, excluding those that the caller may not list.
     pub consumers: u64,
 }
 
-/// One page of the services.
+/// A page of services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Services {
     /// The services, sorted by name.
     pub services: Vec<ServiceSummary>,
-    /// The `after` of the next page, if there may be one.
+    /// The value to pass as `after` to fetch the next page. Absent if there are no more pages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// The state that the last page was read from.
+    /// The zxid at which the last page was read.
     pub zxid: u64,
 }
 
@@ -40,33 +40,36 @@ describes_instance! {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Registration {
-    /// The service. Not needed if the URL or the call names it.
+    /// The service name. Optional if the URL or the method call specifies it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// The namespace of the service. Not needed if the URL or the client names it, or for the default namespace.
+    /// The service's namespace. Optional if the URL or the client specifies it, or for the default
+    /// namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// The id of the instance, unique within the service. Default: `host:port`.
+    /// The instance ID, unique within the service. Default: `host:port`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The name or IP address at which consumers call the instance, without a port.
+    /// The host name or IP address at which consumers reach the instance, without a port.
     pub host: String,
-    /// The port, 1 to 65535.
+    /// The port, from 1 to 65535.
     pub port: u16,
-    /// The share of traffic relative to the other instances. Default: 100. With 0 the instance gets no traffic.
+    /// The instance's share of traffic relative to the other instances. A weight of 0 means no
+    /// traffic. Default: 100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// Any further information for consumers.
+    /// Arbitrary key-value data for consumers.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub metadata: BTreeMap<String, String>,
     /// `up` (default), `starting`, `draining` or `out_of_service`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<String>,
-    /// After a restart: the token of the session that registered the instance before. The new registration replaces the old one.
+    /// The token of the session that registered this instance before a restart. The new
+    /// registration replaces the old one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takes_over: Option<String>,
-    /// Fields that this version does not know. A node accepts them only while another member runs a later version, and stores them
-    /// for that one. No client sets it.
+    /// Fields that this version does not recognize. A node accepts them only while another member
+    /// runs a newer version, and stores them for that member. Clients never set this field.
     #[doc(hidden)]
     #[serde(default, skip_serializing)]
     #[cfg_attr(feature = "server", schema(ignore))]
@@ -75,7 +78,7 @@ pub struct Registration {
 }
 
 impl Registration {
-    /// Returns the registration of a provider at this address. Further fields can be set afterwards.
+    /// Creates a registration for the given address. The other fields start with their defaults.
     pub fn new(host: impl Into<String>, port: u16) -> Registration {
         Registration { host: host.into(), port, ..Registration::default() }
     }
@@ -87,21 +90,21 @@ impl From<SocketAddr> for Registration {
     }
 }
 
-/// An instance or consumer that was registered.
+/// The result of registering an instance or a consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Registered {
-    /// The service.
+    /// The service name.
     pub name: String,
-    /// The id of the instance or consumer.
+    /// The ID of the instance or consumer.
     pub id: String,
-    /// The path of its znode.
+    /// The path of the registration's znode.
     pub path: String,
-    /// The transaction that created the registration. A different number means a different registration, even with the same id
-    /// and address.
+    /// The zxid that created the registration. A different value indicates a different
+    /// registration, even if the ID and address are the same.
     #[serde(default)]
     pub incarnation: u64,
-    /// The transaction of this request.
+    /// The zxid of this write.
     pub zxid: u64,
 }
 
@@ -109,39 +112,40 @@ pub struct Registered {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Versions {
-    /// The version of each service by name. Services that do not exist are left out.
+    /// The version of each service, keyed by name. Services that do not exist are omitted.
     pub versions: BTreeMap<String, ServiceVersion>,
-    /// The services that the caller may not follow, with the reason.
+    /// The services that the caller may not watch, each with the reason.
     #[serde(default)]
     pub refused: BTreeMap<String, String>,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     pub zxid: u64,
 }
 
-/// The version of a service's instances.
+/// The version of a service's instance list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct ServiceVersion {
-    /// The transaction of the latest change.
+    /// The zxid of the most recent change.
     pub revision: u64,
-    /// 16 hex digits. Equal lists have equal signs.
+    /// The checksum of the list, as 16 hex digits. Identical lists have the same checksum.
     pub sign: String,
 }
 
-/// How to drain an instance.
+/// A request to drain an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Drain {
     /// When to remove the instance, in ms from now. Default: 30000.
     #[serde(default = "deadline_default")]
     pub deadline_ms: u64,
-    /// `all_subscribers` (default): answer when all subscribers have been notified. `none`: answer at once.
+    /// When to respond: `all_subscribers` (default) waits until all subscribers have been notified,
+    /// and `none` responds immediately.
     #[serde(default = "wait_default")]
     pub wait: String,
     /// How long to wait for subscribers, in ms. Default: until the deadline. Maximum: 60000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wait_ms: Option<u64>,
-    /// The reason, for operators.
+    /// The reason for the drain, shown to operators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -158,103 +162,107 @@ fn wait_default() -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Drained {
-    /// The path of the registration that is draining.
+    /// The path of the draining registration.
     pub path: String,
-    /// How many subscribers have been notified, including ZooKeeper clients that watch the service.
+    /// The number of subscribers that have been notified, including ZooKeeper clients that watch
+    /// the service.
     pub notified: u64,
-    /// How many connected subscribers have not been notified yet.
+    /// The number of connected subscribers that have not been notified yet.
     pub lagging: u64,
-    /// Nodes whose subscribers are unknown: they do not answer, are behind, or have loaded a snapshot since.
+    /// Nodes whose subscribers could not be counted, because the node is unreachable, is lagging,
+    /// or has loaded a snapshot since the drain started.
     #[serde(default)]
     pub unknown: Vec<u64>,
-    /// Why the drain may do harm: no instance of the service gets traffic any more.
+    /// A warning if the drain leaves the service without any instance that receives traffic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// The transaction that announced the drain.
+    /// The zxid at which the drain started.
     pub zxid: u64,
 }
 
 describes_instance! {
-/// An instance of a service, with everything that is known about its registration.
+/// A service instance, with full details of its registration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Provider {
-    /// Its id.
+    /// The instance ID.
     pub id: String,
-    /// Its name or IP address.
+    /// The host name or IP address.
     pub host: String,
-    /// Its port.
+    /// The port.
     pub port: u16,
-    /// Its share of traffic relative to the other instances; 0 for none.
+    /// The instance's share of traffic relative to the other instances. A weight of 0 means no
+    /// traffic.
     pub weight: u32,
-    /// Further information for consumers.
+    /// Arbitrary key-value data for consumers.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
-    /// What the instance says about itself: `up`, `starting`, `draining` or `out_of_service`.
+    /// The status that the instance reports: `up`, `starting`, `draining` or `out_of_service`.
     pub status: String,
-    /// What the registry knows about the instance: `healthy`, `suspect` (its session is silent, but removal protection keeps it
-    /// registered) or `unhealthy` (its health probes fail).
+    /// The health that the registry observes: `healthy`, `suspect` (heartbeats have stopped, but
+    /// removal protection is holding the session) or `unhealthy` (health probes are failing).
     #[serde(default)]
     pub health: String,
-    /// The session that owns the registration; null if its znode is not ephemeral.
+    /// The session that owns the registration. Null if the znode is not ephemeral.
     pub session: Option<String>,
-    /// The transaction that created the registration.
+    /// The zxid that created the registration.
     pub czxid: u64,
-    /// The version of its data.
+    /// The data version of the znode.
     pub version: i32,
-    /// The transaction that created the registration. A different number means a different registration, even with the same id
-    /// and address.
+    /// The zxid that created the registration. A different value indicates a different
+    /// registration, even if the ID and address are the same.
     #[serde(default)]
     pub incarnation: u64,
-    /// The transaction of the latest change: of the data, the health, the Dubbo rules for the instance, or the policy that
-    /// describes its layout.
+    /// The zxid of the most recent change to the instance's data, its health, the Dubbo rules that
+    /// apply to it, or the policy that defines its layout.
     #[serde(default)]
     pub modified: u64,
-    /// The path of its znode.
+    /// The path of the instance's znode.
     #[serde(default)]
     pub path: String,
-    /// The layout of the registration: `roost`, `dubbo`, `curator`, `spring`, `dubbo_application`, `motan`, `kratos`, `serverset`,
-    /// or the name of a `layout` policy.
+    /// The layout of the registration: `roost`, `dubbo`, `curator`, `spring`, `dubbo_application`,
+    /// `motan`, `kratos`, `serverset`, or the name of a `layout` policy.
     #[serde(default)]
     pub layout: String,
-    /// The version of the service that it offers, if its framework has versions.
+    /// The service version that the instance provides, if its framework supports versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<String>,
-    /// All its addresses, if it has several.
+    /// All of the instance's addresses, if it has more than one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<Endpoint>,
-    /// The values that the instance itself registered, by JSON pointer, if an override or a Dubbo rule changes them.
+    /// The originally registered values of the fields that an override or a Dubbo rule has changed,
+    /// keyed by JSON pointer.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared: BTreeMap<String, Value>,
-    /// Other registrations of the same instance, in other layouts.
+    /// The same instance's registrations in other layouts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
 }
 }
 
-/// An address of an instance.
+/// One of an instance's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Endpoint {
-    /// The protocol; empty if the registration names none.
+    /// The protocol. Empty if the registration does not specify one.
     pub protocol: String,
-    /// The name or IP address.
+    /// The host name or IP address.
     pub host: String,
     /// The port.
     pub port: u16,
 }
 
-/// A registration.
+/// One registration of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Origin {
-    /// Its layout.
+    /// The layout of the registration.
     pub layout: String,
-    /// The path of its znode.
+    /// The path of the registration's znode.
     pub path: String,
-    /// The session that owns it; null if its znode is not ephemeral.
+    /// The session that owns the registration. Null if the znode is not ephemeral.
     pub session: Option<String>,
-    /// The transaction that created it.
+    /// The zxid that created the registration.
     pub incarnation: u64,
 }
 
@@ -262,54 +270,55 @@ pub struct Origin {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = ConsumerBase))]
 pub struct Consumer {
-    /// Its id.
+    /// The consumer ID.
     pub id: String,
-    /// Any further information.
+    /// Arbitrary key-value data.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
-    /// The session that owns the registration; null if its znode is not ephemeral.
+    /// The session that owns the registration. Null if the znode is not ephemeral.
     pub session: Option<String>,
 }
 
-/// A registration that could not be read.
+/// A registration that could not be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unparsable {
-    /// Its id.
+    /// The instance ID.
     pub id: String,
-    /// Why it could not be read.
+    /// The reason that parsing failed.
     pub reason: String,
 }
 
-/// An instance whose program is gone. Consumers do not see it, and its registration ends with its session.
+/// An instance whose process is dead. It is hidden from consumers, and is removed when its session
+/// expires.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Gone {
-    /// Its id.
+    /// The instance ID.
     pub id: String,
-    /// The path of its znode.
+    /// The path of the instance's znode.
     pub path: String,
-    /// The session that owns the registration; null if its znode is not ephemeral.
+    /// The session that owns the registration. Null if the znode is not ephemeral.
     pub session: Option<String>,
-    /// How the registry has found it out.
+    /// How the registry detected that the process is dead.
     pub reason: String,
 }
 
 /// A service with its instances and consumers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
-    /// The service's name.
+    /// The service name.
     pub name: String,
-    /// Its instances, sorted by id.
+    /// The instances, sorted by ID.
     pub providers: Vec<Provider>,
-    /// Its consumers, sorted by id.
+    /// The consumers, sorted by ID.
     #[serde(default)]
     pub consumers: Vec<Consumer>,
-    /// Instances whose programs are gone.
+    /// The instances whose processes are dead.
     #[serde(default)]
     pub gone: Vec<Gone>,
-    /// Registrations that could not be read.
+    /// The registrations that could not be parsed.
     #[serde(default)]
     pub unparsable: Vec<Unparsable>,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     pub zxid: u64,
 }

@@ -2,75 +2,78 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A session that was opened.
+/// A newly opened session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct OpenedSession {
-    /// The session's id, such as `0x0100000000000001`.
+    /// The session ID, such as `0x0100000000000001`.
     pub session: String,
-    /// The value of the header `Roost-Session`. It is a secret: it lets a client act for the session.
+    /// The value to send in the `Roost-Session` header. Keep it secret: anyone who has it can act
+    /// on behalf of the session.
     pub token: String,
-    /// The session ends if it is silent for so long, in ms: the requested time, adjusted to the configured range.
+    /// How long the session survives without a heartbeat, in ms. This is the requested timeout,
+    /// clamped to the configured range.
     pub timeout_ms: u64,
-    /// The transaction that opened it.
+    /// The zxid that opened the session.
     pub zxid: u64,
 }
 
-/// A session that was renewed.
+/// The result of renewing a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct RenewedSession {
-    /// The session's id.
+    /// The session ID.
     pub session: String,
-    /// The session lives for at least so long from when the request was sent, in ms.
+    /// How long the session is guaranteed to stay alive, in ms from when the request was sent.
     pub timeout_ms: u64,
-    /// When to renew it next, in ms from when the request was sent. A node under load asks for later renewals, but never later
-    /// than after half of the timeout. Version 0.1 does not send it to every client.
+    /// When to renew next, in ms from when the request was sent. A node under load lengthens the
+    /// interval, up to half of the timeout. Version 0.1 does not send this field to every client.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_renew_ms: Option<u64>,
 }
 
 impl RenewedSession {
-    /// Returns when to renew next if the client plans to do so at this interval: as the cluster asks, but never later than after
-    /// half of the timeout, so that one renewal may be lost.
+    /// Returns the delay until the next renewal: the one that the cluster requested, or else
+    /// `planned`. The delay is capped at half of the timeout, so that the session survives one lost
+    /// renewal.
     pub fn next_renewal(&self, planned: Duration) -> Duration {
         let longest = Duration::from_millis(self.timeout_ms / 2);
         self.next_renew_ms.map_or(planned, Duration::from_millis).min(longest)
     }
 }
 
-/// A session that was closed.
+/// The result of closing a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = SessionClosed))]
 pub struct ClosedSession {
-    /// How many ephemeral znodes were deleted with it.
+    /// The number of ephemeral znodes that were deleted with the session.
     pub removed: u64,
-    /// The transaction that closed it.
+    /// The zxid that closed the session.
     pub zxid: u64,
 }
 
-/// One session in a list.
+/// An entry in the list of sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct SessionSummary {
-    /// The session's id.
+    /// The session ID.
     pub session: String,
-    /// Its timeout in ms.
+    /// The session timeout, in ms.
     pub timeout_ms: u64,
-    /// How many ephemeral znodes it owns.
+    /// The number of ephemeral znodes that the session owns.
     pub ephemerals: u64,
 }
 
-/// One page of the sessions.
+/// A page of sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Sessions {
-    /// The sessions, sorted by id.
+    /// The sessions, sorted by ID.
     pub sessions: Vec<SessionSummary>,
-    /// The `after` of the next page, if there is one.
+    /// The value to pass as `after` to fetch the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     pub zxid: u64,
 }
 
@@ -78,13 +81,13 @@ pub struct Sessions {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Session))]
 pub struct SessionDetail {
-    /// The session's id.
+    /// The session ID.
     pub session: String,
-    /// Its timeout in ms.
+    /// The session timeout, in ms.
     pub timeout_ms: u64,
-    /// The paths of its ephemeral znodes, sorted. The session itself sees all of them; other clients see only paths that they
-    /// could find in the tree.
+    /// The sorted paths of the session's ephemeral znodes. The session itself sees all of them.
+    /// Other clients only see the paths that they could find by browsing the tree.
     pub ephemerals: Vec<String>,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     pub zxid: u64,
 }

@@ -4,121 +4,123 @@ use serde::{Deserialize, Serialize};
 
 use super::{EmptiedService, HarmedService};
 
-/// What to deregister: exactly one of `providers`, `instance`, `session`, `ip` and `selector`.
+/// A request to deregister instances. Specify exactly one of `providers`, `instance`, `session`,
+/// `ip` and `selector`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Deregister))]
 pub struct Deregistration {
-    /// Instances that the session of the request has registered; all of them or none are removed.
+    /// Instances registered by the request's own session. They are removed atomically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub providers: Option<Vec<ProviderName>>,
-    /// The path of a registration, or an id that instances have in any service.
+    /// The path of a registration, or an instance ID to match in every service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// The id of a session. Everything that it has registered is removed, and the session is closed.
+    /// A session ID. Removes all of the session's registrations and closes the session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// An IP address, with or without a port: all registrations at this address.
+    /// An IP address, optionally with a port. Selects all registrations at that address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<String>,
-    /// Metadata: all registrations that have these values.
+    /// Selects all registrations whose metadata contains these key-value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<BTreeMap<String, String>>,
-    /// Only instances of these services.
+    /// Restricts the selection to instances of these services.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<String>>,
-    /// Only registrations whose path matches this pattern: `*` matches one element, `**` at the end any rest.
+    /// Restricts the selection to registrations whose path matches this pattern. `*` matches one
+    /// path segment, and a trailing `**` matches any number of segments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pattern: Option<String>,
-    /// Refuse new registrations of the same instances for so long, in ms.
+    /// How long to block the removed instances from registering again, in ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block_ms: Option<u64>,
-    /// The reason, for the audit.
+    /// The reason to record in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Only show what would be removed.
+    /// Report what would be removed, without removing anything.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// An instance, named by its service and id.
+/// Identifies an instance by service and ID.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct ProviderName {
-    /// The service.
+    /// The service name.
     pub service: String,
-    /// The id of the instance.
+    /// The instance ID.
     pub id: String,
-    /// The namespace of the service. Default: the default namespace.
+    /// The service's namespace. Omit it for the default namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
 }
 
-/// Registrations that were removed, or would be.
+/// The registrations that were removed or, in a dry run, would be removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Deregistered {
     /// The paths of the registrations.
     pub removed: Vec<String>,
-    /// The znodes that keep the same instances from registering again.
+    /// The znodes that block the removed instances from registering again.
     pub tombstones: Vec<String>,
-    /// Whether a session was closed. If some of its registrations were removed and it was not closed, it has more than one request removes:
-    /// repeat the request.
+    /// Whether the session was closed. If registrations were removed but the session is still open,
+    /// it has more registrations than one request can remove. Repeat the request in that case.
     pub session_closed: bool,
     /// Whether this was a dry run, which changes nothing.
     pub dry_run: bool,
-    /// For a dry run: the services that would lose their last instance.
+    /// The services that would lose their last instance. Only reported in a dry run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub emptied: Vec<EmptiedService>,
-    /// For a dry run: the services that would lose living instances.
+    /// The services that would lose live instances. Only reported in a dry run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmed: Vec<HarmedService>,
-    /// The transaction that removed them; for a dry run, the state that was read.
+    /// The zxid of the removal or, in a dry run, of the state that was read.
     pub zxid: u64,
 }
 
-/// Which instances to drain together: exactly one of `instances`, `ip` and `selector`.
+/// A request to drain several instances. Specify exactly one of `instances`, `ip` and `selector`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct DrainMany {
-    /// The paths of registrations.
+    /// The paths of the registrations to drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<Vec<String>>,
-    /// An IP address, with or without a port: all registrations at this address.
+    /// An IP address, optionally with a port. Selects all registrations at that address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ip: Option<String>,
-    /// Metadata: all registrations that have these values.
+    /// Selects all registrations whose metadata contains these key-value pairs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<BTreeMap<String, String>>,
-    /// With `ip` or `selector`: only instances of these services.
+    /// Restricts `ip` or `selector` to instances of these services.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub services: Option<Vec<String>>,
-    /// With `ip` or `selector`: only registrations whose path matches this pattern.
+    /// Restricts `ip` or `selector` to registrations whose path matches this pattern.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pattern: Option<String>,
     /// When to remove the instances, in ms from now. Default: 30000.
     #[serde(default = "super::services::deadline_default")]
     pub deadline_ms: u64,
-    /// The reason, for operators.
+    /// The reason for the drain, shown to operators.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Only show what would be drained.
+    /// Report what would be drained, without draining anything.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// Instances that are draining, or would be.
+/// The instances that are now draining or, in a dry run, would be drained.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct DrainedMany {
-    /// The paths of their registrations.
+    /// The paths of the instances' registrations.
     pub instances: Vec<String>,
     /// The selected instances that cannot be drained.
     pub refused: Vec<NotDrained>,
-    /// The services of which no other instance gets traffic.
+    /// The services that are left without any instance that receives traffic.
     pub unserved: Vec<String>,
     /// Whether this was a dry run, which changes nothing.
     pub dry_run: bool,
-    /// The latest transaction that announced a drain; for a dry run, the state that was read.
+    /// The zxid at which the last drain started or, in a dry run, of the state that was read.
     pub zxid: u64,
 }
 
@@ -126,8 +128,8 @@ pub struct DrainedMany {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct NotDrained {
-    /// The path of its registration.
+    /// The path of the instance's registration.
     pub path: String,
-    /// The reason.
+    /// The reason that the instance cannot be drained.
     pub message: String,
 }

@@ -10,27 +10,27 @@ use super::{AclRule, Encoding, Mode, full_name};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct EmptiedService {
-    /// The namespace of the service; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     pub namespace: String,
-    /// The name of the service.
+    /// The service name.
     pub service: String,
-    /// How many instances it has now, in all layouts.
+    /// The service's current number of instances, across all layouts.
     pub instances: u64,
 }
 
-/// A service that would lose living instances.
+/// A service that would lose live instances.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct HarmedService {
-    /// The namespace of the service; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     pub namespace: String,
-    /// The name of the service.
+    /// The service name.
     pub service: String,
-    /// How many instances with traffic it would lose.
+    /// The number of instances that receive traffic and would be removed.
     pub instances: u64,
-    /// The ids of the first of them.
+    /// The IDs of the first few of those instances.
     pub ids: Vec<String>,
-    /// How many others get traffic.
+    /// The number of remaining instances that receive traffic.
     pub left: u64,
 }
 
@@ -38,10 +38,12 @@ impl fmt::Display for HarmedService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let HarmedService { namespace, service, instances, ids, left } = self;
         write!(f, "{} loses {}", full_name(namespace, service), ids.join(", "))?;
-        match instances.saturating_sub(ids.len() as u64) {
-            0 => {}
-            more => write!(f, " and {more} more")?,
+
+        let unlisted = instances.saturating_sub(ids.len() as u64);
+        if unlisted > 0 {
+            write!(f, " and {unlisted} more")?;
         }
+
         match left {
             0 => f.write_str(", and has no other instance with traffic"),
             left => write!(f, ", and keeps {left}"),
@@ -49,125 +51,128 @@ impl fmt::Display for HarmedService {
     }
 }
 
-/// What a deletion, or the removal of a member, would take from services.
+/// How services would be affected by a deletion or by the removal of a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Emptied {
-    /// The services that would have no instance.
+    /// The services that would be left without instances.
     pub services: Vec<EmptiedService>,
-    /// The services that would lose living instances.
+    /// The services that would lose live instances.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harmed: Vec<HarmedService>,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     pub zxid: u64,
 }
 
-/// A znode that was deleted, with everything below it.
+/// The deletion of a znode and its descendants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Deletion {
-    /// The transaction that ended it, which identifies it.
+    /// The zxid that completed the deletion. It serves as the deletion's ID.
     pub deletion: u64,
-    /// The time, in ms since 1970.
+    /// When the deletion happened, in ms since the Unix epoch.
     pub at_ms: u64,
-    /// The deepest path that contains all deleted znodes.
+    /// The closest common ancestor of the deleted znodes.
     pub path: String,
-    /// How many znodes were deleted.
+    /// The number of deleted znodes.
     pub znodes: u64,
-    /// How many of them were instances.
+    /// The number of deleted znodes that were instances.
     pub instances: u64,
-    /// How many of them do not exist now.
+    /// The number of deleted znodes that have not been recreated.
     pub missing: u64,
-    /// Whether the node has forgotten a part of it, which only a backup can restore.
+    /// Whether the node no longer retains part of the deletion. That part can only be restored from
+    /// a backup.
     pub partial: bool,
-    /// Who has deleted them.
+    /// Who deleted the znodes.
     pub by: String,
-    /// The reason that was given.
+    /// The reason given for the deletion.
     pub reason: Option<String>,
 }
 
-/// What clients have deleted within the last hours.
+/// The deletions that clients have made in the last few hours.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Deletions {
-    /// The deletions, the latest first.
+    /// The deletions, most recent first.
     pub deletions: Vec<Deletion>,
-    /// Since when this node knows all deletions, in ms since 1970.
+    /// The time since which this node has a complete record of deletions, in ms since the Unix
+    /// epoch.
     pub since_ms: u64,
-    /// The state of the node that answered.
+    /// The zxid of the responding node's state.
     pub zxid: u64,
 }
 
-/// What to restore: exactly one of `deletion` and `znodes`.
+/// A request to restore znodes. Specify exactly one of `deletion` and `znodes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Undo {
-    /// A deletion of `GET /v1/deletions`, or the transaction of a change in `GET /v1/history`.
+    /// A deletion ID from `GET /v1/deletions`, or the zxid of a change from `GET /v1/history`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<u64>,
-    /// Znodes as they were, for example in a backup; at most 1000.
+    /// Up to 1000 znodes to restore, for example from a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub znodes: Option<Vec<FormerZnode>>,
-    /// With `znodes`: the number of the next sequential child, by the path of its parent; at most
-    /// 2000. A higher counter is never lowered.
+    /// The next sequence number for sequential children, keyed by parent path. Used with `znodes`,
+    /// and limited to 2000 entries. A counter that is already higher is never lowered.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub counters: BTreeMap<String, u32>,
-    /// The reason, for the audit.
+    /// The reason to record in the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// Only show what would be restored.
+    /// Report what would be restored, without restoring anything.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// A znode as it was before it was deleted.
+/// The state of a znode before it was deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct FormerZnode {
-    /// Its path.
+    /// The znode's path.
     pub path: String,
-    /// Its data. Without them, the znode gets null data.
+    /// The znode's data. If omitted, the znode has null data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
-    /// How `data` is written. Default: `utf8`.
+    /// The encoding of `data`. Default: `utf8`.
     #[serde(default)]
     pub encoding: Encoding,
-    /// Its access control list. Default: everything is allowed to everyone.
+    /// The znode's ACL. By default, everyone has all permissions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acl: Vec<AclRule>,
-    /// How long it exists. Default: `persistent`.
+    /// The znode's lifetime. Default: `persistent`.
     #[serde(default)]
     pub mode: Mode,
-    /// With the mode `ttl`: its time to live, in ms.
+    /// The time to live in ms, for the mode `ttl`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// With the mode `ephemeral`: the id of the session that it belonged to.
+    /// The ID of the session that owned the znode, for the mode `ephemeral`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
 }
 
 impl FormerZnode {
-    /// Returns the same znode with these data.
+    /// Sets the znode's data, choosing a suitable encoding.
     pub fn with_data(self, bytes: &[u8]) -> FormerZnode {
         let (data, encoding) = encoded(bytes);
         FormerZnode { data: Some(data.into_owned()), encoding, ..self }
     }
 }
 
-/// What was restored, or would be.
+/// The znodes that were restored or, in a dry run, would be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Undone {
-    /// The paths of the znodes. Znodes that exist again are left alone.
+    /// The paths of the restored znodes. Znodes that have been recreated since the deletion are not
+    /// touched.
     pub restored: Vec<String>,
-    /// Everything that was skipped or could not be restored, with the reason.
+    /// The znodes that were skipped or could not be restored, each with the reason.
     pub refused: Vec<NotRestored>,
-    /// Znodes that already existed, and whose sequence counter was raised to its former value.
+    /// Existing znodes whose sequence counter was raised to its former value.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub counters: Vec<String>,
     /// Whether this was a dry run, which changes nothing.
     pub dry_run: bool,
-    /// The last transaction; for a dry run, the state that was read.
+    /// The zxid of the last write or, in a dry run, of the state that was read.
     pub zxid: u64,
 }
 
@@ -175,12 +180,12 @@ pub struct Undone {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct NotRestored {
-    /// Its path.
+    /// The znode's path.
     pub path: String,
-    /// The reason.
+    /// The reason that the znode was not restored.
     pub message: String,
     /// True if data is still missing because of an error. False if the znode was skipped on
-    /// purpose, as a released lock is.
+    /// purpose, for example because it is a released lock.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failed: bool,
 }

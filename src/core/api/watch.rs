@@ -2,24 +2,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{Payload, Stat};
 
-/// An event of a watch stream.
+/// An event in a watch stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum WatchEvent {
-    /// The state at the start, and again after a reset.
+    /// The full state, sent at the start of the stream and after each reset.
     Snapshot(Snapshot),
-    /// The changes of one transaction.
+    /// The changes made by one transaction.
     Change(Change),
-    /// Changes were skipped. A snapshot follows.
+    /// Some changes were skipped. A snapshot follows.
     Reset(Reset),
-    /// The client has received everything up to this zxid.
+    /// The client has received all changes up to `zxid`.
     Progress {
-        /// That zxid.
+        /// The zxid that the stream has reached.
         zxid: u64,
     },
 }
 
-/// The state of everything that is watched.
+/// The current state of all watched paths.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Snapshot {
@@ -29,7 +29,7 @@ pub struct Snapshot {
     pub watches: Vec<WatchState>,
 }
 
-/// The state that one watch shows.
+/// The current state of one watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Watched))]
 pub struct WatchState {
@@ -39,7 +39,7 @@ pub struct WatchState {
     pub path: String,
     /// Whether a znode exists at this path.
     pub exists: bool,
-    /// The znodes that the watch shows.
+    /// The znodes that the watch covers.
     #[serde(default)]
     pub znodes: Vec<WatchedZnode>,
 }
@@ -48,43 +48,43 @@ pub struct WatchState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct WatchedZnode {
-    /// Its path.
+    /// The znode's path.
     pub path: String,
-    /// Its data; left out for watches of the kind `children`.
+    /// The znode's data. Omitted for `children` watches.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Its metadata.
+    /// The znode's metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stat: Option<Stat>,
 }
 
-/// The changes of one transaction.
+/// The changes made by one transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Change {
-    /// The transaction.
+    /// The zxid of the transaction.
     pub zxid: u64,
     /// The changes, in order.
     pub changes: Vec<ZnodeChange>,
 }
 
-/// One change of one znode.
+/// A change to a single znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Event))]
 pub struct ZnodeChange {
-    /// What happened.
+    /// The kind of change.
     pub kind: ChangeKind,
     /// The path of the znode.
     pub path: String,
-    /// The data after the change; left out for a deletion, and for watches of the kind `children`.
+    /// The data after the change. Omitted for deletions and for `children` watches.
     #[serde(flatten)]
     pub payload: Payload,
-    /// The metadata after the change; left out for a deletion.
+    /// The metadata after the change. Omitted for deletions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stat: Option<Stat>,
 }
 
-/// What happened to a znode.
+/// The kind of change made to a znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -98,7 +98,7 @@ pub enum ChangeKind {
 /// See [`WatchEvent::Reset`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reset {
-    /// The following snapshot shows this state or a later one.
+    /// The snapshot that follows is at this zxid or a later one.
     pub zxid: u64,
     /// `too_old`, `not_reached` or `skipped`.
     pub reason: String,

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize, Serializer};
 
-/// How bytes are written in a JSON string.
+/// How bytes are encoded in a JSON string.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -16,12 +16,12 @@ pub enum Encoding {
     /// The bytes are UTF-8 text.
     #[default]
     Utf8,
-    /// The string is the base64 of the bytes (RFC 4648, with padding).
+    /// The bytes are base64-encoded (RFC 4648, with padding).
     Base64,
 }
 
-/// The data of a znode as JSON has them: `{"data", "encoding"}` among the fields of the znode. `None` is null data, which is
-/// not the same as empty data.
+/// The data of a znode, represented in JSON as the fields `data` and `encoding` of the enclosing
+/// object. `None` is null data, which is distinct from empty data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "EncodedData")]
 pub struct Payload(pub Option<Vec<u8>>);
@@ -30,9 +30,10 @@ pub struct Payload(pub Option<Vec<u8>>);
 #[derive(Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 struct EncodedData {
-    /// The data as text, or as base64 if they are not text. Null if the znode has no data, which is not the same as empty data.
+    /// The data as text, or as base64 if it is not valid UTF-8. Null if the znode has no data,
+    /// which is distinct from empty data.
     data: Option<String>,
-    /// How `data` is written. Left out for null data.
+    /// The encoding of `data`. Omitted for null data.
     encoding: Option<Encoding>,
 }
 
@@ -67,7 +68,7 @@ impl TryFrom<EncodedData> for Payload {
     }
 }
 
-/// Returns bytes as JSON has them: as text if they are UTF-8, otherwise as base64.
+/// Encodes `bytes` for JSON: as text if they are valid UTF-8, otherwise as base64.
 pub(super) fn encoded(bytes: &[u8]) -> (Cow<'_, str>, Encoding) {
     match std::str::from_utf8(bytes) {
         Ok(text) => (Cow::Borrowed(text), Encoding::Utf8),
@@ -78,6 +79,7 @@ pub(super) fn encoded(bytes: &[u8]) -> (Cow<'_, str>, Encoding) {
 impl Serialize for Payload {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let (data, encoding) = self.0.as_deref().map(encoded).unzip();
+
         let mut fields = serializer.serialize_struct("Payload", 2)?;
         fields.serialize_field("data", &data)?;
         if let Some(encoding) = encoding {
@@ -91,27 +93,28 @@ impl Serialize for Payload {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Stat {
-    /// The transaction that created the znode.
+    /// The zxid that created the znode.
     pub czxid: u64,
-    /// The transaction that last changed its data.
+    /// The zxid that last modified the znode's data.
     pub mzxid: u64,
-    /// When it was created, in ms since 1970.
+    /// When the znode was created, in ms since the Unix epoch.
     pub ctime_ms: u64,
-    /// When its data last changed, in ms since 1970.
+    /// When the znode's data was last modified, in ms since the Unix epoch.
     pub mtime_ms: u64,
-    /// How often its data have changed.
+    /// The number of changes to the znode's data.
     pub version: i32,
-    /// How many children were created or deleted.
+    /// The number of times that a child was created or deleted.
     pub cversion: i32,
-    /// How often its access control list has changed.
+    /// The number of changes to the znode's ACL.
     pub aversion: i32,
-    /// The session that owns an ephemeral znode, such as `0x0100000000000001`; null for other znodes.
+    /// The session that owns the znode, such as `0x0100000000000001`. Null if the znode is not
+    /// ephemeral.
     pub ephemeral_owner: Option<String>,
-    /// The length of its data in bytes; 0 for null data.
+    /// The length of the data in bytes, or 0 for null data.
     pub data_length: u32,
-    /// The number of its children.
+    /// The number of children.
     pub num_children: u32,
-    /// The transaction that last created or deleted a child.
+    /// The zxid that last created or deleted a child.
     pub pzxid: u64,
 }
 
@@ -126,7 +129,7 @@ impl From<&types::Stat> for Stat {
             version: stat.version,
             cversion: stat.cversion,
             aversion: stat.aversion,
-            ephemeral_owner: (!owner.is_none()).then(|| owner.to_string()),
+            ephemeral_owner: if owner.is_none() { None } else { Some(owner.to_string()) },
             data_length: stat.data_length,
             num_children: stat.num_children,
             pzxid: stat.pzxid.0,
@@ -138,26 +141,26 @@ impl From<&types::Stat> for Stat {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Znode {
-    /// Its path.
+    /// The znode's path.
     pub path: String,
-    /// Its data.
+    /// The znode's data.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Its metadata.
+    /// The znode's metadata.
     pub stat: Stat,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     pub zxid: u64,
 }
 
-/// One child in a list.
+/// An entry in a list of children.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Child {
-    /// The last element of its path.
+    /// The last segment of the child's path.
     pub name: String,
-    /// Its data, if the request asked for them.
+    /// The child's data, if requested.
     #[serde(flatten)]
     pub payload: Payload,
-    /// Its metadata, if the request asked for them.
+    /// The child's metadata, if requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stat: Option<Stat>,
 }
@@ -165,68 +168,69 @@ pub struct Child {
 /// The children of a znode, sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Children {
-    /// The parent.
+    /// The parent's path.
     pub path: String,
     /// The parent's metadata.
     pub stat: Stat,
     /// The children.
     pub children: Vec<Child>,
-    /// The `after` of the next page, if there is one.
+    /// The value to pass as `after` to fetch the next page. Absent on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
-    /// The state that the last page was read from.
+    /// The zxid at which the last page was read.
     pub zxid: u64,
 }
 
 table! {
-    /// How long a znode exists.
+    /// The lifetime of a znode.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
     #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
     #[serde(rename_all = "snake_case")]
     pub enum Mode {
-        /// Until it is deleted.
+        /// Exists until it is explicitly deleted.
         #[default]
         Persistent = "persistent",
-        /// Until its session ends.
+        /// Deleted when its session is closed or expires.
         Ephemeral = "ephemeral",
-        /// Deleted automatically some time after its last child.
+        /// Deleted automatically some time after its last child is deleted.
         Container = "container",
-        /// Deleted automatically if it has no children and no changes for `ttl_ms`.
+        /// Deleted automatically once it has no children and has not been modified for `ttl_ms`.
         Ttl = "ttl",
     }
 
-    /// Returns the name in requests.
+    /// Returns the name of the mode, as used in requests.
     pub fn name(self) -> &'static str;
 }
 
 /// A znode to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Create {
-    /// Its path; for a sequential znode the prefix of its path.
+    /// The znode's path or, for a sequential znode, the path prefix.
     pub path: String,
-    /// Its data.
+    /// The initial data.
     pub data: Vec<u8>,
-    /// How long it exists.
+    /// The znode's lifetime.
     pub mode: Mode,
-    /// Whether the cluster appends ten digits to the name.
+    /// Whether the cluster appends a ten-digit sequence number to the name.
     pub sequential: bool,
-    /// For [`Mode::Ttl`].
+    /// The time to live in ms, for [`Mode::Ttl`].
     pub ttl_ms: Option<u64>,
-    /// Whether missing parents are created in the same transaction.
+    /// Whether to create missing parents in the same transaction.
     pub parents: bool,
-    /// Its access control list; if empty, everything is allowed to everyone.
+    /// The znode's ACL. If empty, everyone has all permissions.
     pub acl: Vec<AclRule>,
 }
 
-/// A rule of an access control list. As text it is `scheme:id:perms`, as in zkCli.
+/// An entry in an access control list (ACL). Its text form is `scheme:id:perms`, as in zkCli.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Acl))]
 pub struct AclRule {
-    /// What the rule permits: letters of `cdrwa` (create, delete, read, write, admin).
+    /// The permissions, as letters from `cdrwa` (create, delete, read, write, admin).
     pub perms: String,
     /// `world`, `auth`, `digest`, `ip`, `x509` or `sasl`.
     pub scheme: String,
-    /// The client to which the rule applies, as the scheme writes it: `anyone` for `world`.
+    /// The identity that the rule applies to, in the scheme's format. For `world`, this is
+    /// `anyone`.
     pub id: String,
 }
 
@@ -239,11 +243,11 @@ impl fmt::Display for AclRule {
 impl FromStr for AclRule {
     type Err = String;
 
-    /// Reads the text. The id may contain colons. Error: a sentence for the person who typed it.
+    /// Parses `scheme:id:perms`, where the ID may contain colons. Fails with a user-facing message.
     fn from_str(text: &str) -> Result<AclRule, String> {
-        let wrong = || format!("{text:?} is not a rule of the form scheme:id:perms");
-        let (scheme, rest) = text.split_once(':').ok_or_else(wrong)?;
-        let (id, perms) = rest.rsplit_once(':').ok_or_else(wrong)?;
+        let invalid = || format!("{text:?} is not a rule of the form scheme:id:perms");
+        let (scheme, rest) = text.split_once(':').ok_or_else(invalid)?;
+        let (id, perms) = rest.rsplit_once(':').ok_or_else(invalid)?;
         Ok(AclRule { perms: perms.to_owned(), scheme: scheme.to_owned(), id: id.to_owned() })
     }
 }
@@ -252,63 +256,63 @@ impl FromStr for AclRule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct AclOf {
-    /// The rules. Clients without the permission `admin` see `x` in place of password hashes.
+    /// The ACL entries. Clients without the `admin` permission see `x` in place of password hashes.
     pub acl: Vec<AclRule>,
     /// The znode's metadata.
     pub stat: Stat,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     pub zxid: u64,
 }
 
-/// A znode that was created.
+/// The result of creating a znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Created {
-    /// Its path; a sequential znode has its number at the end.
+    /// The znode's path, including the sequence number of a sequential znode.
     pub path: String,
-    /// Its metadata.
+    /// The znode's metadata.
     pub stat: Stat,
-    /// The transaction that created it.
+    /// The zxid that created the znode.
     pub zxid: u64,
 }
 
-/// A znode that was changed.
+/// The result of modifying a znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Changed {
-    /// Its metadata after the change.
+    /// The znode's metadata after the change.
     pub stat: Stat,
-    /// The transaction that changed it.
+    /// The zxid of the change.
     pub zxid: u64,
 }
 
-/// A write that succeeded.
+/// The result of a successful write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct Done {
-    /// The transaction of the write.
+    /// The zxid of the write.
     pub zxid: u64,
 }
 
-/// A policy that was set.
+/// The result of setting a policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct PolicySet {
-    /// Possible problems, although the policy is valid and in force.
+    /// Potential problems with the policy. It is valid and in effect regardless.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The transaction that set it.
+    /// The zxid that set the policy.
     pub zxid: u64,
 }
 
 impl PolicySet {
-    /// Returns the warnings as lines of text.
+    /// Formats the warnings, one per line.
     pub fn text(&self) -> String {
         self.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect()
     }
 }
 
-/// One op of a multi.
+/// One operation in a multi request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 #[allow(missing_docs, reason = "the fields are those of the single calls")]
@@ -323,7 +327,7 @@ pub enum MultiOp {
         #[serde(skip_serializing_if = "Option::is_none")]
         ttl_ms: Option<u64>,
     },
-    /// Sets the data.
+    /// Sets a znode's data.
     Set {
         path: String,
         #[serde(flatten)]
@@ -337,7 +341,7 @@ pub enum MultiOp {
         #[serde(skip_serializing_if = "Option::is_none")]
         version: Option<i32>,
     },
-    /// Checks that a znode exists, and its version.
+    /// Checks that a znode exists and, if `version` is set, that it has that version.
     Check {
         path: String,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -345,7 +349,7 @@ pub enum MultiOp {
     },
 }
 
-/// The result of one op of a multi.
+/// The result of one operation in a multi request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = OpResult))]
 pub struct MultiResult {
@@ -357,13 +361,13 @@ pub struct MultiResult {
     pub stat: Option<Stat>,
 }
 
-/// A multi that succeeded.
+/// The result of a successful multi request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct MultiDone {
-    /// One result for each op, in order.
+    /// One result per operation, in request order.
     pub results: Vec<MultiResult>,
-    /// The transaction of all ops.
+    /// The zxid of the transaction that applied all operations.
     pub zxid: u64,
 }
 
@@ -372,7 +376,7 @@ mod tests {
     use super::{Payload, Znode};
 
     #[test]
-    fn text_bytes_and_absence_of_data_survive_json() {
+    fn text_binary_and_null_data_round_trip_through_json() {
         for (data, json) in [
             (Some(b"hi".to_vec()), r#"{"data":"hi","encoding":"utf8"}"#),
             (Some(vec![0, 1, 0xff]), r#"{"data":"AAH/","encoding":"base64"}"#),
@@ -383,15 +387,17 @@ mod tests {
             assert_eq!(serde_json::to_string(&payload).unwrap(), json);
             assert_eq!(serde_json::from_str::<Payload>(json).unwrap(), payload);
         }
+
         assert!(serde_json::from_str::<Payload>(r#"{"data":"*","encoding":"base64"}"#).is_err());
         assert!(serde_json::from_str::<Payload>(r#"{"data":"x","encoding":"rot13"}"#).is_err());
     }
 
     #[test]
-    fn a_znode_reads_its_data_from_among_its_own_fields() {
+    fn znode_payload_is_read_from_flattened_fields() {
         let json = r#"{"path":"/a","data":"AAE=","encoding":"base64","zxid":9,"stat":{"czxid":1,"mzxid":2,
             "ctime_ms":3,"mtime_ms":4,"version":5,"cversion":6,"aversion":7,
             "ephemeral_owner":"0x0100000000000001","data_length":2,"num_children":0,"pzxid":1}}"#;
+
         let znode: Znode = serde_json::from_str(json).unwrap();
         assert_eq!((znode.payload.0.as_deref(), znode.zxid), (Some(&[0u8, 1][..]), 9));
         assert_eq!(znode.stat.ephemeral_owner.as_deref(), Some("0x0100000000000001"));

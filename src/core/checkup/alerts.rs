@@ -1,6 +1,8 @@
-//! How people hear of problems if they do not run `roost doctor`.
+//! Alert coverage for findings, so that operators learn about problems without running
+//! `roost doctor`.
 
-/// The kinds of problems without a metric of their own. The leader counts them in `roost_problems`, for which there is an alert.
+/// The finding codes that have no dedicated metric. The leader counts them in `roost_problems`,
+/// which has an alert.
 pub const COUNTED: &[&str] = &[
     "certificate_authorities",
     "certificate_names",
@@ -32,7 +34,8 @@ mod tests {
         include_str!("state.rs"),
     ];
 
-    /// The alert in `config/monitoring/prometheus-rules.yml` for each other kind of problem, or why there is none.
+    /// For every other finding code, either its alert in `config/monitoring/prometheus-rules.yml`
+    /// or the reason that it has none.
     const OTHERS: &[(&str, Result<&str, &str>)] = &[
         ("backup", Ok("RoostBackupOld")),
         ("busy_clients", Err("many programs can share one address, so it may be no problem")),
@@ -64,19 +67,23 @@ mod tests {
         ("writes_waiting", Ok("RoostNearLimit")),
     ];
 
-    /// Returns the text in quotation marks that a source begins with.
+    /// Returns the string literal at the start of `source`.
     fn quoted(source: &str) -> Option<&str> {
         source.trim_start().strip_prefix('"')?.split('"').next()
     }
 
-    /// Returns the kinds of problems that these sources find.
+    /// Extracts all finding codes from the source code in `SOURCES`.
     fn found() -> BTreeSet<&'static str> {
-        let after = |word: &'static str| SOURCES.iter().flat_map(move |it| it.split(word).skip(1));
-        // The code is the second argument, or a field.
+        let after =
+            |word: &'static str| SOURCES.iter().flat_map(move |source| source.split(word).skip(1));
+
+        // A code appears as the second argument of one of these calls, as a `code` field, or as the
+        // first element of a tuple.
         let calls = ["Finding::new(", "about(", "about_nodes(", "about_services("];
         let calls = calls.into_iter().flat_map(after);
         let arguments = calls.filter_map(|rest| quoted(rest.split_once(',')?.1));
         let others = after("code: ").chain(after("Some((")).filter_map(quoted);
+
         arguments.chain(others).collect()
     }
 
@@ -85,6 +92,7 @@ mod tests {
         let others = OTHERS.iter().map(|(code, _)| *code);
         let known: BTreeSet<&str> = COUNTED.iter().copied().chain(others).collect();
         assert_eq!(found(), known, "add new kinds of problems to COUNTED or OTHERS");
+
         let rules = OTHERS.iter().filter_map(|(_, alert)| alert.ok());
         for rule in rules.chain(["RoostProblem"]) {
             assert!(RULES.contains(&format!("- alert: {rule}\n")), "there is no rule {rule}");

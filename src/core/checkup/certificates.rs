@@ -1,10 +1,10 @@
-//! Certificates that clients or other nodes refuse, or soon will.
+//! Checks for certificates that clients or other nodes reject, or will soon reject.
 
 use super::{Certificate, Cluster, Facts, Finding, Urgency, about_nodes, different, how_soon};
 use crate::types::NodeId;
 
 const DAY_S: f64 = 86_400.0;
-/// When to replace a certificate, days before its end.
+/// How many days before expiry a certificate is reported.
 const DAYS: f64 = 30.0;
 const DAYS_URGENT: f64 = 3.0;
 const REMEDY: &str = "create a certificate with the right names from the authority that all clients and nodes know, and replace the file: \
@@ -22,6 +22,7 @@ fn certificates<'a>(
     cluster.answered().filter_map(|(node, facts)| Some((node, facts.certificate.as_ref()?)))
 }
 
+/// Reports certificates that have expired or are about to.
 fn expiring(cluster: &Cluster<'_>) -> Option<Finding> {
     let now_s = cluster.now_ms as f64 / 1e3;
     let left_days = |(node, facts): (NodeId, &Facts)| {
@@ -29,41 +30,49 @@ fn expiring(cluster: &Cluster<'_>) -> Option<Finding> {
         Some((node, (expires_s - now_s) / DAY_S)).filter(|(_, days)| *days <= DAYS)
     };
     let soon: Vec<(NodeId, f64)> = cluster.answered().filter_map(left_days).collect();
+
     let is_urgent = soon.iter().any(|(_, days)| *days <= DAYS_URGENT);
     let urgency = if is_urgent { Urgency::Critical } else { Urgency::Warning };
+
     let nodes = soon.into_iter().map(|(node, days)| match days > 0.0 {
         true => (node, format!("node {node} {}", how_soon(days * DAY_S))),
         false => (node, format!("node {node} already")),
     });
+
     let remedy = "replace the files; a node loads them without a restart: docs/SECURITY.md#replace-certificates-and-secrets";
     about_nodes(urgency, "certificate", "TLS certificates expire", nodes, remedy)
 }
 
-/// Nodes that keep an earlier certificate, because their present files are wrong.
+/// Reports nodes that still use an earlier certificate because their current TLS files are invalid.
 fn unused_files(cluster: &Cluster<'_>) -> Option<Finding> {
-    // Version 0.2.0 tells only that it is so.
-    let is_unused = |facts: &Facts| facts.gauge("roost_tls_files_unusable") == Some(1.0);
-    let unused = cluster.answered().filter(|(_, facts)| is_unused(facts));
-    let nodes = unused.map(|(node, facts)| {
-        let why = facts.certificate.as_ref().and_then(|it| it.refused_files.as_deref());
-        (node, format!("node {node} ({})", why.unwrap_or("its log says why")))
+    // Use the gauge, because version 0.2.0 reports the condition but not the reason.
+    let has_unusable_files = |facts: &Facts| facts.gauge("roost_tls_files_unusable") == Some(1.0);
+    let affected = cluster.answered().filter(|(_, facts)| has_unusable_files(facts));
+    let nodes = affected.map(|(node, facts)| {
+        let reason =
+            facts.certificate.as_ref().and_then(|certificate| certificate.refused_files.as_deref());
+        (node, format!("node {node} ({})", reason.unwrap_or("its log says why")))
     });
+
     let what = "the TLS files are not usable, and the earlier ones stay in use until a restart";
     let remedy = "correct the files before you restart these nodes: afterwards they would not start, or clients and other nodes would \
                   refuse them. A certificate and its key must be replaced together";
     about_nodes(Urgency::Critical, "certificate_files", what, nodes, remedy)
 }
 
+/// Reports certificates that a node's own validation found fault with.
 fn flawed(cluster: &Cluster<'_>) -> Option<Finding> {
     let flawed = certificates(cluster).filter(|(_, certificate)| !certificate.flaws.is_empty());
-    let nodes = flawed.map(|(node, it)| (node, format!("node {node} ({})", it.flaws.join("; "))));
+    let nodes =
+        flawed.map(|(node, cert)| (node, format!("node {node} ({})", cert.flaws.join("; "))));
     let what = "clients or other nodes can refuse certificates";
     about_nodes(Urgency::Warning, "certificate_names", what, nodes, REMEDY)
 }
 
+/// Reports certificates that were issued by different CAs.
 fn authorities(cluster: &Cluster<'_>) -> Option<Finding> {
     let known = certificates(cluster).filter(|(_, certificate)| !certificate.authority.is_empty());
-    let (groups, nodes) = different(known.map(|(node, it)| (node, it.authority.clone())))?;
+    let (groups, nodes) = different(known.map(|(node, cert)| (node, cert.authority.clone())))?;
     let message = format!(
         "the certificates of the nodes come from different authorities: {groups}. Clients that know only one of them refuse the other nodes"
     );

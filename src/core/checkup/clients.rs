@@ -1,5 +1,6 @@
-//! Clients that the nodes refuse, and clients that disturb others. Without their registrations, refused ones look dead, and the network is
-//! blamed.
+//! Checks for rejected clients and for clients that generate excessive load.
+//!
+//! A rejected client cannot register, so it looks dead and operators tend to blame the network.
 
 use std::collections::BTreeMap;
 
@@ -9,23 +10,26 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     refused(cluster).into_iter().chain(busy(cluster)).collect()
 }
 
-/// Clients that repeat a reading request in a tight loop, the busiest first.
+/// Reports clients that repeat a read request in a tight loop, busiest first.
 fn busy(cluster: &Cluster<'_>) -> Option<Finding> {
     let mut busy: Vec<&Busy> = cluster.answered().flat_map(|(_, facts)| &facts.busy).collect();
     busy.sort_by_key(|client| std::cmp::Reverse(client.per_s));
-    let one = |client: &&Busy| {
+
+    let describe = |client: &&Busy| {
         let Busy { address, request, per_s } = client;
         format!("{address} ({request}, {per_s} times per second)")
     };
-    let named: Vec<String> = busy.iter().map(one).collect();
+    let descriptions: Vec<String> = busy.iter().map(describe).collect();
+
     let what = "clients repeat the same request very often";
     let remedy = "look at the programs at these addresses: instead of asking again and again, they can wait for a change \
                   (docs/HTTP.md#watch-znodes) or pause between two requests";
-    about(Urgency::Notice, "busy_clients", what, &named, remedy)
+    about(Urgency::Notice, "busy_clients", what, &descriptions, remedy)
 }
 
+/// Reports recently rejected clients, most recent first.
 fn refused(cluster: &Cluster<'_>) -> Option<Finding> {
-    // Each node knows the clients that came to it.
+    // Each node only knows about the clients that connected to it, so merge the reports.
     let mut by_client: BTreeMap<(&str, &str), RefusedClient> = BTreeMap::new();
     for refused in cluster.answered().flat_map(|(_, facts)| &facts.refused) {
         let sum = by_client.entry((&*refused.address, &*refused.why)).or_default();
@@ -35,19 +39,23 @@ fn refused(cluster: &Cluster<'_>) -> Option<Finding> {
             ..refused.clone()
         };
     }
+
     let mut clients: Vec<RefusedClient> = by_client.into_values().collect();
     clients.sort_by_key(|client| std::cmp::Reverse(client.last_ms));
-    let one = |client: &RefusedClient| {
-        let RefusedClient { address, why, times, last_ms } = client;
-        let when = ago(cluster.now_ms, *last_ms);
-        match times {
-            1 => format!("{address} ({why}; {when})"),
-            _ => format!("{address} ({why}; {times} times, the last one {when})"),
-        }
-    };
-    let named: Vec<String> = clients.iter().map(one).collect();
+
+    let descriptions: Vec<String> =
+        clients.iter().map(|client| describe_rejection(client, cluster.now_ms)).collect();
     let remedy = "correct what the reasons name: give each of these programs a valid login or certificate, grant what it lacks \
                   (docs/SECURITY.md), or correct the policy. They register again by themselves. `roost access show` lists users and \
                   permissions, and `roost audit` the refusals";
-    about(Urgency::Warning, "refused_clients", "clients are refused", &named, remedy)
+    about(Urgency::Warning, "refused_clients", "clients are refused", &descriptions, remedy)
+}
+
+fn describe_rejection(client: &RefusedClient, now_ms: u64) -> String {
+    let RefusedClient { address, why, times, last_ms } = client;
+    let when = ago(now_ms, *last_ms);
+    match times {
+        1 => format!("{address} ({why}; {when})"),
+        _ => format!("{address} ({why}; {times} times, the last one {when})"),
+    }
 }

@@ -1,4 +1,4 @@
-//! What the members show when they are compared with each other.
+//! Checks the availability of the members and compares them with each other.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,16 @@ use super::{
 };
 use crate::types::NodeId;
 
-/// From how many ms apart on two wall clocks are wrong.
+/// The offset at which a wall clock is reported as wrong, in ms.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
-/// From how many missing log entries on a member has fallen behind. Under load a healthy one lacks some hundreds.
+/// The number of missing log entries at which a member is reported as lagging. A healthy member
+/// under load lags by a few hundred.
 const LAG_ENTRIES: u64 = 10_000;
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(obstacle) = &cluster.obstacle {
+        // An obstacle that quotes a command already includes its own instructions.
         let remedy = match obstacle.contains('`') {
             true => "follow the steps that the message names",
             false => {
@@ -26,6 +28,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         let message = format!("the cluster accepts no writes: {obstacle}");
         findings.push(Finding::new(Urgency::Critical, "no_writes", message, remedy));
     }
+
     findings.extend(absent(cluster));
     findings.extend(copies(cluster));
     findings.extend(voters(cluster));
@@ -36,48 +39,63 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Returns why a member takes no part, as the end of a sentence about it, and what to do.
-fn absence(member: &CheckedMember) -> Option<(&'static str, String, &'static str)> {
+/// Describes why a member is not participating in the cluster.
+struct Unavailability {
+    code: &'static str,
+    /// The rest of a sentence that starts with the member's name.
+    description: String,
+    remedy: &'static str,
+}
+
+/// Returns why `member` is unavailable, or `None` if it is not known to be.
+fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
     match &member.answer {
-        FactsAnswer::Nothing(why) => Some((
-            "node_down",
-            format!("does not answer: {why}"),
-            "correct what the reason names, such as another cluster.secret, or look at the node's log: `journalctl -u roost`. If its machine or disk is lost, replace it: docs/OPERATIONS.md#replace-a-dead-machine",
-        )),
-        FactsAnswer::Facts(facts, _) => Some((
-            "node_failed",
-            format!("cannot go on: {}", facts.failure.as_ref()?),
-            "if its volume was unmounted, mount it again, and the node restarts. If the data are lost, replace the node: docs/OPERATIONS.md#replace-a-dead-machine",
-        )),
+        FactsAnswer::Nothing(reason) => Some(Unavailability {
+            code: "node_down",
+            description: format!("does not answer: {reason}"),
+            remedy: "correct what the reason names, such as another cluster.secret, or look at the node's log: `journalctl -u roost`. If its machine or disk is lost, replace it: docs/OPERATIONS.md#replace-a-dead-machine",
+        }),
+        FactsAnswer::Facts(facts, _) => Some(Unavailability {
+            code: "node_failed",
+            description: format!("cannot go on: {}", facts.failure.as_ref()?),
+            remedy: "if its volume was unmounted, mount it again, and the node restarts. If the data are lost, replace the node: docs/OPERATIONS.md#replace-a-dead-machine",
+        }),
         FactsAnswer::Older => None,
     }
 }
 
+/// Reports each member that is unreachable or has failed.
 fn absent(cluster: &Cluster<'_>) -> Vec<Finding> {
     let members = &cluster.members;
     let voters = members.iter().filter(|member| member.is_voter).count();
-    let lost = members.iter().filter(|member| member.is_voter && absence(member).is_some()).count();
-    // Whether the cluster survives one more loss.
-    let is_last = voters - lost <= voters / 2 + 1;
-    let absent = members.iter().filter_map(|member| Some((member, absence(member)?)));
-    absent
-        .map(|(member, (code, why, remedy))| {
-            let node = member.node;
-            let (urgency, risk) = match member.is_voter && is_last {
-                true if cluster.obstacle.is_some() => (Urgency::Critical, ""),
-                true => {
-                    (Urgency::Critical, ". If one more voter fails, the cluster accepts no writes")
-                }
-                false => (Urgency::Warning, ""),
-            };
-            let message = format!("node {node} {why}{risk}");
-            Finding::new(urgency, code, message, remedy).of_nodes(vec![node])
-        })
-        .collect()
+    let lost =
+        members.iter().filter(|member| member.is_voter && unavailability(member).is_some()).count();
+    // True if the quorum is already lost, or if one more failure would lose it.
+    let is_quorum_at_risk = voters - lost <= voters / 2 + 1;
+
+    let mut findings = Vec::new();
+    for member in members {
+        let Some(Unavailability { code, description, remedy }) = unavailability(member) else {
+            continue;
+        };
+
+        let (urgency, risk) = if !member.is_voter || !is_quorum_at_risk {
+            (Urgency::Warning, "")
+        } else if cluster.obstacle.is_some() {
+            (Urgency::Critical, "")
+        } else {
+            (Urgency::Critical, ". If one more voter fails, the cluster accepts no writes")
+        };
+        let node = member.node;
+        let message = format!("node {node} {description}{risk}");
+        findings.push(Finding::new(urgency, code, message, remedy).of_nodes(vec![node]));
+    }
+    findings
 }
 
-/// Copies of members that somebody has started.
+/// Reports processes that were started from a copy of a member's data directory.
 fn copies(cluster: &Cluster<'_>) -> Vec<Finding> {
+    // Several nodes may have rejected a copy of the same member. Keep the most recent report.
     let mut last: BTreeMap<NodeId, &RefusedClient> = BTreeMap::new();
     for (node, refused) in cluster.answered().flat_map(|(_, facts)| &facts.copies) {
         let known = last.entry(*node).or_insert(refused);
@@ -85,18 +103,22 @@ fn copies(cluster: &Cluster<'_>) -> Vec<Finding> {
             *known = refused;
         }
     }
-    let finding = |(node, refused): (NodeId, &RefusedClient)| {
-        let (address, when) = (&refused.address, ago(cluster.now_ms, refused.last_ms));
+
+    let mut findings = Vec::new();
+    for (node, refused) in last {
+        let address = &refused.address;
+        let when = ago(cluster.now_ms, refused.last_ms);
         let message = format!(
             "somebody has started a copy of node {node} at {address} ({when}): it was refused"
         );
         let remedy = "delete the copy. To add a node, start it with an empty data directory and a new node.id, and run `roost join`";
-        Finding::new(Urgency::Warning, "copy", message, remedy).of_nodes(vec![node])
-    };
-    last.into_iter().map(finding).collect()
+        findings.push(Finding::new(Urgency::Warning, "copy", message, remedy).of_nodes(vec![node]));
+    }
+    findings
 }
 
-/// Numbers of voters that tolerate less than they seem to.
+/// Reports a single voter or an even number of voters, which tolerates fewer failures than an
+/// operator might expect.
 fn voters(cluster: &Cluster<'_>) -> Option<Finding> {
     let voters = cluster.members.iter().filter(|member| member.is_voter).count();
     let message = match voters {
@@ -107,10 +129,12 @@ fn voters(cluster: &Cluster<'_>) -> Option<Finding> {
         ),
         _ => return None,
     };
+
     let remedy = "run three or five voters: docs/OPERATIONS.md#add-remove-and-move-nodes";
     Some(Finding::new(Urgency::Notice, "voters", message, remedy))
 }
 
+/// Reports reachable members whose log is far behind the leader's.
 fn behind(members: &[CheckedMember]) -> Option<Finding> {
     let is_behind = |member: &&CheckedMember| member.lag.is_some_and(|lag| lag >= LAG_ENTRIES);
     let behind: Vec<&CheckedMember> = members
@@ -118,13 +142,15 @@ fn behind(members: &[CheckedMember]) -> Option<Finding> {
         .filter(is_behind)
         .filter(|member| !matches!(member.answer, FactsAnswer::Nothing(_)))
         .collect();
-    let most = behind.iter().filter_map(|member| member.lag).max()?;
+    let max_lag = behind.iter().filter_map(|member| member.lag).max()?;
+
     let nodes: Vec<NodeId> = behind.iter().map(|member| member.node).collect();
-    let message = format!("{} lack up to {most} log entries", named(&nodes));
+    let message = format!("{} lack up to {max_lag} log entries", named(&nodes));
     let remedy = "if the number grows, look for a slow disk or network at these nodes";
     Some(Finding::new(Urgency::Warning, "lag", message, remedy).of_nodes(nodes))
 }
 
+/// Reports members that run different versions of roost.
 fn versions(cluster: &Cluster<'_>) -> Option<Finding> {
     let version = |member: &CheckedMember| match &member.answer {
         FactsAnswer::Facts(facts, _) => Some((member.node, facts.version.clone())),
@@ -132,11 +158,13 @@ fn versions(cluster: &Cluster<'_>) -> Option<Finding> {
         FactsAnswer::Nothing(_) => None,
     };
     let (groups, nodes) = different(cluster.members.iter().filter_map(version))?;
+
     let message = format!("the nodes run different versions: {groups}");
     let remedy = "finish the upgrade: new features start when every node knows them";
     Some(Finding::new(Urgency::Warning, "versions", message, remedy).of_nodes(nodes))
 }
 
+/// Reports members whose wall clock deviates from the median.
 fn clocks(members: &[CheckedMember]) -> Option<Finding> {
     let mut ahead: Vec<(i64, NodeId)> = members
         .iter()
@@ -146,19 +174,22 @@ fn clocks(members: &[CheckedMember]) -> Option<Finding> {
         })
         .collect();
     ahead.sort_unstable();
-    // Most clocks are right, so the one in the middle is.
-    let middle_ms = ahead.get(ahead.len() / 2)?.0;
-    let off = ahead.iter().map(|(ahead_ms, node)| (ahead_ms.saturating_sub(middle_ms), *node));
-    let wrong = off.filter(|(off_ms, _)| off_ms.unsigned_abs() >= CLOCK_DIFFERENCE_MS);
-    let nodes = wrong.map(|(off_ms, node)| {
-        let seconds = off_ms.unsigned_abs() / 1_000;
-        let side = if off_ms > 0 { "ahead" } else { "behind" };
-        (node, format!("node {node} is {seconds} s {side}"))
+
+    // Assume that most clocks are correct, and use the median as the reference.
+    let median_ms = ahead.get(ahead.len() / 2)?.0;
+    let offsets = ahead.iter().map(|(ahead_ms, node)| (ahead_ms.saturating_sub(median_ms), *node));
+    let skewed = offsets.filter(|(offset_ms, _)| offset_ms.unsigned_abs() >= CLOCK_DIFFERENCE_MS);
+    let nodes = skewed.map(|(offset_ms, node)| {
+        let seconds = offset_ms.unsigned_abs() / 1_000;
+        let direction = if offset_ms > 0 { "ahead" } else { "behind" };
+        (node, format!("node {node} is {seconds} s {direction}"))
     });
+
     let remedy = "run a time service such as chrony on all nodes. Times in znodes and in the audit are wrong until then";
     about_nodes(Urgency::Warning, "clocks", "wall clocks differ", nodes, remedy)
 }
 
+/// Reports each setting that should match on all nodes but does not.
 fn settings(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut by_key: BTreeMap<&str, Vec<(NodeId, String)>> = BTreeMap::new();
     for (node, facts) in cluster.answered() {
@@ -166,12 +197,14 @@ fn settings(cluster: &Cluster<'_>) -> Vec<Finding> {
             by_key.entry(key).or_default().push((node, value.clone()));
         }
     }
-    let differing = by_key.into_iter().filter_map(|(key, values)| {
-        let (groups, nodes) = different(values.into_iter())?;
+
+    let mut findings = Vec::new();
+    for (key, values) in by_key {
+        let Some((groups, nodes)) = different(values.into_iter()) else { continue };
         let message = format!("{key} differs: {groups}");
         let remedy =
             "set the same value in the configuration of each node, and restart one after the other";
-        Some(Finding::new(Urgency::Warning, "settings", message, remedy).of_nodes(nodes))
-    });
-    differing.collect()
+        findings.push(Finding::new(Urgency::Warning, "settings", message, remedy).of_nodes(nodes));
+    }
+    findings
 }

@@ -1,5 +1,7 @@
-//! Finds the problems of a cluster in what its nodes say about themselves and in the replicated state, and says what to do about
-//! them. `roost doctor` and the web console show the result.
+//! Diagnoses cluster problems from the nodes' self-reports and the replicated state, and suggests a
+//! remedy for each.
+//!
+//! `roost doctor` and the web console display the findings.
 
 mod alerts;
 mod certificates;
@@ -21,47 +23,50 @@ pub use crate::api::{Checkup, Finding, Urgency};
 pub use alerts::COUNTED;
 pub use state::{about_services, service_at};
 
-/// What a node says about itself. It travels as JSON, so later versions can add fields.
+/// A node's report about itself. It is sent as JSON, so later versions can add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Facts {
-    /// The version of its program.
+    /// The roost version that the node runs.
     pub version: String,
-    /// Its wall clock, ms since 1970.
+    /// The node's wall clock, in ms since the Unix epoch.
     pub wall_ms: u64,
-    /// The settings that should be the same on all nodes, by their keys in the configuration.
+    /// The settings that should match on all nodes, keyed by configuration key.
     pub settings: BTreeMap<String, String>,
-    /// The share of the last minute, percent, in which its process was paused.
+    /// The percentage of the last minute during which the process was stalled.
     pub stalled_percent: u64,
-    /// Its metrics.
+    /// The node's metrics, keyed by name.
     pub gauges: BTreeMap<String, f64>,
-    /// The providers that expired lately and have not returned, by the path of their service's list.
+    /// The providers that expired recently and have not come back, keyed by the path of their
+    /// service's provider list.
     pub lost: BTreeMap<String, Lost>,
-    /// The clients that it refused lately, the latest first.
+    /// The clients that the node rejected recently, most recent first.
     pub refused: Vec<RefusedClient>,
-    /// The clients that sent the same reading request very often within the last minute.
+    /// The clients that repeated the same read request at a high rate during the last minute.
     pub busy: Vec<Busy>,
-    /// Its certificate, if it has one.
+    /// The node's TLS certificate, if it has one.
     pub certificate: Option<Certificate>,
-    /// Why it cannot go on, for people.
+    /// A description of the fatal error that stopped the node, if any.
     pub failure: Option<String>,
-    /// Why it could not write its last snapshot, for people.
+    /// A description of the error that caused the last snapshot to fail, if any.
     pub snapshot_failure: Option<String>,
-    /// The last process that it refused because it had a copy of a member's data directory, by the member.
+    /// For each member, the last process that was rejected for running on a copy of that member's
+    /// data directory.
     pub copies: BTreeMap<NodeId, RefusedClient>,
 }
 
-/// A client that was refused because of its login or its permissions, or a process with a copy of a member.
+/// A client that was rejected because of its credentials or permissions, or a process that was
+/// rejected for running on a copy of a member's data.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RefusedClient {
-    /// Its IP address.
+    /// The client's IP address.
     pub address: String,
-    /// Why, for people.
+    /// A human-readable reason for the rejection.
     pub why: String,
-    /// How often within the last hour, about.
+    /// The approximate number of rejections in the last hour.
     pub times: u64,
-    /// When last, ms since 1970.
+    /// The time of the last rejection, in ms since the Unix epoch.
     pub last_ms: u64,
 }
 
@@ -69,91 +74,94 @@ pub struct RefusedClient {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Busy {
-    /// Its IP address.
+    /// The client's IP address.
     pub address: String,
     /// The request, such as `GET /v1/services/web`.
     pub request: String,
-    /// How often it sent this request per second, on average.
+    /// The average number of these requests per second.
     pub per_s: u64,
 }
 
-/// What a node says about its certificate.
+/// A node's report about its TLS certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Certificate {
-    /// Identifies the authority at the end of its chain.
+    /// Identifies the root CA of the certificate chain.
     pub authority: String,
-    /// Why clients or other nodes refuse the certificate in use, for people.
+    /// Human-readable reasons why clients or other nodes would reject the certificate in use.
     pub flaws: Vec<String>,
-    /// Why the node does not use its present files, for people.
+    /// A human-readable reason why the node did not load the current certificate files.
     pub refused_files: Option<String>,
 }
 
-/// Providers of a service that expired lately and have not returned.
+/// The providers of a service that expired recently and have not come back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Lost {
-    /// How many.
+    /// The number of expired providers.
     pub providers: u64,
-    /// When the last one expired, ms since 1970.
+    /// When the last one expired, in ms since the Unix epoch.
     pub last_ms: u64,
 }
 
-/// What a member answers to the question for its [`Facts`].
+/// The outcome of requesting a member's [`Facts`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum FactsAnswer {
-    /// The facts, and how far its wall clock is ahead of the clock of the node that asks, ms.
+    /// The member's facts, and how far its wall clock is ahead of the requesting node's, in ms.
     Facts(Box<Facts>, i64),
-    /// Its version does not know the question.
+    /// The member runs an older version that does not support the request.
     Older,
-    /// None, for this reason.
+    /// The request failed for the given reason.
     Nothing(String),
 }
 
 impl FactsAnswer {
-    /// Returns the facts and the difference of the clocks. Error: why there are none.
+    /// Returns the facts and the clock offset in ms. Fails with the reason if the member provided
+    /// no facts.
     pub fn into_facts(self) -> Result<(Facts, i64), String> {
         match self {
             FactsAnswer::Facts(facts, ahead_ms) => Ok((*facts, ahead_ms)),
             FactsAnswer::Older => Err("it runs an older version: upgrade it".to_owned()),
-            FactsAnswer::Nothing(why) => Err(why),
+            FactsAnswer::Nothing(reason) => Err(reason),
         }
     }
 }
 
-/// A member, as the node that asks knows it.
+/// A cluster member, as seen by the node that runs the checkup.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckedMember {
-    /// Its id.
+    /// The member's node ID.
     pub node: NodeId,
-    /// Whether it has a vote.
+    /// Whether the member is a voter.
     pub is_voter: bool,
-    /// How many log entries it lacks, as far as the leader knows.
+    /// The number of log entries by which the member lags, according to the leader.
     pub lag: Option<u64>,
-    /// Its answer.
+    /// The member's response to the request for its facts.
     pub answer: FactsAnswer,
 }
 
-/// A cluster as one of its nodes sees it.
+/// The input to a checkup: the cluster as seen by the node that runs it.
 pub struct Cluster<'a> {
-    /// The state of the node that asks.
+    /// The local node's tree.
     pub tree: &'a Tree,
-    /// Who asks. Paths that this client could not find are left out.
+    /// The identities of the client that requested the checkup. Findings omit paths that this
+    /// client cannot discover.
     pub authority: &'a [AclId],
-    /// Its wall clock, ms since 1970.
+    /// The local node's wall clock, in ms since the Unix epoch.
     pub now_ms: u64,
-    /// Why the cluster accepts no writes; `None` if it does.
+    /// The reason that the cluster rejects writes, or `None` if it accepts them.
     pub obstacle: Option<String>,
-    /// The members, by id.
+    /// The members, sorted by ID.
     pub members: Vec<CheckedMember>,
 }
 
 impl Cluster<'_> {
-    /// Returns whether the client may know of a path.
+    /// Returns whether `path` may be revealed to the client.
     fn is_shown(&self, path: &ZnodePath) -> bool {
         self.tree.is_found(path, self.authority)
     }
 
+    /// Iterates over the members that reported their facts.
     fn answered(&self) -> impl Iterator<Item = (NodeId, &Facts)> {
         self.members.iter().filter_map(|member| match &member.answer {
             FactsAnswer::Facts(facts, _) => Some((member.node, &**facts)),
@@ -162,75 +170,99 @@ impl Cluster<'_> {
     }
 }
 
-/// Returns the problems of a cluster, the most urgent first. Cost: O(znodes).
+/// Runs all checks and returns the findings, most urgent first. Runs in O(znodes).
 pub fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = members::examine(cluster);
     findings.extend(resources::examine(cluster));
     findings.extend(certificates::examine(cluster));
     findings.extend(clients::examine(cluster));
     findings.extend(state::examine(cluster));
+
     findings.sort_by_key(|finding| finding.urgency);
     findings
 }
 
-/// Returns a problem with the names of what it concerns, as in "a, b and 5 more". `None` if there are none.
+/// Builds a finding whose message is `summary` followed by `names`, abbreviated as in "a, b and 5
+/// more". Returns `None` if `names` is empty.
 fn about(
     urgency: Urgency,
     code: &str,
-    what: &str,
+    summary: &str,
     names: &[String],
     remedy: &str,
 ) -> Option<Finding> {
-    let more = names.len().saturating_sub(NAMES_IN_MESSAGE_MAX);
-    let more = (more > 0).then(|| format!("{more} more"));
-    let names_shown = names.iter().take(NAMES_IN_MESSAGE_MAX).cloned().chain(more);
-    let message = format!("{what}: {}", joined(names_shown));
-    (!names.is_empty()).then(|| Finding::new(urgency, code, message, remedy))
+    if names.is_empty() {
+        return None;
+    }
+
+    let mut listed: Vec<String> = names.iter().take(NAMES_IN_MESSAGE_MAX).cloned().collect();
+    if names.len() > NAMES_IN_MESSAGE_MAX {
+        let more = names.len() - NAMES_IN_MESSAGE_MAX;
+        listed.push(format!("{more} more"));
+    }
+
+    let message = format!("{summary}: {}", joined(listed));
+    Some(Finding::new(urgency, code, message, remedy))
 }
 
-/// Returns a problem of these nodes, with what the message says about each. `None` if there are none.
+/// Builds a finding that affects `nodes`, each paired with its part of the message. Returns `None`
+/// if `nodes` is empty.
 fn about_nodes(
     urgency: Urgency,
     code: &str,
-    what: &str,
+    summary: &str,
     nodes: impl IntoIterator<Item = (NodeId, String)>,
     remedy: &str,
 ) -> Option<Finding> {
     let (nodes, details): (Vec<NodeId>, Vec<String>) = nodes.into_iter().unzip();
-    let message = format!("{what}: {}", joined(details));
-    (!nodes.is_empty()).then(|| Finding::new(urgency, code, message, remedy).of_nodes(nodes))
+    if nodes.is_empty() {
+        return None;
+    }
+
+    let message = format!("{summary}: {}", joined(details));
+    Some(Finding::new(urgency, code, message, remedy).of_nodes(nodes))
 }
 
-/// How many names a message contains.
+/// The maximum number of names listed in a message.
 const NAMES_IN_MESSAGE_MAX: usize = 10;
 
-/// Groups nodes by a value. Returns the groups as a text, and the nodes. `None` if all have the same value.
+/// Groups nodes by value, and returns a description of the groups along with all nodes. Returns
+/// `None` if the nodes agree.
 fn different(values: impl Iterator<Item = (NodeId, String)>) -> Option<(String, Vec<NodeId>)> {
     let mut by_value: BTreeMap<String, Vec<NodeId>> = BTreeMap::new();
     for (node, value) in values {
         by_value.entry(value).or_default().push(node);
     }
-    let groups = joined(by_value.iter().map(|(value, of)| format!("{value} on {}", named(of))));
-    (by_value.len() > 1).then(|| (groups, by_value.into_values().flatten().collect()))
+    if by_value.len() <= 1 {
+        return None;
+    }
+
+    let groups =
+        joined(by_value.iter().map(|(value, nodes)| format!("{value} on {}", named(nodes))));
+    Some((groups, by_value.into_values().flatten().collect()))
 }
 
-/// Returns a word for a shell.
+/// Quotes `text` as a single shell word.
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 
-/// Returns how soon something is, in a unit that says enough.
+/// Formats a time `left_s` seconds in the future, such as `in 3 days`, choosing a suitable unit.
 fn how_soon(left_s: f64) -> String {
     const HOUR_S: f64 = 3_600.0;
-    let (count, unit) = match left_s {
-        _ if left_s >= 48.0 * HOUR_S => ((left_s / (24.0 * HOUR_S)).ceil(), "day"),
-        _ if left_s >= 2.0 * HOUR_S => ((left_s / HOUR_S).floor(), "hour"),
-        _ => ((left_s / 60.0).ceil(), "minute"),
+
+    let (count, unit) = if left_s >= 48.0 * HOUR_S {
+        ((left_s / (24.0 * HOUR_S)).ceil(), "day")
+    } else if left_s >= 2.0 * HOUR_S {
+        ((left_s / HOUR_S).floor(), "hour")
+    } else {
+        ((left_s / 60.0).ceil(), "minute")
     };
+
     format!("in {count} {unit}{}", if count == 1.0 { "" } else { "s" })
 }
 
-/// Returns how long ago something was.
+/// Formats the time elapsed since `then_ms`, such as `5 min ago`.
 fn ago(now_ms: u64, then_ms: u64) -> String {
     match now_ms.saturating_sub(then_ms) / 60_000 {
         0 => "just now".to_owned(),
@@ -238,17 +270,17 @@ fn ago(now_ms: u64, then_ms: u64) -> String {
     }
 }
 
-/// Returns `node 1`, or `nodes 1, 2 and 3`.
+/// Formats a list of nodes, such as `node 1` or `nodes 1, 2 and 3`.
 fn named(nodes: &[NodeId]) -> String {
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
     format!("{noun} {}", joined(nodes.iter().map(NodeId::to_string)))
 }
 
-/// Returns `a, b and c`.
-pub fn joined(all: impl IntoIterator<Item = String>) -> String {
-    let mut all: Vec<String> = all.into_iter().collect();
-    match all.pop() {
-        Some(last) if !all.is_empty() => format!("{} and {last}", all.join(", ")),
+/// Joins `items` into an English list, such as `a, b and c`.
+pub fn joined(items: impl IntoIterator<Item = String>) -> String {
+    let mut items: Vec<String> = items.into_iter().collect();
+    match items.pop() {
+        Some(last) if !items.is_empty() => format!("{} and {last}", items.join(", ")),
         last => last.unwrap_or_default(),
     }
 }

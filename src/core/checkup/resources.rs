@@ -1,27 +1,37 @@
-//! What each node has left, and how fast it is.
+//! Checks each node's resource usage and performance.
 
 use super::{Cluster, Facts, Finding, Urgency, about_nodes, named};
 use crate::types::NodeId;
 
+/// The utilization at which a resource is reported as a warning.
 const NEAR: f64 = 0.8;
+
+/// The utilization at which a resource is reported as critical.
 const NEARLY_REACHED: f64 = 0.95;
-/// A durable commit that takes longer, s, delays every write.
+/// The durable commit latency, in seconds, at which a disk is reported as slow. It delays every
+/// write.
 const SLOW_COMMIT_S: f64 = 0.025;
-/// A process that was paused for a larger part of the last minute, percent, delays its clients.
+/// The percentage of the last minute that a process must have been stalled to be reported. Stalls
+/// delay its clients.
 const STALLED_PERCENT: u64 = 10;
-/// If clients had to wait for their sessions in a larger part of the last minute, percent, the node is at its limit.
+/// The percentage of the last minute in which clients had to queue for a session, at which a node
+/// is reported as overloaded.
 const BUSY_PERCENT: f64 = 10.0;
-/// A snapshot and the log that grows meanwhile need as much room as the data. With less free space than this many times the size of the
-/// data, a node may stop.
+/// The free disk space that a node should have, as a multiple of its data size. A new snapshot,
+/// plus the log written while it is taken, needs as much space again as the data. With less
+/// headroom than this, the node may have to stop.
 const COPIES: f64 = 2.0;
 
-/// The setting with the size of the log that a node keeps before it takes a snapshot.
+/// The configuration key for the log size that triggers a snapshot.
 const SNAPSHOT_LOG: &str = "raft.snapshot_log_bytes";
 
+/// A limited resource whose utilization is derived from a node's metrics.
 struct Resource {
     code: &'static str,
     name: &'static str,
     used: fn(&Facts) -> Option<f64>,
+
+    /// The name of the gauge that reports the capacity.
     max: &'static str,
     remedy: &'static str,
 }
@@ -94,90 +104,112 @@ impl Facts {
 }
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let full = RESOURCES.iter().filter_map(|resource| full(cluster, resource));
-    full.chain(disk_room(cluster))
-        .chain(snapshots(cluster))
-        .chain(stalled(cluster))
-        .chain(overloaded(cluster))
-        .chain(slow_disks(cluster))
-        .collect()
+    let mut findings = Vec::new();
+    for resource in &RESOURCES {
+        findings.extend(full(cluster, resource));
+    }
+    findings.extend(disk_room(cluster));
+    findings.extend(snapshots(cluster));
+    findings.extend(stalled(cluster));
+    findings.extend(overloaded(cluster));
+    findings.extend(slow_disks(cluster));
+    findings
 }
 
+/// Reports the nodes on which `resource` is nearly exhausted.
 fn full(cluster: &Cluster<'_>, resource: &Resource) -> Option<Finding> {
     let Resource { code, name, used, max, remedy } = resource;
-    let part = |(node, facts): (NodeId, &Facts)| {
+    let utilization = |(node, facts): (NodeId, &Facts)| {
         let max = facts.gauge(max).filter(|max| *max > 0.0)?;
-        Some((node, used(facts)? / max)).filter(|(_, part)| *part >= NEAR)
+        Some((node, used(facts)? / max)).filter(|(_, ratio)| *ratio >= NEAR)
     };
-    let near: Vec<(NodeId, f64)> = cluster.answered().filter_map(part).collect();
-    let most = near.iter().map(|(_, part)| *part).reduce(f64::max)?;
-    let urgency = if most >= NEARLY_REACHED { Urgency::Critical } else { Urgency::Warning };
-    let nodes = near.into_iter().map(|(node, part)| {
-        let percent = part * 100.0;
+    let near_limit: Vec<(NodeId, f64)> = cluster.answered().filter_map(utilization).collect();
+
+    let highest = near_limit.iter().map(|(_, ratio)| *ratio).reduce(f64::max)?;
+    let urgency = if highest >= NEARLY_REACHED { Urgency::Critical } else { Urgency::Warning };
+
+    let nodes = near_limit.into_iter().map(|(node, ratio)| {
+        let percent = ratio * 100.0;
         (node, format!("{percent:.0} % on node {node}"))
     });
     about_nodes(urgency, code, &format!("{name} in use"), nodes, remedy)
 }
 
-/// Disks without room for what a node has to write next, however full they are.
+/// Reports disks that lack the free space for the next snapshot, regardless of their utilization.
 fn disk_room(cluster: &Cluster<'_>) -> Option<Finding> {
-    let mib = |bytes: f64| (bytes / f64::from(1 << 20)).round();
-    let short = |(node, facts): (NodeId, &Facts)| {
-        let log_bytes: f64 = facts.settings.get(SNAPSHOT_LOG)?.parse().ok()?;
-        let needed = COPIES * (facts.gauge("roost_data_bytes")? + log_bytes);
-        let free = facts.gauge("roost_disk_free_bytes")?;
-        let (left, may_need) = (mib(free), mib(needed));
-        let text = format!("node {node} has {left} MiB left and may need {may_need} MiB");
-        (free < needed).then_some((node, text))
-    };
     let remedy = "free space on the disk of the data directory, or move the directory while the node is stopped";
-    let nodes = cluster.answered().filter_map(short);
+    let nodes = cluster
+        .answered()
+        .filter_map(|(node, facts)| Some((node, describe_disk_shortage(node, facts)?)));
     about_nodes(Urgency::Warning, "disk_room", "little disk space for snapshots", nodes, remedy)
 }
 
-/// Nodes whose log grows because they cannot write a snapshot.
+/// Compares a node's free disk space with what it may need. Returns `None` if there is enough, or
+/// if the node did not report the numbers.
+fn describe_disk_shortage(node: NodeId, facts: &Facts) -> Option<String> {
+    let log_bytes: f64 = facts.settings.get(SNAPSHOT_LOG)?.parse().ok()?;
+    let needed = COPIES * (facts.gauge("roost_data_bytes")? + log_bytes);
+    let free = facts.gauge("roost_disk_free_bytes")?;
+
+    let mib = |bytes: f64| (bytes / f64::from(1 << 20)).round();
+    let left = mib(free);
+    let may_need = mib(needed);
+    (free < needed).then(|| format!("node {node} has {left} MiB left and may need {may_need} MiB"))
+}
+
+/// Reports nodes whose log keeps growing because they cannot write a snapshot.
 fn snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let failed = cluster.answered().filter_map(|(node, facts)| {
-        let why = facts.snapshot_failure.as_ref()?;
-        let message = format!("node {node} cannot write a snapshot, so its log grows: {why}");
+    let findings = cluster.answered().filter_map(|(node, facts)| {
+        let reason = facts.snapshot_failure.as_ref()?;
+        let message = format!("node {node} cannot write a snapshot, so its log grows: {reason}");
         let remedy = "free space on the disk of the data directory. The node tries again by itself, and stops when its log has no room left";
         Some(Finding::new(Urgency::Critical, "snapshot", message, remedy).of_nodes(vec![node]))
     });
-    failed.collect()
+    findings.collect()
 }
 
+/// Reports nodes whose process was paused for much of the last minute.
 fn stalled(cluster: &Cluster<'_>) -> Option<Finding> {
     let stalled = cluster.answered().map(|(node, facts)| (node, facts.stalled_percent));
     let stalled = stalled.filter(|(_, percent)| *percent >= STALLED_PERCENT);
     let nodes = stalled.map(|(node, percent)| (node, format!("node {node} for {percent} %")));
+
     let what = "processes stood still during the last minute";
     let remedy = "the machine is overloaded, or a hypervisor or a debugger has paused the process: give it CPU time of its own";
     about_nodes(Urgency::Warning, "stalled", what, nodes, remedy)
 }
 
+/// Reports nodes on which connecting clients had to queue for a session.
 fn overloaded(cluster: &Cluster<'_>) -> Option<Finding> {
     let busy = |(node, facts): (NodeId, &Facts)| {
         let percent = facts.gauge("roost_arrivals_busy_percent")?;
         (percent >= BUSY_PERCENT).then(|| (node, format!("{percent:.0} % on node {node}")))
     };
+
     let what = "more clients connect than the nodes can serve at once. Part of the last minute in which clients had to wait for a session";
     let remedy = "after a restart this ends by itself. If it lasts, look for clients that reconnect again and again, or give the nodes more CPU time: docs/PERFORMANCE.md#clients-that-return-at-once";
     let nodes = cluster.answered().filter_map(busy);
     about_nodes(Urgency::Warning, "overloaded", what, nodes, remedy)
 }
 
+/// Reports nodes with a high commit latency, and compares them with the other nodes.
 fn slow_disks(cluster: &Cluster<'_>) -> Option<Finding> {
-    let commit = |(node, facts): (NodeId, &Facts)| {
+    let commit_latency = |(node, facts): (NodeId, &Facts)| {
         Some((node, facts.gauge("roost_log_commit_recent_seconds")?))
     };
-    let (slow, quick): (Vec<_>, Vec<_>) =
-        cluster.answered().filter_map(commit).partition(|(_, took_s)| *took_s >= SLOW_COMMIT_S);
-    let longest_s = slow.iter().map(|(_, took_s)| *took_s).reduce(f64::max)?;
+    let (slow, fast): (Vec<_>, Vec<_>) = cluster
+        .answered()
+        .filter_map(commit_latency)
+        .partition(|(_, latency_s)| *latency_s >= SLOW_COMMIT_S);
+
+    let longest_s = slow.iter().map(|(_, latency_s)| *latency_s).reduce(f64::max)?;
     let nodes: Vec<NodeId> = slow.iter().map(|(node, _)| *node).collect();
-    let others = quick.iter().map(|(_, took_s)| *took_s).reduce(f64::max);
-    let others = others.map_or(String::new(), |took_s| {
-        format!(", and at most {:.0} ms on the others", (took_s * 1e3).ceil())
+
+    let others = fast.iter().map(|(_, latency_s)| *latency_s).reduce(f64::max);
+    let others = others.map_or(String::new(), |latency_s| {
+        format!(", and at most {:.0} ms on the others", (latency_s * 1e3).ceil())
     });
+
     let message = format!(
         "slow disks: a durable commit takes up to {:.0} ms on {}{others}",
         longest_s * 1e3,

@@ -1,4 +1,5 @@
-//! What the replicated state shows: services without providers, sizes near a limit, and what an operator has not set up yet.
+//! Checks the replicated state for services that lost providers, sizes that approach a limit, and
+//! setup steps that the operator has not completed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +10,24 @@ use crate::limits::{DATA_BYTES_MAX, ZK_FRAME_BYTES_DEFAULT};
 use crate::tree::Tree;
 use crate::types::{SessionId, ZnodePath, map_of};
 
+/// The maximum number of services listed in a finding.
 const SERVICES_MAX: usize = 100;
-/// From this part, percent, on a size is near its limit.
+/// The percentage of a limit at which a size is reported.
 const NEAR_PERCENT: usize = 80;
-/// Bytes of a name in a ZooKeeper reply besides its text.
+/// The encoding overhead of each child name in a ZooKeeper response, in bytes.
 const NAME_EXTRA_BYTES: usize = 4;
-/// After this time a backup is old, ms. So one backup may fail if there is one every night.
+/// The age at which a backup is reported as stale, in ms. It allows one nightly backup to fail.
 const BACKUP_MS_MAX: u64 = 50 * 3_600_000;
-/// How long before its end a token has to be replaced, ms.
+/// How long before expiry a token is reported, in ms.
 const TOKEN_MS: u64 = 14 * 86_400_000;
-/// Tokens with a shorter life, ms, belong to programs that create new ones themselves.
+/// Tokens with a shorter lifetime, in ms, are not reported. Their applications rotate them
+/// automatically.
 const TOKEN_LIFE_MS: u64 = 30 * 86_400_000;
-/// From how many registrations on a session has conspicuously many.
+/// The number of registrations at which a single session is reported.
 const REGISTRATIONS: usize = 1_000;
-/// From how many on this is a problem.
+/// The number of registrations at which the notice becomes a warning.
 const REGISTRATIONS_MANY: usize = 20_000;
-/// How many times more than any other session it has then.
+/// A session is only reported if it has this many times the registrations of any other session.
 const TIMES_MORE: usize = 10;
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
@@ -36,7 +39,8 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(sizes(cluster));
     findings.extend(tokens(cluster));
     findings.extend(many_registrations(cluster));
-    // A node without a cluster has nothing to protect or to save.
+
+    // A node that has not joined a cluster has nothing to secure or back up.
     if !cluster.members.is_empty() {
         findings.extend(open(tree));
         findings.extend(backup(cluster));
@@ -44,13 +48,15 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Returns the name of the service whose instances are the children of a path, with its namespace if it has one.
+/// Returns the full name of the service whose instances are the children of `path`. Falls back to
+/// `path` if it is not an instance list.
 pub fn service_at(tree: &Tree, path: &str) -> String {
     let list = tree.layouts().list_at(path);
     list.map_or_else(|| path.to_owned(), |list| full_name(list.namespace, &list.service))
 }
 
-/// What to do first about silent providers while clients are refused.
+/// The remedy for missing providers while clients are being rejected, since the rejections are the
+/// likely cause.
 const REFUSED_FIRST: &str = "some clients are refused, as another finding says, and these providers may be among them: give them a valid \
                              login or certificate, or correct the policy, and they return. Do not end their sessions";
 
@@ -58,64 +64,73 @@ fn are_clients_refused(cluster: &Cluster<'_>) -> bool {
     cluster.answered().any(|(_, facts)| !facts.refused.is_empty())
 }
 
-/// Returns a problem of services, by their names, with what the message says about each. `None` if there are none.
+/// Builds a finding that affects services. `details` maps each service name to its part of the
+/// message. Returns `None` if `details` is empty.
 pub fn about_services(
     urgency: Urgency,
     code: &str,
-    what: &str,
-    named: BTreeMap<String, String>,
+    summary: &str,
+    details: BTreeMap<String, String>,
     remedy: &str,
 ) -> Option<Finding> {
-    let texts: Vec<String> = named.values().cloned().collect();
-    let services = named.into_keys().take(SERVICES_MAX).collect();
-    about(urgency, code, what, &texts, remedy).map(|finding| finding.of_services(services))
+    let descriptions: Vec<String> = details.values().cloned().collect();
+    let services = details.into_keys().take(SERVICES_MAX).collect();
+    about(urgency, code, summary, &descriptions, remedy)
+        .map(|finding| finding.of_services(services))
 }
 
-/// Services whose providers expired and have not returned. Each node knows those since its start, so the largest number counts.
+/// Reports services whose providers expired and have not come back.
 fn lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
+    // A node only knows about the losses since it started, so take the maximum across nodes.
     let mut lost: BTreeMap<&str, Lost> = BTreeMap::new();
-    for (path, of_node) in cluster.answered().flat_map(|(_, facts)| &facts.lost) {
-        let known = lost.entry(path).or_default();
-        known.providers = known.providers.max(of_node.providers);
-        known.last_ms = known.last_ms.max(of_node.last_ms);
+    for (path, reported) in cluster.answered().flat_map(|(_, facts)| &facts.lost) {
+        let merged = lost.entry(path).or_default();
+        merged.providers = merged.providers.max(reported.providers);
+        merged.last_ms = merged.last_ms.max(reported.last_ms);
     }
-    let (mut gone, mut fewer) = (BTreeMap::new(), BTreeMap::new());
+
+    let (mut emptied, mut degraded) = (BTreeMap::new(), BTreeMap::new());
     for (path, Lost { providers, last_ms }) in lost {
         if !ZnodePath::parse(path).is_ok_and(|path| cluster.is_shown(&path)) {
             continue;
         }
-        let present = cluster.tree.providers(path, cluster.tree.cluster_ms()).0;
+
+        let remaining = cluster.tree.providers(path, cluster.tree.cluster_ms()).0;
         let when = ago(cluster.now_ms, last_ms);
         let name = service_at(cluster.tree, path);
-        let text = format!("{name} ({providers} lost, the last one {when}; {present} left)");
-        match present {
-            0 => gone.insert(name, text),
-            _ => fewer.insert(name, text),
+        let description =
+            format!("{name} ({providers} lost, the last one {when}; {remaining} left)");
+        match remaining {
+            0 => emptied.insert(name, description),
+            _ => degraded.insert(name, description),
         };
     }
+
     let remedy = match are_clients_refused(cluster) {
         true => REFUSED_FIRST,
         false => {
             "look for the cause on the hosts of these providers. A provider that ends normally deregisters and is not counted"
         }
     };
-    let what = "services whose last provider expired";
-    let gone = about_services(Urgency::Critical, "no_providers", what, gone, remedy);
-    let what = "services that lost providers which have not returned";
-    let fewer = about_services(Urgency::Warning, "lost_providers", what, fewer, remedy);
-    gone.into_iter().chain(fewer).collect()
+    let summary = "services whose last provider expired";
+    let emptied = about_services(Urgency::Critical, "no_providers", summary, emptied, remedy);
+    let summary = "services that lost providers which have not returned";
+    let degraded = about_services(Urgency::Warning, "lost_providers", summary, degraded, remedy);
+    emptied.into_iter().chain(degraded).collect()
 }
 
-/// Services that removal protection keeps whole.
+/// Reports services whose unresponsive providers are held by removal protection.
 fn suspects(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
     let suspects = tree.suspects_after("").filter_map(|(_, session)| tree.suspect(session));
     let services: BTreeSet<String> = suspects.flat_map(|suspect| suspect.services).collect();
-    let is_shown =
+
+    let is_visible =
         |path: &&String| ZnodePath::parse(path).is_ok_and(|path| cluster.is_shown(&path));
-    let shown = services.iter().filter(is_shown);
-    let named = shown.map(|path| service_at(tree, path)).map(|name| (name.clone(), name));
-    let what =
+    let visible = services.iter().filter(is_visible);
+    let details = visible.map(|path| service_at(tree, path)).map(|name| (name.clone(), name));
+
+    let summary =
         "services whose silent providers stay registered, because they would lose too many at once";
     let remedy = match are_clients_refused(cluster) {
         true => REFUSED_FIRST,
@@ -124,9 +139,10 @@ fn suspects(cluster: &Cluster<'_>) -> Option<Finding> {
                   `roost protection ls` names them, and `roost protection confirm --all --reason 'the hosts are down'` ends them"
         }
     };
-    about_services(Urgency::Warning, "suspects", what, map_of(named), remedy)
+    about_services(Urgency::Warning, "suspects", summary, map_of(details), remedy)
 }
 
+/// Reports services with instances that are failing their health probes.
 fn unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
     let mut by_service: BTreeMap<String, usize> = BTreeMap::new();
@@ -134,11 +150,12 @@ fn unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
         let service = service_at(tree, instance.parent_str().unwrap_or_default());
         *by_service.entry(service).or_default() += 1;
     }
-    let named =
+
+    let details =
         by_service.into_iter().map(|(name, count)| (name.clone(), format!("{name} ({count})")));
-    let what = "services with instances that fail their health probes";
+    let summary = "services with instances that fail their health probes";
     let remedy = "look at these instances: `roost services --troubled` lists their services";
-    about_services(Urgency::Warning, "unhealthy", what, map_of(named), remedy)
+    about_services(Urgency::Warning, "unhealthy", summary, map_of(details), remedy)
 }
 
 fn quotas(cluster: &Cluster<'_>) -> Option<Finding> {
@@ -149,77 +166,91 @@ fn quotas(cluster: &Cluster<'_>) -> Option<Finding> {
     about(Urgency::Warning, "quota", "paths that exceed their quota", &paths, remedy)
 }
 
+/// Reports znodes whose data or child list is close to the size limit.
 fn sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
-    let (mut large, mut long) = (Vec::new(), Vec::new());
+    let (mut large, mut wide) = (Vec::new(), Vec::new());
     for (path, znode) in cluster.tree.subtree("/") {
         let bytes = znode.data_len();
         if bytes * 100 >= DATA_BYTES_MAX * NEAR_PERCENT && cluster.is_shown(path) {
             large.push(path.to_string());
         }
-        // Shorter lists cannot be that large, so most znodes cost nothing.
-        let is_long = znode.num_children() >= ZK_FRAME_BYTES_DEFAULT / 1_024;
+
+        // Only add up the names of long child lists. Shorter lists cannot get near the limit, so
+        // most znodes are skipped cheaply.
+        let has_many_children = znode.num_children() >= ZK_FRAME_BYTES_DEFAULT / 1_024;
         let bytes = |child: &ZnodePath| child.name().len() + NAME_EXTRA_BYTES;
-        if is_long
+        if has_many_children
             && znode.children().map(bytes).sum::<usize>() * 100
                 >= ZK_FRAME_BYTES_DEFAULT * NEAR_PERCENT
             && cluster.is_shown(path)
         {
-            long.push(path.to_string());
+            wide.push(path.to_string());
         }
     }
-    let what = "znodes with nearly as much data as is allowed";
+
+    let summary = "znodes with nearly as much data as is allowed";
     let remedy = "split the data over several znodes: larger ones are refused";
-    let large = about(Urgency::Warning, "large_znode", what, &large, remedy);
-    let what = "znodes with so many children that ZooKeeper clients soon cannot list them";
+    let large = about(Urgency::Warning, "large_znode", summary, &large, remedy);
+
+    let summary = "znodes with so many children that ZooKeeper clients soon cannot list them";
     let remedy = "delete children that nobody needs, or raise jute.maxbuffer in the clients";
-    let long = about(Urgency::Warning, "many_children", what, &long, remedy);
-    large.into_iter().chain(long).collect()
+    let wide = about(Urgency::Warning, "many_children", summary, &wide, remedy);
+    large.into_iter().chain(wide).collect()
 }
 
-/// Tokens that end soon. Their programs are refused then.
+/// Reports long-lived tokens that expire soon, after which their clients will be rejected.
 fn tokens(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
-    let ends = tree.access().tokens().filter_map(|(id, token)| {
+    let expiring = tree.access().tokens().filter_map(|(id, token)| {
         let left_ms = token.expires_at_ms.checked_sub(cluster.now_ms)?;
-        // The tokens of etcd clients can be old, but are only ever extended by a few minutes.
+        // Measure the lifetime from the last extension. An etcd client's token can be old, but it
+        // is only ever extended by a few minutes.
         let extended_ms = tree.get(&format!("{TOKENS}/{id}"))?.stat().mtime_ms;
-        let is_long = token.expires_at_ms.saturating_sub(extended_ms) >= TOKEN_LIFE_MS;
-        (left_ms <= TOKEN_MS && is_long).then_some((left_ms, &token.user, id))
+        let is_long_lived = token.expires_at_ms.saturating_sub(extended_ms) >= TOKEN_LIFE_MS;
+        (left_ms <= TOKEN_MS && is_long_lived).then_some((left_ms, &token.user, id))
     });
-    let mut ends: Vec<(u64, &String, &str)> = ends.collect();
-    ends.sort_unstable();
-    // Only administrators may know the users.
-    let may_know = tree.may(cluster.authority, "/", Right::Administer);
-    let one = |(left_ms, user, id): &(u64, &String, &str)| {
+    let mut expiring: Vec<(u64, &String, &str)> = expiring.collect();
+    expiring.sort_unstable();
+
+    // Only administrators may see user names and token IDs.
+    let is_admin = tree.may(cluster.authority, "/", Right::Administer);
+    let describe = |(left_ms, user, id): &(u64, &String, &str)| {
         let when = how_soon(*left_ms as f64 / 1e3);
-        if may_know { format!("that of {user} {when} ({id})") } else { when }
+        if is_admin { format!("that of {user} {when} ({id})") } else { when }
     };
-    let ends: Vec<String> = ends.iter().map(one).collect();
+    let expiring: Vec<String> = expiring.iter().map(describe).collect();
+
     let remedy = "create a new token with `roost access token USER`, give it to the program, and revoke the old one with \
                   `roost access revoke-token ID`";
-    about(Urgency::Warning, "tokens", "tokens end", &ends, remedy)
+    about(Urgency::Warning, "tokens", "tokens end", &expiring, remedy)
 }
 
-/// A session that has registered far more than all others.
+/// Reports a session that has far more registrations than any other.
 fn many_registrations(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
-    let (mut most, mut next): ((usize, SessionId), usize) = ((0, SessionId::NONE), 0);
-    for (id, session) in tree.sessions() {
-        let count = session.num_ephemerals();
-        if count > most.0 {
-            (next, most) = (most.0, (count, id));
+
+    // Find the largest session, and the size of the runner-up.
+    let mut session = SessionId::NONE;
+    let mut count = 0;
+    let mut runner_up = 0;
+    for (id, candidate) in tree.sessions() {
+        let ephemerals = candidate.num_ephemerals();
+        if ephemerals > count {
+            runner_up = count;
+            count = ephemerals;
+            session = id;
         } else {
-            next = next.max(count);
+            runner_up = runner_up.max(ephemerals);
         }
     }
-    let (count, session) = most;
-    if count < REGISTRATIONS || count < next.saturating_mul(TIMES_MORE) {
+    if count < REGISTRATIONS || count < runner_up.saturating_mul(TIMES_MORE) {
         return None;
     }
+
     let example = tree.ephemerals(session).find(|path| cluster.is_shown(path))?;
     let urgency = if count < REGISTRATIONS_MANY { Urgency::Notice } else { Urgency::Warning };
     let message = format!(
-        "session {session} has registered {count} znodes, such as {example}, and no other session more than {next}"
+        "session {session} has registered {count} znodes, such as {example}, and no other session more than {runner_up}"
     );
     let remedy = format!(
         "if this is a mistake, stop its program, and remove them: `roost deregister --session {session}`"
@@ -227,29 +258,37 @@ fn many_registrations(cluster: &Cluster<'_>) -> Option<Finding> {
     Some(Finding::new(urgency, "many_registrations", message, &remedy))
 }
 
+/// Reports a cluster that does not require authentication.
 fn open(tree: &Tree) -> Option<Finding> {
+    if tree.access().are_logins_required() {
+        return None;
+    }
+
     let message = "the cluster is open: everybody who reaches a node may do everything".to_owned();
     let remedy = "create users and require logins: docs/SECURITY.md";
-    (!tree.access().are_logins_required())
-        .then(|| Finding::new(Urgency::Notice, "open", message, remedy))
+    Some(Finding::new(Urgency::Notice, "open", message, remedy))
 }
 
+/// Reports a missing, stale or incomplete backup.
 fn backup(cluster: &Cluster<'_>) -> Option<Finding> {
     let (urgency, message) = match cluster.tree.last_backup() {
         None => (Urgency::Notice, "this cluster has no backup of its own yet".to_owned()),
         Some(last) => {
             let age_ms = cluster.now_ms.saturating_sub(last.at_ms);
             let hours = age_ms / 3_600_000;
-            match (age_ms > BACKUP_MS_MAX, last.plain) {
-                (true, _) => (Urgency::Warning, format!("the last backup is {hours} hours old")),
-                (false, true) => (
+            if age_ms > BACKUP_MS_MAX {
+                (Urgency::Warning, format!("the last backup is {hours} hours old"))
+            } else if last.plain {
+                (
                     Urgency::Notice,
                     "the last backup is plain: it lacks users, passwords and sessions".to_owned(),
-                ),
-                (false, false) => return None,
+                )
+            } else {
+                return None;
             }
         }
     };
+
     let remedy = "run `sudo roost backup /var/backups/roost` every night on the machine of a node, where root needs no login. Keep the files \
                   on another machine";
     Some(Finding::new(urgency, "backup", message, remedy))

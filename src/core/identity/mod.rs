@@ -1,20 +1,22 @@
-//! Identities of clients, and access control lists.
+//! Client identities and access control lists (ACLs).
 //!
-//! The *authority* of a client is the list of its identities, as [`AclId`](crate::types::AclId)s: its address ([`of_address`]),
-//! and one for each accepted proof ([`prove`], [`of_password`]). An access control list is checked and normalised when it is set
-//! ([`fix_up`]), evaluated for each request ([`permits`]), and shown without password hashes to clients that may not change it
-//! ([`masked`]).
+//! A client's *authority* is the list of its identities, as [`AclId`](crate::types::AclId)s: one
+//! for its address (`address_identity`), and one for each accepted credential (`authenticate`,
+//! `password_identities`). An ACL is validated and normalized when it is set (`normalize_acl`),
+//! evaluated on each request ([`permits`]), and stripped of password hashes for clients that may
+//! not modify it (`mask_acl`).
 //!
 //! Rules:
 //!
-//! - The same credentials give the same identity over every protocol: name and password over HTTP are the `digest` identity of
-//!   ZooKeeper's `addauth`.
-//! - An empty list allows everyone everything; `world:anyone:cdrwa` is stored as an empty list. The superuser, `super`, bypasses
-//!   all lists and never appears in them.
-//! - The schemes are `world`, `auth`, `digest`, `ip` and `x509`. Rules with another scheme are refused when they are set.
-//! - The authority also carries the reason that an operator gave ([`because`]), for the audit. No list can name its scheme, so it
-//!   permits nothing.
-//! - Digests are SHA-1, because clients send lists with such digests. Use strong passwords.
+//! - The same credentials yield the same identity in every protocol. A name and password sent over
+//!   HTTP produce the same `digest` identity as ZooKeeper's `addauth`.
+//! - An empty ACL grants everyone all permissions, and `world:anyone:cdrwa` is stored as an empty
+//!   ACL. The superuser, `super`, bypasses all ACLs and never appears in them.
+//! - The schemes are `world`, `auth`, `digest`, `ip` and `x509`, plus `sasl` once the cluster
+//!   supports users. Setting an ACL with any other scheme fails.
+//! - The authority also carries the reason that an operator gave for a request (`reason_entry`),
+//!   for the audit log. No ACL can contain that scheme, so it grants nothing.
+//! - Digests use SHA-1, because clients send ACLs that contain such digests. Use strong passwords.
 
 mod network;
 mod peer;

@@ -3,33 +3,35 @@ use std::sync::Arc;
 use super::ClientNetwork;
 use crate::types::AclId;
 
-/// The client of a connection.
+/// The remote end of a client connection.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// Its IP address.
+    /// The client's IP address.
     pub address: Arc<str>,
-    /// The names of the subject of the client's certificate, if it has one.
+    /// The subject names from the client's certificate. Empty if it presented none.
     pub subjects: Arc<[String]>,
 }
 
 impl Peer {
-    /// Returns the site whose clients share places with the client of a request, as the connection has noted it.
+    /// Returns the client network that a request from `peer` counts against for per-address limits.
+    /// All requests without a known peer share one network.
     pub fn site_of(peer: Option<&Peer>) -> ClientNetwork {
         ClientNetwork::named(peer.map_or("", |peer| &peer.address))
     }
 
-    /// Returns the identities that the connection proves.
+    /// Returns the identities that the connection itself establishes: the address and the
+    /// certificate subjects.
     pub fn identities(&self) -> impl Iterator<Item = AclId> {
         let subjects = self.subjects.iter().map(|subject| AclId::new("x509", subject));
         [AclId::new("ip", &self.address)].into_iter().chain(subjects)
     }
 }
 
-/// What a client sends with a request to log in.
+/// The credentials that a client sends with a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// A name, a colon and a password.
+    /// A user name and password, as `name:password`.
     Password(String),
-    /// A token that the registry has issued.
+    /// A token issued by the registry.
     Token(String),
 }

@@ -7,34 +7,40 @@ pub fn superuser() -> AclId {
     AclId::new("super", "")
 }
 
-/// Returns the identity of a superuser that only reads, and no secrets: neither hashes nor what nobody else may read.
+/// Returns the identity of a read-only superuser that cannot see secrets, such as password hashes
+/// and znodes that nobody else may read.
 pub fn overseer() -> AclId {
     AclId::new("super", "reads")
 }
 
-/// Returns the identity of a client whose protocol has no logins. It is an [`overseer`], but rules about subscribing apply to it.
+/// Returns the identity of a client whose protocol has no authentication. It is a read-only
+/// superuser, except that subscription rules apply to it.
 pub fn guest() -> AclId {
     AclId::new("super", "guest")
 }
 
-/// Returns whether a client is a superuser that sees no secrets.
+/// Returns whether a client is a read-only superuser, which includes guests.
 pub fn is_overseer(authority: &[AclId]) -> bool {
     let mut supers = authority.iter().filter(|id| id.scheme == "super").peekable();
     supers.peek().is_some() && supers.all(|id| *id == overseer() || *id == guest())
 }
 
-/// Returns whether a client may follow everything, whatever the rules about subscribing are.
+/// Returns whether a client is exempt from subscription rules.
 pub fn follows_all(authority: &[AclId]) -> bool {
     authority.iter().any(|id| id.scheme == "super" && *id != guest())
 }
 
-/// Returns whether a client is the superuser.
+/// Returns whether a client has any `super` identity, including the read-only ones.
 pub fn is_super(authority: &[AclId]) -> bool {
     authority.iter().any(|id| id.scheme == "super")
 }
 
-/// Returns whether this list gives a client one of the wanted permissions. An empty list permits everything, and `super` may do everything.
-/// An [`overseer`] may read what anybody else may read. Source: ZooKeeper `ZooKeeperServer.checkACL`.
+/// Returns whether `acl` grants a client at least one of the `wanted` permissions.
+///
+/// An empty ACL permits everything, and `super` may do everything. A read-only superuser may read
+/// whatever at least one other client has access to.
+///
+/// Source: ZooKeeper `ZooKeeperServer.checkACL`.
 pub fn permits(acl: &[Acl], authority: &[AclId], wanted: Perms) -> bool {
     let is_secret = || acl.iter().all(|rule| rule.perms == Perms(0));
     acl.is_empty()
@@ -43,7 +49,7 @@ pub fn permits(acl: &[Acl], authority: &[AclId], wanted: Perms) -> bool {
         || acl.iter().any(|rule| rule.perms.allows(wanted) && speaks_of(&rule.id, authority))
 }
 
-/// Returns whether the identity in a rule is one of a client with this authority, or everybody.
+/// Returns whether the identity in an ACL rule matches a client with `authority`.
 pub fn speaks_of(rule: &AclId, authority: &[AclId]) -> bool {
     match rule.scheme.as_str() {
         "world" => true,
@@ -52,52 +58,73 @@ pub fn speaks_of(rule: &AclId, authority: &[AclId]) -> bool {
     }
 }
 
-/// Checks a list that a client wants to set, and returns the stored form: the proved identities of the client instead of `auth`, no
-/// duplicates, and an empty list if it allows everything to everyone. With `has_users`, the scheme `sasl` names a user. Error:
-/// `InvalidAcl`. Source: ZooKeeper `PrepRequestProcessor.fixupACL`.
+/// Validates an ACL that a client wants to set, and converts it to its stored form.
+///
+/// `auth` rules are expanded to the client's authenticated identities, duplicates are removed, and
+/// an ACL that grants everyone all permissions becomes empty. If `has_users` is set, the scheme
+/// `sasl` refers to a user. Fails with `InvalidAcl`.
+///
+/// Source: ZooKeeper `PrepRequestProcessor.fixupACL`.
 pub fn fix_up(rules: &[Acl], authority: &[AclId], has_users: bool) -> Result<Vec<Acl>, Code> {
     if rules.len() > ACL_RULES_MAX {
         return Err(Code::InvalidAcl);
     }
-    let mut fixed: Vec<Acl> = Vec::new();
-    let mut add = |perms: Perms, id: &AclId| {
-        let rule = Acl { perms, id: id.clone() };
-        let is_valid = is_well_formed(id, has_users) && perms.0 & !Perms::ALL.0 == 0;
-        if is_valid && !fixed.contains(&rule) {
-            fixed.push(rule);
-        }
-        if is_valid && fixed.len() <= ACL_RULES_MAX { Ok(()) } else { Err(Code::InvalidAcl) }
-    };
+
+    let mut normalized: Vec<Acl> = Vec::new();
     for rule in rules {
         if rule.id.scheme != "auth" {
-            add(rule.perms, &rule.id)?;
+            push_rule(&mut normalized, rule.perms, &rule.id, has_users)?;
             continue;
         }
-        let mut proved = authority.iter().filter(|id| is_proof(&id.scheme, has_users)).peekable();
-        if proved.peek().is_none() {
+
+        let mut authenticated =
+            authority.iter().filter(|id| is_proof(&id.scheme, has_users)).peekable();
+        if authenticated.peek().is_none() {
             return Err(Code::InvalidAcl);
         }
-        proved.try_for_each(|id| add(rule.perms, id))?;
+        for id in authenticated {
+            push_rule(&mut normalized, rule.perms, id, has_users)?;
+        }
     }
-    let is_open =
-        matches!(fixed.as_slice(), [rule] if rule.perms == Perms::ALL && rule.id.scheme == "world");
-    Ok(if is_open { Vec::new() } else { fixed })
+
+    let is_open = matches!(normalized.as_slice(), [rule] if rule.perms == Perms::ALL && rule.id.scheme == "world");
+    Ok(if is_open { Vec::new() } else { normalized })
 }
 
-/// Returns whether clients prove identities of this scheme, and lists can contain them.
+/// Appends a rule to `acl` unless it is a duplicate. Fails if the rule is malformed or the ACL
+/// becomes too long.
+fn push_rule(acl: &mut Vec<Acl>, perms: Perms, id: &AclId, has_users: bool) -> Result<(), Code> {
+    let is_valid = is_well_formed(id, has_users) && perms.0 & !Perms::ALL.0 == 0;
+    if !is_valid {
+        return Err(Code::InvalidAcl);
+    }
+
+    let rule = Acl { perms, id: id.clone() };
+    if !acl.contains(&rule) {
+        acl.push(rule);
+    }
+
+    if acl.len() > ACL_RULES_MAX {
+        return Err(Code::InvalidAcl);
+    }
+    Ok(())
+}
+
+/// Returns whether identities of `scheme` result from authentication and can appear in an ACL.
 fn is_proof(scheme: &str, has_users: bool) -> bool {
     matches!(scheme, "digest" | "x509") || (has_users && scheme == "sasl")
 }
 
-fn is_well_formed(who: &AclId, has_users: bool) -> bool {
-    let AclId { scheme, id } = who;
+fn is_well_formed(identity: &AclId, has_users: bool) -> bool {
+    let AclId { scheme, id } = identity;
     if id.len() > ACL_ID_BYTES_MAX {
         return false;
     }
+
     match scheme.as_str() {
         "world" => id == "anyone",
         "ip" => Network::parse(id).is_some(),
-        // Java's `split(":")` forgets empty parts at the end, and a user name may be empty.
+        // Match Java's `split(":")`, which drops trailing empty parts. The user name may be empty.
         "digest" => id.trim_end_matches(':').split(':').count() == 2,
         "x509" => !id.is_empty(),
         "sasl" => has_users && !id.is_empty(),
@@ -105,8 +132,11 @@ fn is_well_formed(who: &AclId, has_users: bool) -> bool {
     }
 }
 
-/// Returns the rules of an op for the list that a ZooKeeper client has sent. An empty list is open to everyone here, but invalid in
-/// ZooKeeper's protocol. So it becomes a list that the tree refuses as `InvalidAcl`, in the order of its checks.
+/// Converts an ACL received from a ZooKeeper client into the rules for an op.
+///
+/// An empty ACL is open to everyone in roost, but invalid in the ZooKeeper protocol. It is replaced
+/// with a malformed rule, so that the tree rejects it with `InvalidAcl` at the usual point in its
+/// checks.
 pub fn received(rules: Vec<Acl>) -> Vec<Acl> {
     if !rules.is_empty() {
         return rules;
@@ -115,50 +145,60 @@ pub fn received(rules: Vec<Acl>) -> Vec<Acl> {
     vec![Acl { perms: Perms(0), id: nobody }]
 }
 
-/// Returns a list as a client may see it: without the permission ADMIN, hashes are `x`. Source: ZooKeeper `FinalRequestProcessor`.
+/// Returns `acl` as a client may see it. Password hashes are replaced with `x` unless the client
+/// has the ADMIN permission.
+///
+/// Source: ZooKeeper `FinalRequestProcessor`.
 pub fn masked(acl: &[Acl], authority: &[AclId]) -> Vec<Acl> {
-    let shows_all = permits(acl, authority, Perms::ADMIN);
-    let show = |rule: &Acl| {
-        let mut rule = rule.clone();
-        if rule.id.scheme == "digest" && !shows_all {
+    let mut acl_copy = acl.to_vec();
+    if permits(acl, authority, Perms::ADMIN) {
+        return acl_copy;
+    }
+
+    for rule in &mut acl_copy {
+        if rule.id.scheme == "digest" {
             let name = rule.id.id.split(':').next().unwrap_or_default();
             rule.id.id = format!("{name}:x");
         }
-        rule
-    };
-    acl.iter().map(show).collect()
+    }
+    acl_copy
 }
 
-/// The scheme of a reason. Access control lists cannot contain it.
+/// The pseudo-scheme that carries the reason for a request. ACLs cannot contain it.
 const REASON: &str = "reason";
 
-/// Returns the entry of an authority that contains the reason for a request.
+/// Creates the authority entry that carries the reason for a request.
 pub fn because(reason: &str) -> AclId {
     AclId::new(REASON, reason)
 }
 
-/// Returns the reason that an authority carries, if it does.
+/// Returns the reason that `authority` carries, if any.
 pub fn reason_of(authority: &[AclId]) -> Option<&str> {
     authority.iter().find(|id| id.scheme == REASON).map(|id| id.id.as_str())
 }
 
-/// Returns the name of a client for people: the user, or else what [`name_of`] returns.
+/// Returns a client's display name: its user name if it has one, otherwise its `identity_label`.
 pub fn called(authority: &[AclId]) -> String {
     let user = authority.iter().find(|id| id.scheme == "sasl");
     user.map_or_else(|| name_of(authority), |user| user.id.clone())
 }
 
-/// Returns the name of a client for people: its proved name, or its address.
+/// Formats a client's primary identity as `scheme:id`, preferring an authenticated identity to its
+/// address.
 pub fn name_of(authority: &[AclId]) -> String {
-    let proved = authority.iter().find(|id| id.scheme == "digest").map(|id| {
+    let digest = authority.iter().find(|id| id.scheme == "digest").map(|id| {
         let name = id.id.split(':').next().unwrap_or_default();
         format!("digest:{name}")
     });
-    let with = |scheme: &str| {
+    let label_for = |scheme: &str| {
         authority.iter().find(|id| id.scheme == scheme).map(|id| format!("{scheme}:{}", id.id))
     };
-    let named = proved.or_else(|| with("x509")).or_else(|| with("sasl")).or_else(|| with("ip"));
-    named.unwrap_or_else(|| "nobody".to_owned())
+
+    let label = digest
+        .or_else(|| label_for("x509"))
+        .or_else(|| label_for("sasl"))
+        .or_else(|| label_for("ip"));
+    label.unwrap_or_else(|| "nobody".to_owned())
 }
 
 #[cfg(test)]
@@ -174,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_its_scheme_does_not_have_is_refused() {
+    fn ids_that_are_invalid_for_their_scheme_are_rejected() {
         let long = format!("u:{}", "h".repeat(ACL_ID_BYTES_MAX));
         for (scheme, id, is_valid) in [
             ("world", "anyone", true),
@@ -202,6 +242,7 @@ mod tests {
             let expected = if is_valid { Ok(rules.to_vec()) } else { Err(Code::InvalidAcl) };
             assert_eq!(fix_up(&rules, &[], false), expected, "{scheme}:{id}");
         }
+
         assert_eq!(
             fix_up(&[rule(Perms(32), "world", "anyone")], &[], false),
             Err(Code::InvalidAcl)
@@ -211,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn auth_becomes_all_that_was_proved_and_duplicates_go() {
+    fn auth_expands_to_authenticated_identities_without_duplicates() {
         let authority =
             [who("ip", "10.0.0.1"), who("digest", "u:h"), who("super", ""), who("x509", "CN=u")];
         let rules = [rule(Perms::ALL, "auth", "whatever"), rule(Perms::ALL, "digest", "u:h")];
@@ -221,25 +262,27 @@ mod tests {
     }
 
     #[test]
-    fn a_list_names_users_once_every_member_knows_them() {
+    fn sasl_rules_require_user_support() {
         let rules = [rule(Perms::READ, "sasl", "ann")];
         assert_eq!(fix_up(&rules, &[], true), Ok(rules.to_vec()));
+
         let auth = [rule(Perms::READ, "auth", "")];
         assert_eq!(fix_up(&auth, &[who("sasl", "ann")], true), Ok(rules.to_vec()));
         assert_eq!(fix_up(&auth, &[who("sasl", "ann")], false), Err(Code::InvalidAcl));
     }
 
     #[test]
-    fn a_list_without_rules_is_open_within_and_refused_from_a_zookeeper_client() {
+    fn empty_acl_is_open_internally_but_rejected_from_zookeeper_clients() {
         assert_eq!(fix_up(&[], &[], false), Ok(Vec::new()));
         assert_eq!(fix_up(&received(Vec::new()), &[], false), Err(Code::InvalidAcl));
+
         let open = vec![rule(Perms::ALL, "world", "anyone")];
         assert_eq!(received(open.clone()), open);
         assert_eq!(fix_up(&open, &[], false), Ok(Vec::new()));
     }
 
     #[test]
-    fn only_clients_that_may_change_a_list_see_its_hashes() {
+    fn only_acl_admins_see_password_hashes() {
         let acl = [rule(Perms::ALL, "digest", "u:hash"), rule(Perms::READ, "ip", "::1")];
         assert_eq!(masked(&acl, &[who("digest", "u:hash")]), acl);
         assert_eq!(masked(&acl, &[who("super", "")]), acl);
@@ -248,14 +291,17 @@ mod tests {
     }
 
     #[test]
-    fn an_overseer_reads_everything_except_secrets() {
+    fn read_only_superuser_reads_everything_except_secrets() {
         let acl = [rule(Perms::READ, "digest", "u:hash")];
         let secret = [rule(Perms(0), "world", "anyone")];
         let overseer = [who("ip", "::1"), overseer()];
+
         assert!(permits(&acl, &overseer, Perms::READ) && !permits(&acl, &overseer, Perms::WRITE));
         assert!(!permits(&secret, &overseer, Perms::READ));
         assert_eq!(masked(&acl, &overseer), [rule(Perms::READ, "digest", "u:x")]);
-        // What the registry does for such a client has the rights of the superuser.
+
+        // Operations that the registry performs on behalf of such a client have full superuser
+        // rights.
         let lent = [overseer[1].clone(), who("super", "lent")];
         assert!(permits(&secret, &lent, Perms::ALL));
     }
@@ -264,6 +310,7 @@ mod tests {
     fn a_rule_gives_only_its_permissions_and_only_to_its_client() {
         let acl = [rule(Perms(5), "digest", "u:h"), rule(Perms::WRITE, "ip", "10.0.0.0/8")];
         let (user, near) = ([who("digest", "u:h")], [who("ip", "10.9.9.9")]);
+
         assert!(permits(&acl, &user, Perms::READ) && permits(&acl, &user, Perms::CREATE));
         assert!(!permits(&acl, &user, Perms::WRITE) && permits(&acl, &near, Perms::WRITE));
         assert!(!permits(&acl, &[], Perms::ALL) && permits(&acl, &[who("super", "")], Perms::ALL));
@@ -271,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_called_by_what_it_has_proved_rather_than_by_its_address() {
+    fn identity_label_prefers_authenticated_identities_to_the_address() {
         let ids = [("ip", "10.0.0.1"), ("x509", "CN=ann"), ("digest", "bob:HASH")];
         let ids = ids.map(|(scheme, id)| AclId::new(scheme, id));
         let names: Vec<String> = (0..=3).map(|count| name_of(&ids[..count])).collect();

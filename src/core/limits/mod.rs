@@ -1,32 +1,34 @@
-//! The limits of the product, and what happens beyond each. Limits of a single interface are in its folder.
+//! The product's limits, and what happens when each is exceeded. Protocol-specific limits live in
+//! the protocol's folder.
 //!
-//! A request beyond a limit is refused (400, 413, 429 and the like). A subscriber beyond a limit gets a `reset`. A peer that exceeds
-//! a limit is disconnected. Nothing grows without a limit.
+//! A request that exceeds a limit is rejected (with 400, 413, 429 or similar), a subscriber gets a
+//! `reset`, and a peer is disconnected. Nothing grows without bound.
 //!
-//! The macro [`limits!`] also lists a limit in the manual: `listed` uses it, and the file `limits.rs` of each interface.
+//! Limits declared with the [`limits!`] macro also appear in the manual. The `listed` module and
+//! each protocol's `limits.rs` use it.
 
 mod listed;
 
 pub use listed::*;
 
-/// A limit as the manual shows it.
+/// A limit, as listed in the manual.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
     /// The name of the constant.
     pub name: &'static str,
-    /// Its value.
+    /// The value of the constant.
     pub value: u64,
-    /// What it bounds, and what happens beyond.
+    /// What the limit bounds, and what happens when it is exceeded.
     pub about: &'static str,
 }
 
-/// Declares constants, and a list of them for the manual with this name.
+/// Declares limit constants, plus a constant named `$LIST` that lists them for the manual.
 #[macro_export]
 macro_rules! limits {
     ($LIST:ident $($(#[doc = $line:literal])+ pub const $NAME:ident: $Type:ty = $value:expr;)+) => {
         $($(#[doc = $line])+ pub const $NAME: $Type = $value;)+
 
-        /// These limits for the manual.
+        /// This module's limits, for the manual.
         pub const $LIST: &[$crate::limits::Limit] = &[$($crate::limits::Limit {
             name: stringify!($NAME),
             value: $NAME as u64,
@@ -37,267 +39,349 @@ macro_rules! limits {
 
 pub use limits;
 
-/// Longest message that says why a request is refused, in bytes. Longer ones quote a long value: they are sent without their middle.
+/// Maximum length of an error message, in bytes. A longer message quotes a long value, so its
+/// middle is cut out.
 pub const MESSAGE_BYTES_MAX: usize = 2 << 10;
-/// Large answers that a node makes for HTTP and gRPC clients at the same time: fewer if one takes more than this part of the memory for them.
-/// Further ones wait; one address gets three quarters at most.
+/// Maximum number of large HTTP and gRPC responses that a node builds concurrently. A response that
+/// needs more than its share of the memory budget takes several slots. Additional responses wait,
+/// and one address can use at most three quarters of the slots.
 pub const LARGE_ANSWERS_MAX: usize = 16;
-/// Bytes of names for which a watched path of a subscription counts once. A longer one counts several times.
+/// A watched path counts once against a subscription's limit, plus once more for each this many
+/// bytes of its names.
 pub const FILTER_BYTES: usize = 256;
-/// Longest beginning of paths that a subscription can watch, in bytes, because each change is looked up once for each length. Who wants a
-/// longer one watches the directory.
+/// Maximum length of a path prefix that a subscription can watch, in bytes. Each change is looked
+/// up once per prefix length. For a longer prefix, watch the parent directory instead.
 pub const BEGINNING_BYTES_MAX: usize = 256;
-/// Bytes of a refused HTTP request that are still received, so that the client can read the answer. Then the connection is closed.
+/// Maximum number of bytes of a rejected HTTP request that a node still reads, so that the client
+/// can receive the response. The connection is then closed.
 pub const BODY_BYTES_DRAINED_MAX: usize = 16 << 20;
-/// Most znodes that the trial of a policy examines. If there are more, the answer says so.
+/// Maximum number of znodes that a policy test examines. The response indicates if there are more.
 pub const POLICY_TEST_ZNODES_MAX: usize = 100_000;
-/// Protected silent sessions that the leader examines in one pass, twice a second. The next pass continues behind them.
+/// Maximum number of held sessions that the leader examines in one pass. Passes run twice a second,
+/// and each resumes where the last one stopped.
 pub const SUSPECTS_PER_LOOK_MAX: usize = 1_000;
-/// Ephemeral znodes of these sessions that the leader reads in one pass. The next pass continues behind them.
+/// Maximum number of ephemeral znodes of held sessions that the leader reads in one pass. The next
+/// pass resumes where it stopped.
 pub const SUSPECT_EPHEMERALS_PER_LOOK_MAX: usize = 5_000;
-/// Bytes of the services that the note of a suspect session names. Further ones are left out.
+/// Maximum total size of the service paths in a held session's record, in bytes. Additional
+/// services are omitted.
 pub const SUSPECT_SERVICES_BYTES_MAX: usize = 256 << 10;
-/// Bytes of the rules in Dubbo's configuration centre that a drain sets at once. If there are more, the leader sets them a moment later.
+/// Maximum total size of the Dubbo configuration center rules that a drain writes immediately, in
+/// bytes. The leader writes any others shortly afterwards.
 pub const DRAIN_RULES_BYTES_MAX: usize = 1 << 20;
-/// Health probes that the leader sends at the same time. Further ones wait.
+/// Maximum number of concurrent health probes on the leader. Additional probes wait.
 pub const INSTANCES_PROBED_AT_ONCE_MAX: usize = 256;
-/// Programs that the leader asks at the same time. Further ones wait.
+/// Maximum number of providers whose ports the leader probes concurrently. Additional probes wait.
 pub const PROGRAMS_ASKED_AT_ONCE_MAX: usize = 128;
-/// Instances in one transaction about dead programs. Further ones are in the next.
+/// Maximum number of instances marked as dead in one transaction. The rest go into the next
+/// transaction.
 pub const DEAD_PER_TXN_MAX: usize = 500;
-/// Instances of a service that the leader asks because another one has died. Only doubts of their own concern the others.
+/// Maximum number of a service's instances that the leader probes after one of them has died. The
+/// others are only probed if they come under suspicion themselves.
 pub const NEIGHBOURS_ASKED_MAX: usize = 100;
-/// Closed connections that the leader compares with another one. If there are more within seconds, providers stay under removal protection.
+/// Maximum number of recent disconnects that the leader tracks to tell an isolated one from a mass
+/// disconnect. If more occur within a few seconds, the providers stay under removal protection.
 pub const DISCONNECTS_SEEN_MAX: usize = 256;
-/// Hosts and sessions whose programs the leader has to ask. Further ones are ignored, and the timeouts of their sessions decide.
+/// Maximum number of hosts and sessions queued for a port probe by the leader. Additional ones are
+/// ignored and left to their session timeouts.
 pub const DOUBTS_MAX: usize = 100_000;
-/// Instances without health probes whose old findings the leader removes in one pass. The next pass continues.
+/// Maximum number of stale health findings, for instances that are no longer probed, that the
+/// leader removes in one pass. The next pass removes the rest.
 pub const FINDINGS_DROPPED_AT_ONCE_MAX: usize = 1_000;
-/// Instances that are no longer registered, which a node remembers to name them until they return. Beyond: it forgets the oldest.
+/// Maximum number of removed instances that a node remembers, so that it can list them until they
+/// come back. The oldest are evicted first.
 pub const DEPARTURES_KEPT_MAX: usize = 30_000;
-/// Memory for the paths and data of these instances, in bytes. Beyond: it forgets the oldest.
+/// Maximum memory for the paths and data of those removed instances, in bytes. The oldest are
+/// evicted first.
 pub const DEPARTURES_BYTES_MAX: usize = 16 << 20;
-/// Changes of services that a node remembers for the history of the last hour. Beyond: it forgets the oldest.
+/// Maximum number of service changes that a node keeps for the last hour's history. The oldest are
+/// evicted first.
 pub const HISTORY_KEPT_MAX: usize = 30_000;
-/// Incidents that the leader notes, so that they keep their ids and are reported. Further ones have to wait until others are over.
+/// Maximum number of incidents that the leader records, so that they keep their IDs and are
+/// reported. Additional incidents wait until others are resolved.
 pub const INCIDENTS_NOTED_MAX: usize = 1_000;
-/// How often the leader tries to send a message about an incident. Then it gives up.
+/// Maximum number of attempts to deliver an incident notification, after which the leader gives up.
 pub const REPORT_ATTEMPTS_MAX: u32 = 8;
-/// Minutes with changes of services, counted for each service, that a node remembers of the last week. Beyond: it forgets the oldest.
+/// Maximum number of per-service, per-minute change totals that a node keeps for the last week. The
+/// oldest are evicted first.
 pub const TOTALS_KEPT_MAX: usize = 60_000;
-/// Bytes of deleted znodes that a node keeps, so that their deletion can be undone. Beyond: it forgets the oldest.
+/// Maximum total size of the deleted znodes that a node keeps for undo, in bytes. The oldest are
+/// evicted first.
 pub const DELETED_BYTES_MAX: usize = 32 << 20;
-/// Most deleted znodes that one transaction restores. More need several; a request that names more is refused with 400.
+/// Maximum number of deleted znodes restored in one transaction. Larger deletions take several
+/// transactions, and a request that lists more znodes is rejected with 400.
 pub const RESTORED_AT_ONCE_MAX: usize = 1_000;
-/// Data and paths that one transaction restores, in bytes. More need several transactions.
+/// Maximum total size of the data and paths restored in one transaction, in bytes. Larger restores
+/// take several transactions.
 pub const RESTORED_BYTES_MAX: usize = 2 << 20;
-/// Memory for the writes that were rejected with `no_node`, in bytes. They tell undo which deleted
-/// locks have been released. Beyond: a node forgets the oldest, and does not restore older locks.
+/// Maximum memory for writes that were rejected with `no_node`, in bytes. Undo uses them to tell
+/// which deleted locks have been released. The oldest are evicted first, and locks older than that
+/// are not restored.
 pub const MISSED_WRITES_BYTES_MAX: usize = 2 << 20;
-/// Samples of its metrics that a node keeps, enough for an hour. Beyond: it forgets the oldest.
+/// Number of metric samples that a node keeps, which covers one hour. The oldest are evicted first.
 pub const SAMPLES_KEPT_MAX: usize = 360;
-/// Largest encoded transaction in bytes. Larger ones are refused with 413.
+/// Maximum size of an encoded transaction, in bytes. Larger transactions are rejected with 413.
 pub const TXN_BYTES_MAX: usize = 6 << 20;
-/// Greatest id of a node. Transactions from a node with a greater id are refused with `bad_arguments`.
+/// The highest valid node ID. Transactions from a node with a higher ID are rejected with
+/// `bad_arguments`.
 pub const NODE_ID_MAX: u64 = 255;
-/// Time without children after which a container is deleted by default, ms. Clients that have just seen it can still create a child.
+/// How long a container must be empty before it is deleted by default, in ms. The delay lets
+/// clients that have just seen it still create a child.
 pub const CONTAINER_EMPTY_MS: u64 = 5_000;
 
-/// Most transactions in one Raft entry. Further ones go into the next.
+/// Maximum number of transactions in one Raft entry. The rest go into the next entry.
 pub const BATCH_TXNS_MAX: usize = 1024;
-/// Most bytes of transactions in one Raft entry. A larger transaction has an entry of its own.
+/// Maximum total size of the transactions in one Raft entry, in bytes. A larger transaction gets
+/// its own entry.
 pub const BATCH_BYTES_MAX: usize = 192 << 10;
-/// Raft entries that the leader proposes before the first is committed. More would be smaller; with fewer, the disk would be idle.
+/// Maximum number of uncommitted Raft entries that the leader proposes. A higher value would make
+/// batches smaller, and a lower one would leave the disk idle.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 2;
-/// Chunks of transactions from all nodes that wait for the leader. Beyond that, the leader stops reading the streams of
-/// the nodes.
+/// Maximum number of transaction chunks, from all nodes, queued on the leader. When the queue is
+/// full, the leader stops reading from the nodes' streams.
 pub const LANE_CHUNKS_MAX: usize = 256;
-/// Most transactions in one chunk that a node sends to the leader. Further ones go into the next.
+/// Maximum number of transactions in one chunk that a node forwards to the leader. The rest go into
+/// the next chunk.
 pub const CHUNK_TXNS_MAX: usize = 256;
-/// Most bytes in such a chunk. A larger transaction has a chunk of its own.
+/// Maximum size of a forwarded chunk, in bytes. A larger transaction gets its own chunk.
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// Closed client connections that a node has not reported yet. Further ones are not reported: their sessions live for the full timeout.
+/// Maximum number of client disconnects that a node has yet to report. Additional ones are not
+/// reported, so their sessions last for the full timeout.
 pub const LOST_CONNECTIONS_MAX: usize = 65_536;
-/// Ephemeral znodes of one session that are checked against disconnect policies. Further ones are ignored.
+/// Maximum number of a session's ephemeral znodes that are checked against disconnect policies. The
+/// rest are ignored.
 pub const EPHEMERALS_SEEN_MAX: usize = 1_000;
-/// Draining instances for which a node remembers which clients it had to inform. The oldest are forgotten first.
+/// Maximum number of drains for which a node tracks the subscribers to notify. The oldest are
+/// evicted first.
 pub const DRAINS_MAX: usize = 4_096;
-/// Most subscribers of one list that an answer names. Further ones are left out.
+/// Maximum number of subscribers that a response reports for one list. The rest are omitted.
 pub const FOLLOWERS_MAX: usize = 10_000;
-/// Most former passwords of a user that still work. Another one is refused.
+/// Maximum number of previous passwords that remain valid for a user. Keeping another one is
+/// rejected.
 pub const FORMER_PASSWORDS_MAX: usize = 3;
-/// Most clients that a node names if an operator asks who depends on a login or a permission. It notes one more without a session, and a
-/// tenth as many refused clients, the latest.
+/// Maximum number of clients that a node reports when an operator asks who depends on a credential
+/// or permission. The node tracks one more sessionless client than this, and a tenth as many
+/// recently rejected clients.
 pub const CLIENTS_NOTED_MAX: usize = 10_000;
-/// Most lists of one service whose subscribers an answer names. Further ones are left out.
+/// Maximum number of a service's lists for which a response reports subscribers. The rest are
+/// omitted.
 pub const SUBSCRIBED_LISTS_MAX: usize = 16;
-/// Changes that the leader makes or undoes for overrides in one pass. The next pass continues.
+/// Maximum number of override effects that the leader applies or reverts in one pass. The next pass
+/// handles the rest.
 pub const EFFECTS_PER_LOOK_MAX: usize = 256;
-/// Instances that the leader has already reported for overrides in observe mode. Further ones are not reported.
+/// Maximum number of instances that the leader reports for overrides in observe mode. Additional
+/// instances are not reported.
 pub const OBSERVED_MAX: usize = 10_000;
-/// Audit lines of each kind that a node keeps in memory. The oldest are dropped first.
+/// Maximum number of audit log entries of each kind that a node keeps in memory. The oldest are
+/// evicted first.
 pub const AUDIT_LINES_MAX: usize = 4_096;
-/// Bytes of the texts in the audit lines of each kind that a node keeps in memory. The oldest lines are dropped first.
+/// Maximum total size of the strings in the in-memory audit log entries of each kind, in bytes. The
+/// oldest entries are evicted first.
 pub const AUDIT_BYTES_MAX: usize = 8 << 20;
-/// Audit lines about what one transaction has removed or changed of others. The last of them says how many more changes there are.
+/// Maximum number of audit log entries for one transaction that removes or modifies other clients'
+/// znodes. The last entry reports the number of remaining changes.
 pub const AUDIT_INTERVENTIONS_MAX: usize = 4_000;
-/// Audit lines that wait to be written to the file. Further ones are counted but not written.
+/// Maximum number of audit log entries waiting to be written to the file. Additional entries are
+/// counted but not written.
 pub const AUDIT_QUEUE_MAX: usize = 8_192;
-/// Denied requests that a node records in its audit per second. Further ones are only counted.
+/// Maximum number of denied requests that a node writes to its audit log per second. The rest are
+/// only counted.
 pub const AUDIT_DENIALS_PER_S_MAX: usize = 100;
-/// Deletions of znodes of nobody that a node records in its audit per second. `roost undo` also lists the others.
+/// Maximum number of deletions of unowned znodes that a node writes to its audit log per second.
+/// `roost undo` lists the rest as well.
 pub const AUDIT_DELETIONS_PER_S_MAX: usize = 20;
-/// Transactions by which programs register, change or end instances that a node records in its audit per second. The history has the others.
+/// Maximum number of transactions in which providers register, update or deregister instances that
+/// a node writes to its audit log per second. The rest still appear in the history.
 pub const AUDIT_PROGRAMS_PER_S_MAX: usize = 100;
-/// Most identities of a client in one audit line. Further ones are left out.
+/// Maximum number of client identities in one audit log entry. The rest are omitted.
 pub const AUDIT_WHO_MAX: usize = 16;
-/// Most sessions in one liveness report to the leader. Further ones go into the next.
+/// Maximum number of sessions in one liveness report to the leader. The rest go into the next
+/// report.
 pub const TOUCHES_PER_REPORT_MAX: usize = 100_000;
-/// Most sessions that the leader expires in one tick. The next tick continues.
+/// Maximum number of sessions that the leader expires in one tick. The next tick handles the rest.
 pub const CLOSES_PER_TICK_MAX: usize = 4_096;
-/// Most container and TTL znodes that the leader deletes in one tick. The next tick continues.
+/// Maximum number of container and TTL znodes that the leader deletes in one tick. The next tick
+/// handles the rest.
 pub const REAPS_PER_TICK_MAX: usize = 1_000;
-/// Bytes of the paths that one transaction of the leader deletes. The next one continues.
+/// Maximum total size of the paths that the leader deletes in one transaction, in bytes. The rest
+/// go into the next transaction.
 pub const REAPED_BYTES_MAX: usize = 1 << 20;
-/// Time by which the cluster clock may run ahead of the log while a TTL is due, in milliseconds. After that the leader
-/// writes it. A change of leader can extend a TTL by this much.
+/// How far the cluster clock may run ahead of the log while a TTL is pending, in ms. The leader
+/// then writes the time to the log. A leader change can extend a TTL by this much.
 pub const CLOCK_UNWRITTEN_MS_MAX: u64 = 5_000;
 
-/// Largest frame between nodes in bytes. The connection is closed if a larger one arrives.
+/// Maximum size of a frame between nodes, in bytes. Receiving a larger frame closes the connection.
 pub const PEER_FRAME_BYTES_MAX: usize = 16 << 20;
-/// Largest payload of one message between nodes, in bytes: a frame minus its header. Larger ones are not sent.
+/// Maximum payload of a message between nodes, in bytes: the frame size minus the header. Larger
+/// messages are not sent.
 pub const PEER_PAYLOAD_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX - 64;
-/// Largest frame of the handshake in bytes: all the memory that a stranger can occupy. Beyond, the connection is closed.
+/// Maximum size of a handshake frame, in bytes. This bounds the memory that an unauthenticated peer
+/// can occupy. A larger frame closes the connection.
 pub const PEER_HANDSHAKE_BYTES_MAX: usize = 2048;
-/// Longest error text between nodes, in characters. Longer ones are cut off.
+/// Maximum length of an error message between nodes, in characters. Longer messages are truncated.
 pub const PEER_REASON_CHARS_MAX: usize = 256;
-/// Unanswered requests on one connection between nodes. The sender waits before it sends more.
+/// Maximum number of in-flight requests on one connection between nodes. The sender waits before
+/// sending more.
 pub const PEER_IN_FLIGHT_MAX: usize = 256;
-/// Bytes that wait to be sent on one connection between nodes. The sender waits before it adds more; a larger message
-/// is sent alone.
+/// Maximum size of the send queue of one connection between nodes, in bytes. The sender waits while
+/// the queue is full. A larger message is sent on its own.
 pub const PEER_QUEUE_BYTES_MAX: usize = 4 << 20;
-/// Most connections from other nodes. Further ones are closed immediately.
+/// Maximum number of inbound connections from other nodes. Additional connections are closed
+/// immediately.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
-/// Timeout for connecting to another node, in milliseconds. After that the node counts as unreachable.
+/// Timeout for connecting to another node, in ms. The node is then considered unreachable.
 pub const PEER_CONNECT_MS_MAX: u64 = 1_000;
-/// Timeout for the whole handshake between nodes, in milliseconds. After that the connection is closed.
+/// Timeout for the entire handshake between nodes, in ms. The connection is then closed.
 pub const PEER_HANDSHAKE_MS_MAX: u64 = 5_000;
-/// Idle time after which a node sends a ping on a connection to another node, in milliseconds.
+/// How long a connection to another node may be idle before a ping is sent, in ms.
 pub const PEER_PING_MS: u64 = 1_000;
-/// Time without a byte after which a connection between nodes counts as dead and is closed, in milliseconds.
+/// How long a connection between nodes may go without receiving data before it is closed as dead,
+/// in ms.
 pub const PEER_SILENCE_MS_MAX: u64 = 5_000;
-/// Shortest pause after a failed attempt to connect to a node, ms. It doubles with each failure. Calls fail immediately meanwhile.
+/// Initial backoff after a failed attempt to connect to a node, in ms. It doubles with each
+/// failure. Calls fail immediately during the backoff.
 pub const PEER_BACKOFF_MS_MIN: u64 = 20;
-/// Longest pause after a failed attempt to connect to a node, in milliseconds.
+/// Maximum backoff after a failed attempt to connect to a node, in ms.
 pub const PEER_BACKOFF_MS_MAX: u64 = 500;
 
-/// Memory for the transactions that a node keeps for watch streams that resume, in bytes. The oldest are dropped first.
+/// Maximum memory for the transactions that a node retains for resuming watch streams, in bytes.
+/// The oldest are evicted first.
 pub const RING_BYTES_MAX: usize = 32 << 20;
 /// Entries in each of the three tables that summarize past changes for etcd watches. A full table
 /// evicts its older half, and a watch that needs an evicted entry is canceled as compacted.
 pub const WATCH_HISTORY_ENTRIES_MAX: usize = 65_536;
-/// Bytes of the names in each of these tables. Exceeding them also causes an eviction.
+/// Maximum total size of the names in each of those tables, in bytes. Exceeding it also triggers an
+/// eviction.
 pub const WATCH_HISTORY_BYTES_MAX: usize = 16 << 20;
-/// Messages that wait for all subscribers of a node. Beyond, subscribers with more than their share get a `reset`.
+/// Maximum number of messages queued for all of a node's subscribers. When it is exceeded,
+/// subscribers that use more than their share get a `reset`.
 pub const MAILBOX_MESSAGES_TOTAL_MAX: usize = 4 << 20;
-/// Messages that a subscriber takes from its mailbox at once. The rest follow immediately.
+/// Maximum number of messages that a subscriber takes from its mailbox in one batch. The rest
+/// follow immediately.
 pub const MESSAGES_PER_DELIVERY_MAX: usize = 256;
-/// Events that a resuming subscriber examines in one step, so that it does not block the publisher. The next step
-/// continues.
+/// Number of events that a resuming subscriber examines per step, so that it does not block the
+/// publisher. The next step resumes where it stopped.
 pub const RESUME_EVENTS_PER_STEP: usize = 4096;
-/// Fired watches that wait for all ZooKeeper connections of a node. Beyond, connections with more than [`NOTICES_KEPT_MIN`] are closed.
+/// Maximum number of watch notifications queued for all of a node's ZooKeeper connections. When it
+/// is exceeded, connections with more than [`NOTICES_KEPT_MIN`] are closed.
 pub const NOTICES_TOTAL_MAX: usize = 4 << 20;
-/// Fired watches that can always wait for a ZooKeeper connection, however many wait for others.
+/// Number of watch notifications that a ZooKeeper connection can always queue, regardless of other
+/// connections.
 pub const NOTICES_KEPT_MIN: usize = 256;
-/// Bytes of the paths that a node stores for a ZooKeeper connection until its client gets the permission to follow them. If there are more,
-/// the client has to connect again then.
+/// Maximum total size of the paths whose notifications a node withholds from a ZooKeeper connection
+/// until the client gets the `follow` permission, in bytes. If it is exceeded, the client must
+/// reconnect once it has the permission.
 pub const WITHHELD_BYTES_MAX: usize = 4 << 20;
-/// Period over which a node counts the messages for its subscribers, in milliseconds.
+/// The period over which a node measures its rate of messages to subscribers, in ms.
 pub const PACING_PERIOD_MS: u64 = 100;
-/// Messages per second above which a node combines changes and sends them less often. A message takes about 40 µs of
-/// CPU time, so this is less than half a core.
+/// The message rate per second above which a node coalesces changes and sends them less often. A
+/// message costs about 40 µs of CPU time, so this rate uses less than half a core.
 pub const PACING_MESSAGES_PER_S: u64 = 10_000;
-/// Number of messages that a fired ZooKeeper watch counts as, because the client then reads the whole list.
+/// The number of messages that one ZooKeeper watch notification counts as, because the client then
+/// rereads the entire list.
 pub const PACING_MESSAGES_PER_NOTICE: usize = 5;
-/// Step by which the delay of messages grows in each period above this rate, and shrinks in each other period, in
-/// milliseconds.
+/// The step by which the message delay grows in each period above the rate limit, and shrinks in
+/// every other period, in ms.
 pub const PACING_WINDOW_MS_STEP: u64 = 100;
-/// Longest time for which load delays a message, in milliseconds.
+/// Maximum delay that load can add to a message, in ms.
 pub const PACING_WINDOW_MS_MAX: u64 = 1_000;
-/// Changes that are searched for urgent ones when a subscriber resumes under a notify policy. Beyond, it gets them all immediately.
+/// Maximum number of missed changes that are scanned for urgent ones when a subscriber resumes
+/// under a notify policy. If there are more, all are delivered immediately.
 pub const NOTIFY_RESUMED_SEEN_MAX: usize = 4_096;
-/// Watches of a closed connection that are removed in one step, so that they do not block writes. The next step
-/// continues.
+/// Number of a closed connection's watches that are removed per step, so that the cleanup does not
+/// block writes. The next step removes more.
 pub const WATCHES_REMOVED_AT_ONCE: usize = 1_024;
-/// Services for which a node remembers how many instances are up, out of service and so on. Beyond, it forgets all.
+/// Maximum number of services for which a node caches instance counts by status. The cache is
+/// cleared when it is full.
 pub const STANDINGS_KNOWN_MAX: usize = 262_144;
-/// Groups of clients with the same permissions for which a node remembers these numbers. Beyond that it forgets them all.
+/// Maximum number of client groups with identical permissions for which a node caches those counts.
+/// The cache is cleared when it is full.
 pub const GLANCE_READERS_MAX: usize = 16;
-/// Time for which a stopping node waits for HTTP requests in progress, in milliseconds. After that it closes their
+/// How long a node waits for in-flight HTTP requests during shutdown, in ms. It then closes their
 /// connections.
 pub const HTTP_DRAIN_MS_MAX: u64 = 10_000;
-/// Time after which a request that waits is answered in any case, in milliseconds. Proxies give up after 60 s.
+/// Maximum time that a long-polling request is held open, in ms. Proxies time out after 60 s.
 pub const POLL_ANSWERED_MS_MAX: u64 = 50_000;
-/// Time after which a silent stream of events sends a comment, in milliseconds, because proxies end silent connections.
+/// How long an event stream may be idle before it sends a keep-alive comment, in ms. Proxies close
+/// idle connections.
 pub const STREAM_SIGN_MS_MAX: u64 = 10_000;
-/// Time without a change after which a watch stream sends its current zxid, in milliseconds.
+/// How long a watch stream may go without a change before it sends its current zxid, in ms.
 pub const STREAM_SILENCE_MS_MAX: u64 = STREAM_SIGN_MS_MAX - 1_000;
 
-/// Bytes of log entries that are sent to a follower, or read to be applied, at once. The rest follow; a larger entry
-/// goes alone.
+/// Maximum total size of the log entries that are sent to a follower, or read for applying, in one
+/// batch, in bytes. The rest go into later batches. A larger entry is handled on its own.
 pub const APPEND_BYTES_MAX: usize = 4 << 20;
-/// Unanswered messages with log entries or commit indexes to one follower. The next one waits for an answer.
+/// Maximum number of in-flight messages with log entries or commit indexes per follower. The next
+/// message waits for a response.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 8;
 
-/// Size of the chunks in which a snapshot of the tree is written and sent, in bytes.
+/// Size of the chunks in which a tree snapshot is written and transferred, in bytes.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 64 << 10;
-/// Largest part of a backup file, in bytes: a compressed chunk of a snapshot. A file with a larger one is damaged.
+/// Maximum size of one part of a backup file, which is a compressed snapshot chunk, in bytes. A
+/// file with a larger part is corrupt.
 pub const BACKUP_PART_BYTES_MAX: usize = 1 << 20;
 
-/// Silent instances of a service that an SDK subscriber remembers, in case all of them disappear. Further ones are
-/// forgotten.
+/// Maximum number of a service's expired instances that an SDK subscriber remembers, as a fallback
+/// in case all instances disappear. Additional ones are forgotten.
 pub const DEPARTED_INSTANCES_MAX: usize = 10_000;
-/// Registrations that an SDK provider remembers as its own. The oldest are forgotten first.
+/// Maximum number of registrations that an SDK provider remembers as its own. The oldest are
+/// evicted first.
 pub const INCARNATIONS_MAX: usize = 256;
-/// Sessions of earlier processes whose registrations an SDK provider can take over. The oldest are forgotten first.
+/// Maximum number of previous processes' sessions whose registrations an SDK provider can take
+/// over. The oldest are evicted first.
 pub const SESSIONS_NOTED_MAX: usize = 8;
-/// Changes of running registrations that wait for one registry. Further ones wait until there is room.
+/// Maximum number of registration updates queued for one registry. Additional updates wait for
+/// capacity.
 pub const REGISTRATION_UPDATES_MAX: usize = 64;
-/// Instances of one service that the SDK probes at the same time. Further ones wait.
+/// Maximum number of a service's instances that the SDK probes concurrently. Additional probes
+/// wait.
 pub const PROBES_AT_ONCE_MAX: usize = 16;
 
-/// Recent changes that are searched for what has disappeared from a service. If there are more, the answer is the
-/// complete list.
+/// Maximum number of recent changes that are scanned for instances removed from a service. If there
+/// are more, the response contains the full list.
 pub const DELTA_CHANGES_MAX: usize = 8_192;
-/// Entries of services that one request with a filter examines. After that the page ends, and the next one continues.
+/// Maximum number of service entries that one filtered request examines. The page then ends, and
+/// the next page resumes from there.
 pub const ENTRIES_EXAMINED_MAX: usize = 20_000;
-/// Instances or znodes that one search examines, which takes about 0.1 s. After that the page ends, and the next one continues.
+/// Maximum number of instances or znodes that one search examines, which takes about 0.1 s. The
+/// page then ends, and the next page resumes from there.
 pub const SEARCHED_ENTRIES_MAX: usize = 200_000;
-/// How many bytes of the data of each znode a search examines. It does not find what comes later.
+/// Number of leading bytes of each znode's data that a search examines. Matches beyond them are not
+/// found.
 pub const SEARCHED_BYTES_MAX: usize = 4 << 10;
 
-/// Largest value in sled in bytes. sled would store larger ones in separate files, which it never syncs.
+/// Maximum size of a value in sled, in bytes. sled would store larger values in separate files,
+/// which it never syncs.
 pub const STORE_VALUE_BYTES_MAX: usize = 48 << 10;
-/// Size of a file of the log in bytes. The log continues in the next file; a larger write gets a file of its own.
+/// Size of a log file, in bytes. The log then rolls over to a new file. A larger write gets its own
+/// file.
 pub const LOG_FILE_BYTES: u64 = 8 << 20;
-/// Disk space that snapshots leave to the log, in bytes. A node without room for a new snapshot continues with the last one.
+/// Disk space that is reserved for the log when writing a snapshot, in bytes. A node without space
+/// for a new snapshot keeps using the previous one.
 pub const LOG_ROOM_BYTES: u64 = 2 * LOG_FILE_BYTES;
-/// Memory for log entries that followers or the state machine need soon, in bytes. Older ones are read from the store.
+/// Maximum memory for caching log entries that followers or the state machine will need soon, in
+/// bytes. Older entries are read from storage.
 pub const LOG_CACHE_BYTES_MAX: usize = 2 << 20;
-/// Writes that wait for the thread of the log. Consensus waits before it adds more.
+/// Maximum number of writes queued for the log writer thread. Raft waits while the queue is full.
 pub const WAL_QUEUE_JOBS_MAX: usize = 4096;
-/// Memory for these writes in bytes. Consensus waits before it adds more; a larger write waits for an empty queue.
+/// Maximum memory for those queued writes, in bytes. Raft waits while the queue is full. A larger
+/// write waits until the queue is empty.
 pub const WAL_QUEUE_BYTES_MAX: usize = 64 << 20;
-/// Most bytes in one commit of the log. The rest go into the next; a larger write is committed alone.
+/// Maximum size of one log commit, in bytes. The rest goes into the next commit. A larger write is
+/// committed on its own.
 pub const WAL_COMMIT_BYTES_MAX: usize = 4 << 20;
 
-/// Requests that a client can have at the same time on one HTTP/2 connection. Its library keeps further ones until there is room.
+/// Maximum number of concurrent requests on one HTTP/2 connection. The client library queues
+/// additional requests.
 pub const HTTP2_REQUESTS_MAX: u32 = 100;
-/// Requests on all HTTP/2 connections of one port, including streams. Further ones are refused.
+/// Maximum number of requests, including streams, across all HTTP/2 connections of one port.
+/// Additional requests are rejected.
 pub const HTTP2_REQUESTS_TOTAL_MAX: usize = 131_072;
-/// Largest head of a request with HTTP/2, in bytes. Larger ones are refused with 431.
+/// Maximum size of the headers of an HTTP/2 request, in bytes. Larger requests are rejected
+/// with 431.
 pub const HTTP2_HEADERS_BYTES_MAX: u32 = 16 << 10;
-/// Bytes of the requests of one HTTP/2 connection that wait for this node. The client sends more when there is room.
+/// Maximum amount of unread request data on one HTTP/2 connection, in bytes. Flow control makes the
+/// client wait before sending more.
 pub const HTTP2_UNREAD_BYTES_MAX: u32 = 64 << 10;
 /// Small `DATA` frames and cancellations that a node reads from one HTTP/2 connection before it
 /// runs the requests. Further ones wait in the socket. Two batches must fit into h2's budget for
@@ -306,31 +390,36 @@ pub const HTTP2_FRAMES_PER_BATCH_MAX: usize = 48;
 /// Bytes that a node reads ahead of the handler of one gRPC call: about 280,000 lease renewals.
 /// Beyond that, flow control stops the client, and many more small messages close the connection.
 pub const GRPC_READ_AHEAD_BYTES_MAX: usize = 4 << 20;
-/// How long a node discards messages for a gRPC call that has ended, in milliseconds. After that it
-/// resets the stream.
+/// How long a node keeps discarding messages for a finished gRPC call, in ms. It then resets the
+/// stream.
 pub const GRPC_DISCARD_MS_MAX: u64 = 2_000;
 /// Leases that a node tracks for one connection in order to report a disconnect. A connection that
 /// renews more is treated as a proxy, whose disconnect says nothing about its clients.
 pub const LEASES_TRACKED_PER_CONNECTION_MAX: usize = 64;
-/// How often a node asks the client of an HTTP/2 connection whether it is still there, ms.
+/// The interval between pings on an HTTP/2 connection, in ms.
 pub const HTTP2_PING_MS: u64 = 30_000;
-/// Time in which the client has to answer that, ms. After that the connection is closed.
+/// Timeout for the client's response to a ping, in ms. The connection is then closed.
 pub const HTTP2_SILENCE_MS_MAX: u64 = 40_000;
-/// Largest message of a gRPC client, in bytes: what gRPC's own servers accept. For a larger one the call fails with `RESOURCE_EXHAUSTED`.
+/// Maximum size of a message from a gRPC client, in bytes. This matches the default of the official
+/// gRPC servers. A larger message fails the call with `RESOURCE_EXHAUSTED`.
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// Memory for the messages that the gRPC clients of one port are sending, in bytes. If they need more, some calls fail with `UNAVAILABLE`.
+/// Maximum memory for incoming gRPC messages on one port, in bytes. When it is exceeded, some calls
+/// fail with `UNAVAILABLE`.
 pub const GRPC_MESSAGES_BYTES_MAX: usize = 64 << 20;
-/// Memory for the answers that the clients of one interface share, in bytes. If they need more, the node makes them again for each request.
+/// Maximum memory for the cached responses that the clients of one protocol share, in bytes.
+/// Responses that do not fit are rebuilt for each request.
 pub const ANSWERS_BYTES_MAX: usize = 64 << 20;
-/// Groups of clients for which an interface always follows the services of a namespace. All clients of a group see the same.
+/// Number of client groups per namespace for which a protocol can always keep a service
+/// subscription. All clients in a group have the same view.
 pub const CLIENT_GROUPS_MIN: usize = 16;
-/// Registrations that an interface keeps for all groups, about 500 bytes each. If it has more, further groups of a namespace take turns, and
-/// the node reads their services again each time.
+/// Maximum number of registrations that a protocol caches across all client groups, at about 500
+/// bytes each. When it is exceeded, a namespace's additional groups evict each other, and the node
+/// rereads their services each time.
 pub const CLIENT_GROUPS_ENTRIES_MAX: usize = 250_000;
-/// Most groups in all namespaces.
+/// Maximum number of client groups across all namespaces.
 pub const CLIENT_GROUPS_TOTAL_MAX: usize = 1_024;
 
-// How limits depend on each other.
+// Compile-time checks of the relationships between limits.
 const _: () = {
     assert!(
         LOGINS_CLIENTS_PER_ADDRESS_MAX < HTTP_REQUESTS_MAX / (ADDRESS_SHARE + 1) * ADDRESS_SHARE,
