@@ -7,30 +7,40 @@ use crate::traffic::{TOMBSTONES, Tombstone, address_prefix, scope_of};
 use crate::types::{AclId, Code, Data, Perms, Reply, SessionId, ZnodePath, Zxid};
 
 impl Tree {
-    /// Deletes the candidates that are still what was selected and have no children, or none if the client may not delete one of them.
+    /// Deletes the candidates that have not been recreated since they were selected and have no
+    /// children. Deletes nothing if the client lacks permission for any of them.
     pub(super) fn deregister(
         &mut self,
         client: OpClient<'_>,
         candidates: &[(ZnodePath, Zxid)],
     ) -> Result<Reply, Code> {
-        let mut doomed = Vec::with_capacity(candidates.len().min(self.nodes.len()));
+        // Check all candidates first, so that a rejection changes nothing.
+        let mut paths = Vec::with_capacity(candidates.len().min(self.nodes.len()));
         for (path, czxid) in candidates {
-            Code::BadArguments.unless(!BUILT_IN.contains(&path.as_str()))?;
+            if BUILT_IN.contains(&path.as_str()) {
+                return Err(Code::BadArguments);
+            }
             check_no_finding(path)?;
-            let is_same = |znode: &super::Znode| znode.czxid == *czxid && znode.num_children() == 0;
-            if !self.get(path.as_str()).is_some_and(|znode| is_same(znode)) {
+
+            let Some(znode) = self.get(path.as_str()) else { continue };
+            if znode.czxid != *czxid || znode.num_children() != 0 {
                 continue;
             }
+
             let parent = path.parent_str().and_then(|parent| self.get(parent));
             check_permitted(parent.ok_or(Code::NoNode)?, client, Perms::DELETE)?;
-            doomed.push(path.clone());
+            paths.push(path.clone());
         }
-        // A path that is listed twice is deleted once.
-        doomed.retain(|path| self.unlink(path));
-        Ok(Reply::Deregistered { paths: doomed })
+
+        // A path that is listed twice is deleted and reported only once.
+        paths.retain(|path| self.unlink(path));
+        Ok(Reply::Deregistered { paths })
     }
 
-    /// Returns the tombstone that prevents a znode from being created. Cost: a lookup; if there are tombstones, O(those of its address).
+    /// Returns the tombstone that would block the creation of a znode, if any.
+    ///
+    /// This is a single lookup if there are no tombstones, and otherwise linear in the number of
+    /// tombstones for the znode's addresses.
     pub fn tombstone_of(
         &self,
         path: &ZnodePath,
@@ -49,7 +59,7 @@ impl Tree {
         self.find_tombstone(path, &entry, is_ephemeral, authority)
     }
 
-    /// Like [`Tree::tombstone_of`], for the znode that would be created at `path`.
+    /// Like [`Tree::tombstone_of`], but takes the `entry` that would be created at `path`.
     pub(super) fn find_tombstone(
         &self,
         path: &ZnodePath,
@@ -57,38 +67,51 @@ impl Tree {
         is_ephemeral: bool,
         authority: &[AclId],
     ) -> Option<&ZnodePath> {
-        let all = self.get(TOMBSTONES).filter(|all| all.num_children() > 0)?;
-        let own = Tombstone::Path(path.clone()).path().ok();
-        if let Some((own, _)) = own.and_then(|own| self.nodes.get_key_value(own.as_str())) {
-            return Some(own);
+        let tombstones = self.get(TOMBSTONES).filter(|znode| znode.num_children() > 0)?;
+
+        // A tombstone for the exact path blocks any kind of znode.
+        if let Ok(by_path) = Tombstone::Path(path.clone()).path()
+            && let Some((tombstone, _)) = self.nodes.get_key_value(by_path.as_str())
+        {
+            return Some(tombstone);
         }
-        let of_addresses = format!("{TOMBSTONES}/ip=");
-        let first = all.children_after(&of_addresses).next()?;
-        if !is_ephemeral || !first.as_str().starts_with(&of_addresses) {
+
+        // Address tombstones block only ephemeral znodes.
+        let ip_prefix = format!("{TOMBSTONES}/ip=");
+        let first = tombstones.children_after(&ip_prefix).next()?;
+        if !is_ephemeral || !first.as_str().starts_with(&ip_prefix) {
             return None;
         }
 
-        // A block on an address must not keep its clients from taking locks.
-        let claimed = self.replicated_claim(entry, true)?;
+        // Blocking an address must not prevent its clients from taking locks.
+        let claim = self.replicated_claim(entry, true)?;
         let needs_named_folder = self.replicated_claim(entry, false).is_none();
 
-        let hosts = claimed.addresses.iter().map(|(host, _)| address_prefix(host, None));
-        let ports = claimed.addresses.iter().filter(|(_, port)| port.is_some());
-        let ports = ports.map(|(host, port)| address_prefix(host, *port));
-        let peers = authority.iter().filter(|who| who.scheme == "ip");
-        let peers = peers.map(|who| address_prefix(&who.id, None));
-        hosts.chain(ports).chain(peers).find_map(|prefix| {
-            let found = all
-                .children_after(&prefix)
-                .map_while(|it| Some((it, it.as_str().strip_prefix(&prefix)?)));
-            let in_force = |(_, scope): &(&ZnodePath, &str)| {
-                scope_of(scope).is_some_and(|scope| {
-                    scope.matches(path.as_str()) && (!needs_named_folder || scope.names_folder())
-                })
-            };
-            let mut in_force = found.filter(in_force);
-            in_force.next().map(|(tombstone, _)| tombstone)
-        })
+        // Try the registered hosts, then their `host:port` pairs, then the client's own address.
+        let hosts = claim.addresses.iter().map(|(host, _)| address_prefix(host, None));
+        let ports = claim
+            .addresses
+            .iter()
+            .filter(|(_, port)| port.is_some())
+            .map(|(host, port)| address_prefix(host, *port));
+        let peers = authority
+            .iter()
+            .filter(|identity| identity.scheme == "ip")
+            .map(|identity| address_prefix(&identity.id, None));
+
+        for prefix in hosts.chain(ports).chain(peers) {
+            for tombstone in tombstones.children_after(&prefix) {
+                let Some(encoded_scope) = tombstone.as_str().strip_prefix(&prefix) else { break };
+                if let Some(scope) = scope_of(encoded_scope)
+                    && scope.matches(path.as_str())
+                    && (!needs_named_folder || scope.names_folder())
+                {
+                    return Some(tombstone);
+                }
+            }
+        }
+
+        None
     }
 }
 
@@ -110,19 +133,20 @@ mod tests {
         }
     }
 
-    fn create(at: &str, data: &str, mode: CreateMode) -> Op {
-        let at = path(at);
+    fn create(full_path: &str, data: &str, mode: CreateMode) -> Op {
+        let full_path = path(full_path);
         let data = Some(Data::new(data.as_bytes()));
-        let name = at.name().to_owned();
-        Op::Create { parent: at.parent().unwrap(), name, data, acl: Vec::new(), mode }
+        let name = full_path.name().to_owned();
+        Op::Create { parent: full_path.parent().unwrap(), name, data, acl: Vec::new(), mode }
     }
 
-    /// A tree with a session and the parents of services.
+    /// Returns a tree with the parent znodes for services and tombstones, and an open session.
     fn tree() -> (Tree, SessionId) {
         let mut tree = Tree::new();
-        for at in ["/roost", TOMBSTONES, "/services", "/services/web", "/other"] {
-            apply(&mut tree, SessionId::NONE, create(at, "", CreateMode::Persistent)).unwrap();
+        for parent in ["/roost", TOMBSTONES, "/services", "/services/web", "/other"] {
+            apply(&mut tree, SessionId::NONE, create(parent, "", CreateMode::Persistent)).unwrap();
         }
+
         let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
         let Ok(Reply::Session { session, .. }) = apply(&mut tree, SessionId::NONE, open) else {
             panic!()
@@ -131,21 +155,25 @@ mod tests {
     }
 
     fn bury(tree: &mut Tree, tombstone: &Tombstone) {
-        let at = tombstone.path().unwrap();
-        apply(tree, SessionId::NONE, create(at.as_str(), "", CreateMode::Ttl(1_000))).unwrap();
+        let path = tombstone.path().unwrap();
+        apply(tree, SessionId::NONE, create(path.as_str(), "", CreateMode::Ttl(1_000))).unwrap();
     }
 
     #[test]
-    fn a_tombstone_blocks_what_only_later_versions_can_read_when_every_member_is_one() {
+    fn a_tombstone_blocks_newer_formats_only_once_the_feature_is_active() {
         let (mut tree, session) = tree();
         let (host, scope) = ("10.0.0.5".to_owned(), crate::policy::Pattern::parse("/**").unwrap());
         bury(&mut tree, &Tombstone::Address { host, port: Some(80), scope });
+
         let curator = r#"{"address":"10.0.0.5","port":"80"}"#;
         let register = |tree: &mut Tree, name: &str| {
-            let at = format!("/services/web/{name}");
-            apply(tree, session, create(&at, curator, CreateMode::Ephemeral)).map_err(|it| it.code)
+            let path = format!("/services/web/{name}");
+            apply(tree, session, create(&path, curator, CreateMode::Ephemeral))
+                .map_err(|failure| failure.code)
         };
+
         assert!(register(&mut tree, "a").is_ok());
+
         let to = crate::types::Requirement::of(1).unwrap();
         apply(&mut tree, SessionId::NONE, Op::RaiseLevel { to, term: 1 }).unwrap();
         assert_eq!(register(&mut tree, "b"), Err(Code::NoAuth));
@@ -155,30 +183,36 @@ mod tests {
     const AT_6: &str = r#"{"host":"10.0.0.6","port":80}"#;
 
     #[test]
-    fn what_a_tombstone_names_is_not_created_and_all_else_is() {
+    fn a_tombstone_blocks_only_matching_registrations() {
         let (mut tree, session) = tree();
         let scope = |text: &str| crate::policy::Pattern::parse(text).unwrap();
         bury(&mut tree, &Tombstone::Path(path("/services/web/a")));
         let host = "10.0.0.5".to_owned();
         bury(&mut tree, &Tombstone::Address { host, port: Some(80), scope: scope("/services/**") });
-        let mut creates = |at: &str, data: &str, mode| {
-            apply(&mut tree, session, create(at, data, mode))
+
+        let mut try_create = |target: &str, data: &str, mode| {
+            apply(&mut tree, session, create(target, data, mode))
                 .map(drop)
                 .map_err(|failure| failure.code)
         };
         let ephemeral = CreateMode::Ephemeral;
-        assert_eq!(creates("/services/web/a", AT_6, ephemeral), Err(Code::NoAuth));
-        assert_eq!(creates("/services/web/a", "", CreateMode::Persistent), Err(Code::NoAuth));
-        assert_eq!(creates("/services/web/b", AT_6, ephemeral), Ok(()));
-        assert_eq!(creates("/services/web/c", AT_5, ephemeral), Err(Code::NoAuth));
+
+        assert_eq!(try_create("/services/web/a", AT_6, ephemeral), Err(Code::NoAuth));
+        assert_eq!(try_create("/services/web/a", "", CreateMode::Persistent), Err(Code::NoAuth));
+        assert_eq!(try_create("/services/web/b", AT_6, ephemeral), Ok(()));
+        assert_eq!(try_create("/services/web/c", AT_5, ephemeral), Err(Code::NoAuth));
         assert_eq!(
-            creates("/services/web/d", r#"{"host":"10.0.0.5","port":81}"#, ephemeral),
+            try_create("/services/web/d", r#"{"host":"10.0.0.5","port":81}"#, ephemeral),
             Ok(())
         );
-        assert_eq!(creates("/other/c", AT_5, ephemeral), Ok(()), "out of scope");
-        assert_eq!(creates("/services/web/lock", "10.0.0.5", ephemeral), Ok(()), "no registration");
+        assert_eq!(try_create("/other/c", AT_5, ephemeral), Ok(()), "out of scope");
+        assert_eq!(
+            try_create("/services/web/lock", "10.0.0.5", ephemeral),
+            Ok(()),
+            "no registration"
+        );
 
-        // The host of the client also counts, except for a tombstone with a port.
+        // The client's own address also matches, unless the tombstone has a port.
         let host = "10.0.0.9".to_owned();
         bury(
             &mut tree,
@@ -186,24 +220,28 @@ mod tests {
         );
         let e = create("/services/web/e", AT_6, ephemeral);
         assert!(apply(&mut tree, session, e.clone()).is_ok());
+
         bury(&mut tree, &Tombstone::Address { host, port: None, scope: scope("/**") });
         let f = create("/services/web/f", AT_6, ephemeral);
         assert_eq!(apply(&mut tree, session, f).unwrap_err().code, Code::NoAuth);
     }
 
     #[test]
-    fn only_what_was_chosen_goes_and_nothing_if_anything_may_not() {
+    fn deregister_is_atomic_and_skips_recreated_znodes() {
         let (mut tree, session) = tree();
-        for at in ["/services/web/a", "/services/web/b", "/other/c"] {
-            apply(&mut tree, session, create(at, AT_5, CreateMode::Ephemeral)).unwrap();
+        for target in ["/services/web/a", "/services/web/b", "/other/c"] {
+            apply(&mut tree, session, create(target, AT_5, CreateMode::Ephemeral)).unwrap();
         }
-        let chosen = |tree: &Tree, at: &str| (path(at), tree.get(at).unwrap().stat().czxid);
+
+        let candidate =
+            |tree: &Tree, target: &str| (path(target), tree.get(target).unwrap().stat().czxid);
         let (a, b, c) = (
-            chosen(&tree, "/services/web/a"),
-            chosen(&tree, "/services/web/b"),
-            chosen(&tree, "/other/c"),
+            candidate(&tree, "/services/web/a"),
+            candidate(&tree, "/services/web/b"),
+            candidate(&tree, "/other/c"),
         );
-        // It was created again since it was selected.
+
+        // Recreate `b` after it was selected, and make `c` impossible to delete.
         apply(&mut tree, session, Op::Delete { path: b.0.clone(), version: None }).unwrap();
         apply(&mut tree, session, create("/services/web/b", AT_6, CreateMode::Ephemeral)).unwrap();
         let rules = vec![Acl::everyone(Perms::READ)];
@@ -213,6 +251,7 @@ mod tests {
         let all = Op::Deregister { candidates: vec![a.clone(), b.clone(), c] };
         assert_eq!(apply(&mut tree, SessionId::NONE, all).unwrap_err().code, Code::NoAuth);
         assert_eq!(tree.ephemeral_count(), 3);
+
         let gone = (path("/services/none"), Zxid(1));
         let some = Op::Deregister { candidates: vec![a.clone(), b, a.clone(), gone] };
         let reply = apply(&mut tree, SessionId::NONE, some).unwrap();

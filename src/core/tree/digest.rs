@@ -1,8 +1,9 @@
-//! Hashes of the records of the tree. The digest of the tree is their wrapping sum. A sum does not depend on the order of the
-//! records, and a change costs one subtraction and one addition.
+//! Hashes of the tree's records. The digest of the tree is based on their wrapping sum, which is
+//! independent of the order of the records and can be updated with one subtraction and one
+//! addition.
 //!
-//! A znode has two records, one for its content and one for its metadata. So adding a child to a parent with a megabyte of data
-//! does not hash that megabyte.
+//! A znode has two records, one for its data and one for its metadata. That way, adding a child to
+//! a znode with a megabyte of data does not rehash the megabyte.
 
 use core::net::IpAddr;
 use std::num::Wrapping;
@@ -16,7 +17,7 @@ use crate::types::{Acl, Digest, KeyState, NodeId, SessionId, TxnTime, ZnodePath,
 /// The hash of a record, or a sum of such hashes.
 pub(super) type RecordHash = Wrapping<u64>;
 
-/// Returns the hash of fields of fixed size. The first field is the kind of the record. Does not allocate.
+/// Hashes fixed-size fields without allocating. The first field is a tag for the kind of record.
 fn of_fields<const N: usize>(fields: [u64; N]) -> u64 {
     xxh3_64(fields.map(u64::to_le_bytes).as_flattened())
 }
@@ -25,28 +26,28 @@ fn of_path(path: &ZnodePath) -> u64 {
     xxh3_64(path.as_str().as_bytes())
 }
 
-/// Returns the sum of both records of a znode.
+/// Returns the sum of the hashes of a znode's two records.
 pub(super) fn of_znode(path: &ZnodePath, znode: &Znode) -> RecordHash {
     of_znode_at(of_path(path), znode)
 }
 
-/// Returns the change of the sum when a znode gets another value.
+/// Returns the amount to add to the sum when a znode changes from `before` to `after`.
 pub(super) fn of_change(path: &ZnodePath, before: &Znode, after: &Znode) -> RecordHash {
-    let path = of_path(path);
-    of_znode_at(path, after) - of_znode_at(path, before)
+    let path_hash = of_path(path);
+    of_znode_at(path_hash, after) - of_znode_at(path_hash, before)
 }
 
-fn of_znode_at(path: u64, znode: &Znode) -> RecordHash {
-    let content = xxh3_64_with_seed(znode.bytes().unwrap_or_default(), path);
-    Wrapping(content) + of_meta_at(path, znode)
+fn of_znode_at(path_hash: u64, znode: &Znode) -> RecordHash {
+    let content = xxh3_64_with_seed(znode.bytes().unwrap_or_default(), path_hash);
+    Wrapping(content) + of_meta_at(path_hash, znode)
 }
 
-/// Returns the hash of a znode's path and everything except its data.
+/// Hashes a znode's path and metadata, but not its data.
 pub(super) fn of_meta(path: &ZnodePath, znode: &Znode) -> RecordHash {
     of_meta_at(of_path(path), znode)
 }
 
-fn of_meta_at(path: u64, znode: &Znode) -> RecordHash {
+fn of_meta_at(path_hash: u64, znode: &Znode) -> RecordHash {
     let (lifetime, detail, renewed_ms) = match znode.lifetime {
         Lifetime::Persistent => (0, 0, 0),
         Lifetime::Ephemeral(session) => (1, session.0, 0),
@@ -54,9 +55,10 @@ fn of_meta_at(path: u64, znode: &Znode) -> RecordHash {
         Lifetime::Ttl { ttl_ms, renewed_ms } => (3, ttl_ms, renewed_ms),
     };
     let acl = if znode.acl.is_empty() { 0 } else { of_acl(&znode.acl) };
+
     let hash = of_fields([
         1,
-        path,
+        path_hash,
         znode.czxid.0,
         znode.mzxid.0,
         znode.pzxid().0,
@@ -73,7 +75,7 @@ fn of_meta_at(path: u64, znode: &Znode) -> RecordHash {
         acl,
     ]);
 
-    // Earlier versions do not know the state of a key, and must get the same hash without it.
+    // Earlier versions have no key states, so a znode without one must keep the hash they compute.
     Wrapping(znode.key_state.as_deref().map_or(hash, |state| with_key_state(hash, state)))
 }
 
@@ -98,11 +100,12 @@ fn of_acl(rules: &[Acl]) -> u64 {
     })
 }
 
-/// Returns the hash of a session without its ephemeral znodes, which have their own records.
+/// Hashes a session without its ephemeral znodes, which have their own records.
 pub(super) fn of_session(id: SessionId, session: &Session) -> RecordHash {
     let password = u128::from_le_bytes(session.password);
     let (has_owner, node, generation) =
         session.owner.map_or((0, 0, 0), |owner| (1, owner.node, owner.generation));
+
     let hash = of_fields([
         2,
         id.0,
@@ -113,40 +116,47 @@ pub(super) fn of_session(id: SessionId, session: &Session) -> RecordHash {
         node,
         generation,
     ]);
-    // Earlier versions do not know the address.
-    Wrapping(session.source.map_or(hash, |source| {
-        let bits = match source {
-            IpAddr::V4(ip) => u128::from(ip.to_bits()),
-            IpAddr::V6(ip) => ip.to_bits(),
-        };
-        of_fields([6, hash, u64::from(source.is_ipv6()), bits as u64, (bits >> 64) as u64])
-    }))
+
+    // Earlier versions do not store the source address, so a session without one must keep the hash
+    // they compute.
+    let Some(source) = session.source else { return Wrapping(hash) };
+    let bits = match source {
+        IpAddr::V4(ip) => u128::from(ip.to_bits()),
+        IpAddr::V6(ip) => ip.to_bits(),
+    };
+    Wrapping(of_fields([6, hash, u64::from(source.is_ipv6()), bits as u64, (bits >> 64) as u64]))
 }
 
-/// Returns the hash of an origin's state.
+/// Hashes an origin's incarnation and last sequence number.
 pub(super) fn of_origin(node: NodeId, (incarnation, seq): (u64, u64)) -> RecordHash {
     Wrapping(of_fields([3, node, incarnation, seq]))
 }
 
-/// Returns the hash of the record of a deleted key.
+/// Hashes the record of a deleted key.
 pub(super) fn of_deleted_key(zxid: Zxid, key: &[u8]) -> RecordHash {
     Wrapping(of_fields([7, zxid.0, xxh3_64(key)]))
 }
 
 impl Tree {
-    /// Returns the digest of the whole state. It is equal for trees that applied the same transactions. Cost: O(1).
+    /// Returns the digest of the whole state in O(1). Trees that have applied the same transactions
+    /// have equal digests.
     pub fn digest(&self) -> Digest {
         self.digest_with(self.rolling)
     }
 
-    /// Computes the digest from all records, for tests. Cost: O(state).
+    /// Recomputes the digest from all records, so that tests can verify the rolling hash. Takes
+    /// O(size of the state).
     pub fn recomputed_digest(&self) -> Digest {
         let znodes = self.subtree("/");
         let sum = znodes
             .map(|(path, znode)| of_znode(path, znode))
             .chain(self.sessions.iter().map(|(id, session)| of_session(*id, session)))
             .chain(self.origins.iter().map(|(node, last)| of_origin(*node, *last)))
-            .chain(self.results.iter_after(Zxid(0)).map(|(zxid, kept)| kept.recomputed_hash(*zxid)))
+            .chain(
+                self.results
+                    .iter_after(Zxid(0))
+                    .map(|(zxid, stored)| stored.recomputed_hash(*zxid)),
+            )
             .chain(
                 self.keys.deleted(Bound::Unbounded).map(|(zxid, key)| of_deleted_key(*zxid, key)),
             )
@@ -155,10 +165,12 @@ impl Tree {
         self.digest_with(sum)
     }
 
+    /// Combines the sum of the record hashes with the tree's scalar fields.
     fn digest_with(&self, sum: RecordHash) -> Digest {
         let TxnTime { wall_ms, cluster_ms } = self.time;
         let hash = of_fields([4, sum.0, self.zxid.0, wall_ms, cluster_ms, self.sessions_opened]);
-        // The first version has no level.
+
+        // The first release had no feature level, so level 0 must not affect the digest.
         Digest(if self.level == 0 { hash } else { of_fields([5, hash, u64::from(self.level)]) })
     }
 }

@@ -4,10 +4,10 @@
 //! deletion, and showing it again looks like a creation. The transaction that causes the change
 //! also records what these clients need for that:
 //!
-//! - An etcd key is hidden while its instance is drained, out of service, of weight 0 or dead. The
+//! - An etcd key is hidden while its instance is drained, out of service, dead or has weight 0. The
 //!   key is rewritten, which gives the change a revision and an event. See [`KeyState`].
-//! - A ZooKeeper client does not see a dead instance. The stat of its parent changes
-//!   as if the child had been deleted or created.
+//! - A ZooKeeper client does not see a dead instance. The stat of its parent changes as if the
+//!   child had been deleted or created.
 
 use std::sync::Arc;
 
@@ -22,19 +22,20 @@ use crate::types::{
 };
 
 impl Tree {
-    /// Hides or shows the keys that the current transaction has affected.
+    /// Hides or unhides the keys that the current transaction has affected.
     pub(super) fn settle_hidden_keys(&mut self) {
         if !self.has(Feature::HiddenKeys) {
             return;
         }
 
-        // Only a note can hide a key. Most clusters have none, and their writes need no check.
-        let has_notes = self.has_effects() || self.has_notes();
+        // Only an override or a health record can hide a key. Most clusters have neither, so their
+        // writes skip the check.
+        let has_records = self.has_effects() || self.has_notes();
 
         let mut affected = Vec::new();
         for event in &self.events {
             let path = if is_below_keys(event.path.as_str()) {
-                let may_change = has_notes || event.key_transition().after.is_hidden();
+                let may_change = has_records || event.key_transition().after.is_hidden();
                 may_change.then(|| event.path.clone())
             } else if event.path.parent_str() == Some(EFFECTS) {
                 Effect::target_of(&event.path)
@@ -55,8 +56,8 @@ impl Tree {
             return;
         }
 
-        let notes = self.get(EFFECTS).into_iter().flat_map(|all| all.children());
-        let overridden = notes.filter_map(Effect::target_of);
+        let records = self.get(EFFECTS).into_iter().flat_map(|root| root.children());
+        let overridden = records.filter_map(Effect::target_of);
         let paths: Vec<ZnodePath> = overridden.chain(self.gone().map(|(path, _)| path)).collect();
 
         for path in paths {
@@ -72,6 +73,7 @@ impl Tree {
             || shown.get("/weight").is_some_and(|weight| *weight == 0)
     }
 
+    /// Hides or unhides the key at `path` to match the state of its instance.
     fn update_key_visibility(&mut self, path: &ZnodePath) {
         let Some(znode) = self.get(path.as_str()).filter(|_| path.key().is_some()) else {
             return;
@@ -119,7 +121,10 @@ impl Tree {
         }
 
         let event = self.events.iter_mut().rfind(|event| event.path == *path);
-        debug_assert!(event.as_ref().is_some_and(|event| event.kind != EventKind::Deleted));
+        debug_assert!(
+            event.as_ref().is_some_and(|event| event.kind != EventKind::Deleted),
+            "the transaction must have written {path}"
+        );
         if let Some(event) = event {
             let before = event.key_transition().before;
             event.key_states = Some(Box::new(KeyTransition { before, after: state }));
@@ -146,8 +151,8 @@ impl Tree {
         });
     }
 
-    /// Like [`Tree::client_view`], for the client of a session. A dead instance of another session
-    /// does not exist for this client.
+    /// Like [`Tree::client_view`], for the client of `session`. To this client, dead instances of
+    /// other sessions do not exist.
     pub fn session_view(
         &self,
         path: &str,
@@ -160,7 +165,7 @@ impl Tree {
             return Ok(view);
         }
 
-        // Curator's consumers see a provider of roost's own layout at another path.
+        // Curator consumers see providers in roost's native layout under a different path.
         let stored_at = match own_path_of(path) {
             Some((_, own)) if self.get(path).is_none() => ZnodePath::parse(&own),
             _ => ZnodePath::parse(path),
@@ -178,15 +183,15 @@ impl Tree {
         self.has_notes() && self.get(path.as_str()).is_some_and(is_dead) && self.may_hide(path)
     }
 
-    /// Returns whether the znode at `path` is hidden when its instance dies.
+    /// Returns whether the znode at `path` would be hidden if its instance died.
     fn may_hide(&self, path: &ZnodePath) -> bool {
         let is_in_list = path.parent_str().is_some_and(|list| self.services().list(list).is_some());
 
         is_in_list && self.has(Feature::DeadPrograms) && !has_sequence_number(path.name())
     }
 
-    /// Returns the hidden instance that was deleted, if `event` is the deletion of its health note.
-    /// Clients other than its owner have already seen it disappear.
+    /// If `event` deletes the health record of a hidden instance, returns the path of that
+    /// instance. Clients other than its owner have already seen the instance disappear.
     pub fn deleted_hidden_instance(&self, event: &Event) -> Option<ZnodePath> {
         let path = noted_at(event.path.as_str()).filter(|_| event.kind == EventKind::Deleted)?;
         let was_dead = Finding::read(event.data.as_deref()?)?.health() == Health::Gone;
@@ -194,17 +199,17 @@ impl Tree {
         (was_dead && self.may_hide(&path)).then_some(path)
     }
 
-    /// Returns the event that ZooKeeper clients get for a change of a health note: a deletion when
-    /// the instance dies, and a creation when it is back.
+    /// Translates a change to a health record into the event that ZooKeeper clients see: a deletion
+    /// when the instance dies, and a creation when it returns.
     pub(super) fn listing(&self, event: &Event) -> Option<Event> {
-        let says_dead = |data: &Option<Data>| {
+        let marks_dead = |data: &Option<Data>| {
             let finding = data.as_deref().and_then(Finding::read);
             finding.is_some_and(|finding| finding.health() == Health::Gone)
         };
 
-        // The note also changes for other reasons, such as a probe or removal protection.
-        let was_dead = event.former.as_deref().is_some_and(|(data, _)| says_dead(data));
-        let is_dead = says_dead(&event.data);
+        // The record also changes for other reasons, such as a probe or removal protection.
+        let was_dead = event.former.as_deref().is_some_and(|(data, _)| marks_dead(data));
+        let is_dead = marks_dead(&event.data);
         if event.kind == EventKind::Deleted || is_dead == was_dead {
             return None;
         }

@@ -11,10 +11,11 @@ use crate::codec;
 use crate::limits::{IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX};
 use crate::types::{Failure, Feature, Reply, SessionId, Zxid};
 
-/// Separates a client's key from the print of its request. No client can send it.
+/// Separates a client's idempotency key from the fingerprint of its request. Clients cannot send
+/// this character.
 pub const PRINT_MARK: char = '\u{2}';
 
-/// The stored result for a key.
+/// The stored result for an idempotency key.
 #[derive(Clone)]
 pub(super) struct StoredResult {
     pub(super) session: SessionId,
@@ -25,45 +26,51 @@ pub(super) struct StoredResult {
 }
 
 impl StoredResult {
-    /// Computes the hash of the record again.
+    /// Recomputes the record's hash, ignoring the cached one.
     pub(super) fn recomputed_hash(&self, zxid: Zxid) -> RecordHash {
         Wrapping(xxh3_64(&codec::encode(&(zxid, self.session, &*self.key, &*self.result))))
     }
 }
 
-/// The latest results for idempotency keys. They outlive their session, because the client may repeat the request afterwards.
+/// The most recent results for idempotency keys. They outlive their session, because the client may
+/// retry a request after the session has ended.
 #[derive(Clone, Default)]
 pub(super) struct Results {
-    /// By the zxid of the transaction, so the oldest comes first.
+    /// The results, oldest first.
     by_zxid: OrdMap<Zxid, StoredResult>,
     by_key: OrdMap<(SessionId, Arc<str>), Zxid>,
+
+    /// The total encoded size of the results.
     bytes: u64,
 }
 
 impl Results {
-    /// Returns the zxid and the result of the first transaction with this session and key.
+    /// Returns the zxid and result of the transaction that first used `key` in `session`.
     pub(super) fn get(
         &self,
         session: SessionId,
         key: &str,
     ) -> Option<(Zxid, &Result<Reply, Failure>)> {
         let zxid = *self.by_key.get(&(session, Arc::from(key)))?;
-        self.by_zxid.get(&zxid).map(|kept| (zxid, &*kept.result))
+        self.by_zxid.get(&zxid).map(|stored| (zxid, &*stored.result))
     }
 
-    /// Returns the result for this session and the first key with this prefix, and its zxid.
+    /// Like `get`, for the first of the session's keys that starts with `prefix`.
     pub(super) fn first(
         &self,
         session: SessionId,
-        key_begins: &str,
+        prefix: &str,
     ) -> Option<(Zxid, &Result<Reply, Failure>)> {
-        let from = (session, Arc::from(key_begins));
-        let ((of, key), _) = self.by_key.range(from..).next()?;
-        let is_meant = *of == session && key.starts_with(key_begins);
-        if is_meant { self.get(session, key) } else { None }
+        let start = (session, Arc::from(prefix));
+        let ((key_session, key), _) = self.by_key.range(start..).next()?;
+        if *key_session != session || !key.starts_with(prefix) {
+            return None;
+        }
+        self.get(session, key)
     }
 
-    /// Adds the result of a transaction and removes the oldest ones beyond the limits. Returns the change of the sum of hashes.
+    /// Stores the result of a transaction and evicts the oldest results if a limit is exceeded.
+    /// Returns the amount to add to the rolling hash.
     pub(super) fn insert(
         &mut self,
         zxid: Zxid,
@@ -71,33 +78,44 @@ impl Results {
         key: &str,
         result: &Result<Reply, Failure>,
     ) -> RecordHash {
+        debug_assert!(
+            self.last_zxid().is_none_or(|last| last < zxid),
+            "results must be stored in zxid order"
+        );
+
         let encoded = codec::encode(&(zxid, session, key, result));
-        let kept = StoredResult {
+        let stored = StoredResult {
             session,
             key: Arc::from(key),
             result: Arc::new(result.clone()),
             hash: Wrapping(xxh3_64(&encoded)),
             bytes: encoded.len() as u64,
         };
-        let mut change = kept.hash;
-        self.bytes += kept.bytes;
-        self.by_key.insert((kept.session, Arc::clone(&kept.key)), zxid);
-        self.by_zxid.insert(zxid, kept);
+        let mut hash_delta = stored.hash;
+        self.bytes += stored.bytes;
+        self.by_key.insert((stored.session, Arc::clone(&stored.key)), zxid);
+        self.by_zxid.insert(zxid, stored);
+
         while self.by_zxid.len() > IDEMPOTENCY_RESULTS_MAX
             || self.bytes > IDEMPOTENCY_BYTES_MAX as u64
         {
-            let Some((oldest, _)) = self.by_zxid.get_min() else { break };
-            let oldest = *oldest;
-            if let Some(kept) = self.by_zxid.remove(&oldest) {
-                change -= kept.hash;
-                self.bytes -= kept.bytes;
-                self.by_key.remove(&(kept.session, kept.key));
+            let Some(&(oldest, _)) = self.by_zxid.get_min() else { break };
+            if let Some(evicted) = self.by_zxid.remove(&oldest) {
+                hash_delta -= evicted.hash;
+                self.bytes -= evicted.bytes;
+                self.by_key.remove(&(evicted.session, evicted.key));
             }
         }
-        change
+
+        debug_assert_eq!(
+            self.by_key.len(),
+            self.by_zxid.len(),
+            "each key must have exactly one result"
+        );
+        hash_delta
     }
 
-    /// Yields the results after this zxid, oldest first.
+    /// Iterates over the results after `zxid`, oldest first.
     pub(super) fn iter_after(&self, zxid: Zxid) -> impl Iterator<Item = (&Zxid, &StoredResult)> {
         self.by_zxid.range((Bound::Excluded(zxid), Bound::Unbounded))
     }
@@ -112,17 +130,20 @@ impl Results {
 }
 
 impl Tree {
-    /// Returns the result of the first transaction for the same request of a client, and its zxid. Nodes learn one after the other that
-    /// [`Feature::KeysWithPrints`] is active, so a request and its repetition can have the same key with and without a print.
+    /// Returns the zxid and result of an earlier transaction for the same client request.
+    ///
+    /// Nodes learn at different times that [`Feature::KeysWithPrints`] is active. A request and its
+    /// retry can therefore use the same key once with a fingerprint and once without.
     pub(super) fn first_result(
         &self,
         session: SessionId,
         key: &str,
     ) -> Option<(Zxid, &Result<Reply, Failure>)> {
-        let same = self.results.get(session, key);
-        if same.is_some() || !self.has(Feature::KeysWithPrints) {
-            return same;
+        let exact = self.results.get(session, key);
+        if exact.is_some() || !self.has(Feature::KeysWithPrints) {
+            return exact;
         }
+
         match key.split_once(PRINT_MARK) {
             Some((plain, _)) => self.results.get(session, plain),
             None => self.results.first(session, &format!("{key}{PRINT_MARK}")),
@@ -130,7 +151,7 @@ impl Tree {
     }
 }
 
-/// Returns whether this is a valid key.
+/// Returns whether `key` is absent or within the length limit for idempotency keys.
 pub(super) fn is_valid(key: Option<&str>) -> bool {
     key.is_none_or(|key| key.len() <= IDEMPOTENCY_KEY_BYTES_MAX)
 }
@@ -147,11 +168,11 @@ mod tests {
     };
 
     #[test]
-    fn a_repeated_request_is_done_once_while_nodes_disagree_about_prints() {
-        let printed = format!("k{PRINT_MARK}0123456789abcdef");
-        for (first, second) in [("k", printed.as_str()), (printed.as_str(), "k")] {
+    fn a_retry_is_deduplicated_with_or_without_a_fingerprint() {
+        let fingerprinted = format!("k{PRINT_MARK}0123456789abcdef");
+        for (first, second) in [("k", fingerprinted.as_str()), (fingerprinted.as_str(), "k")] {
             let mut tree = Tree::new().with_all_features();
-            let mut ask = |key: &str| {
+            let mut submit = |key: &str| {
                 let txn = Txn {
                     origin: Default::default(),
                     session: SessionId::NONE,
@@ -165,10 +186,11 @@ mod tests {
                     ignored => panic!("{ignored:?}"),
                 }
             };
-            let done = ask(first);
-            assert!(done.is_ok(), "{done:?}");
-            assert_eq!(ask(second), done);
-            assert_ne!(ask("other"), done);
+
+            let result = submit(first);
+            assert!(result.is_ok(), "{result:?}");
+            assert_eq!(submit(second), result);
+            assert_ne!(submit("other"), result);
         }
     }
 
@@ -176,7 +198,7 @@ mod tests {
         results.insert(Zxid(n), SessionId(1), &n.to_string(), &Ok(reply))
     }
 
-    /// Returns the stored keys, and checks both directions.
+    /// Returns the stored keys, and asserts that the two indexes agree.
     fn keys(results: &Results, up_to: u64) -> Vec<u64> {
         let known = (1..=up_to).filter(|n| results.get(SessionId(1), &n.to_string()).is_some());
         let known: Vec<u64> = known.collect();
@@ -185,31 +207,38 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_results_go_when_there_are_too_many() {
+    fn the_oldest_results_are_evicted_at_the_count_limit() {
         let mut results = Results::default();
         let count = IDEMPOTENCY_RESULTS_MAX as u64 + 3;
         assert_eq!(results.get(SessionId(1), ""), None);
+
         let sum: RecordHash = (1..=count).map(|n| insert(&mut results, n, Reply::Deleted)).sum();
         assert_eq!(keys(&results, count), Vec::from_iter(4..=count));
+
         let has = |session, key| results.get(SessionId(session), key).is_some();
         assert!(has(1, "655") && !has(1, "655x") && !has(0, "655") && !has(2, ""));
-        let hashes = results.iter_after(Zxid(0)).map(|(zxid, kept)| kept.recomputed_hash(*zxid));
+
+        let hashes =
+            results.iter_after(Zxid(0)).map(|(zxid, stored)| stored.recomputed_hash(*zxid));
         assert_eq!(sum, hashes.sum::<RecordHash>());
     }
 
     #[test]
-    fn the_oldest_results_go_when_they_take_too_many_bytes() {
+    fn the_oldest_results_are_evicted_at_the_size_limit() {
         let mut results = Results::default();
         let path = ZnodePath::parse(&format!("/{}", "x".repeat(4000))).unwrap();
         let created = Reply::Created { path, stat: Stat::default() };
         let bytes = codec::encode(&created).len();
-        let part = |n| Reply::Multi(vec![created.clone(); IDEMPOTENCY_BYTES_MAX / n / bytes + 1]);
+        let large_reply =
+            |n| Reply::Multi(vec![created.clone(); IDEMPOTENCY_BYTES_MAX / n / bytes + 1]);
+
         for n in 1..=4 {
-            insert(&mut results, n, part(3));
+            insert(&mut results, n, large_reply(3));
         }
-        // Each needs more than a third of the space, so two fit.
+        // Each result takes more than a third of the space, so only two fit.
         assert_eq!(keys(&results, 4), [3, 4]);
-        insert(&mut results, 5, part(1));
+
+        insert(&mut results, 5, large_reply(1));
         assert!(keys(&results, 5).is_empty());
         assert_eq!((results.bytes, results.len()), (0, 0));
     }

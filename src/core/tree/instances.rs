@@ -1,8 +1,8 @@
-//! Tells the instances in the tree from everything else.
+//! Distinguishes instances from all other znodes.
 //!
-//! [`Layouts::role`](crate::registry::Layouts::role) has the definition. This file applies it to
-//! znodes, and adds the one thing that depends on the state: an operator can confirm that the
-//! znodes in a folder are instances by naming that folder in a pattern.
+//! [`Layouts::role`](crate::registry::Layouts::role) defines what an instance is. This file applies
+//! that definition to znodes and adds the one rule that depends on the state: an operator can
+//! confirm that the znodes in a folder are instances by naming the folder in a pattern.
 
 use super::{Tree, Znode};
 use crate::policy::{Kind, Pattern};
@@ -10,7 +10,7 @@ use crate::registry::{Claim, EntryRole, StoredEntry};
 use crate::types::{Feature, SessionId, ZnodePath};
 
 impl Znode {
-    /// Returns what determines the role of this znode, which is stored at `path`.
+    /// Returns the properties that determine the role of this znode, which is stored at `path`.
     pub fn entry<'a>(&'a self, path: &'a ZnodePath) -> StoredEntry<'a> {
         StoredEntry {
             path: path.as_str(),
@@ -58,7 +58,7 @@ impl Tree {
         self.coordination_data(session).next().is_some()
     }
 
-    /// Yields the paths of the coordination data of a session.
+    /// Iterates over the paths of the coordination data that `session` owns.
     pub fn coordination_data(&self, session: SessionId) -> impl Iterator<Item = &ZnodePath> {
         self.ephemerals(session).filter(|path| {
             let role = self.get(path.as_str()).map(|znode| self.role(&znode.entry(path)));
@@ -66,7 +66,8 @@ impl Tree {
         })
     }
 
-    /// Returns the role of a znode. A removal policy for its folder confirms an unconfirmed one.
+    /// Returns the role of a znode. An unconfirmed znode counts as an instance if a removal policy
+    /// names its folder.
     pub fn role(&self, entry: &StoredEntry<'_>) -> EntryRole {
         let role = self.layouts().role(entry);
         if role != EntryRole::Unconfirmed {
@@ -82,6 +83,8 @@ impl Tree {
         }
     }
 
+    /// Returns the addresses and labels of `entry` if it is an instance. If `is_named` is true, an
+    /// unconfirmed entry qualifies too.
     fn claim_of(&self, entry: &StoredEntry<'_>, is_named: bool) -> Option<Claim> {
         match self.role(entry) {
             EntryRole::Instance => self.layouts().claim(entry.path, entry.data),
@@ -92,8 +95,8 @@ impl Tree {
 
     /// Returns the addresses of an instance for use in a replicated rule.
     ///
-    /// Older members take every znode with an address for an instance. Until all members have been
-    /// upgraded, this node has to agree with them.
+    /// Older members treat every znode with an address as an instance. This node must agree with
+    /// them until all members have been upgraded.
     pub(super) fn replicated_claim(
         &self,
         entry: &StoredEntry<'_>,

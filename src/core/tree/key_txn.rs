@@ -11,22 +11,27 @@ use crate::types::{
     Wanted, ZnodePath, Zxid,
 };
 
-/// How many keys a transaction may still read or delete, and how many bytes it may still return.
+/// How many more keys a transaction may read or delete, and how many more bytes it may return.
 pub(super) struct Room {
     keys: usize,
     bytes: usize,
 }
 
 impl Room {
-    /// What all nodes carry out while other writes wait, and what could repeat all keys many times.
+    /// The budget of a transaction. It is small because every node executes the transaction while
+    /// other writes wait, and because its requests could return the same keys many times.
     pub(super) const OF_TXN: Room = Room { keys: KEYS_PER_TXN_MAX, bytes: PAGE_BYTES_MAX };
-    /// A single range outside of transactions.
+    /// The budget of a single range request outside a transaction.
     pub(super) const OF_RANGE: Room = Room { keys: usize::MAX, bytes: KEY_RANGE_BYTES_MAX };
 
-    /// Error: there is not enough room.
+    /// Deducts `keys` and `bytes`. Fails with `BadArguments` if the budget is exceeded.
     fn take(&mut self, keys: usize, bytes: usize) -> Result<(), Code> {
-        let left = self.keys.checked_sub(keys).zip(self.bytes.checked_sub(bytes));
-        (self.keys, self.bytes) = left.ok_or(Code::BadArguments)?;
+        if keys > self.keys || bytes > self.bytes {
+            return Err(Code::BadArguments);
+        }
+
+        self.keys -= keys;
+        self.bytes -= bytes;
         Ok(())
     }
 }
@@ -38,33 +43,33 @@ impl Tree {
         client: OpClient<'_>,
         txn: &KeyTxn,
     ) -> Result<Reply, Code> {
-        // A single change is made completely or not at all, and the first change after a clone is slower.
-        let is_single = |requests: &[KeyRequest]| match requests {
-            [KeyRequest::Delete { range, .. }] => range.end.is_empty(),
-            [KeyRequest::Txn(_)] => false,
-            requests => requests.len() <= 1,
-        };
-        let is_single = is_single(&txn.then) && is_single(&txn.otherwise);
-        let before = (!is_single).then(|| self.clone());
-        let mut room = Room::OF_TXN;
-        let done = self.run_keys(before.as_ref(), client, txn, &mut room);
-        if let (Err(_), Some(before)) = (&done, before) {
+        // A single change is atomic on its own. Skip the rollback clone in that case, because the
+        // first write after a clone has to copy shared nodes.
+        let needs_rollback = !is_single_change(&txn.then) || !is_single_change(&txn.otherwise);
+        let before = needs_rollback.then(|| self.clone());
+
+        let mut budget = Room::OF_TXN;
+        let result = self.run_keys(before.as_ref(), client, txn, &mut budget);
+        if result.is_err()
+            && let Some(before) = before
+        {
             *self = before;
         }
-        done.map(Reply::Keys)
+        result.map(Reply::Keys)
     }
 
-    /// Carries out a transaction. Its conditions concern the state `before`, or the present one if nothing has changed yet.
+    /// Runs an etcd transaction. Its conditions are evaluated against `before`, or against the
+    /// current state if `before` is `None`, which requires that nothing has changed yet.
     pub(super) fn run_keys(
         &mut self,
         before: Option<&Tree>,
         client: OpClient<'_>,
         txn: &KeyTxn,
-        room: &mut Room,
+        budget: &mut Room,
     ) -> Result<KeysDone, Code> {
         let mut succeeded = true;
         for condition in &txn.conditions {
-            succeeded = succeeded && before.unwrap_or(self).meets(client, condition, room)?;
+            succeeded = succeeded && before.unwrap_or(self).meets(client, condition, budget)?;
         }
 
         let has_conditions = !txn.conditions.is_empty() && self.has(Feature::LocksAreNotInstances);
@@ -74,72 +79,83 @@ impl Tree {
         let mut replies = Vec::with_capacity(requests.len());
         for request in requests {
             replies.push(match request {
-                KeyRequest::Range(query) => KeyReply::Range(self.query_keys(client, query, room)?),
+                KeyRequest::Range(query) => {
+                    KeyReply::Range(self.query_keys(client, query, budget)?)
+                }
                 KeyRequest::Put { key, value, lease, wants_former } => {
-                    let former = self.key(key).filter(|_| *wants_former);
-                    let former =
-                        former.map(|(_, it)| reveal(client, key, it, Wanted::Values, room));
-                    let former = former.transpose()?;
+                    let former = match self.key(key) {
+                        Some((_, znode)) if *wants_former => {
+                            Some(reveal(client, key, znode, Wanted::Values, budget)?)
+                        }
+                        _ => None,
+                    };
                     self.put_key(client, key, value.as_ref(), *lease)?;
                     KeyReply::Put(former)
                 }
                 KeyRequest::Delete { range, wants_former } => {
-                    self.delete_keys(client, range, *wants_former, room)?
+                    self.delete_keys(client, range, *wants_former, budget)?
                 }
-                KeyRequest::Txn(txn) => KeyReply::Txn(self.run_keys(before, client, txn, room)?),
+                KeyRequest::Txn(txn) => KeyReply::Txn(self.run_keys(before, client, txn, budget)?),
             });
         }
+
         Ok(KeysDone { succeeded, replies })
     }
 
-    /// Returns whether all keys in the range of a condition meet it.
+    /// Returns whether all keys in the range of `condition` satisfy it.
     fn meets(
         &self,
         client: OpClient<'_>,
         condition: &KeyCondition,
-        room: &mut Room,
+        budget: &mut Room,
     ) -> Result<bool, Code> {
-        let mut is_absent = true;
+        let mut is_empty = true;
         for (_, path) in self.keys.within(&condition.range) {
-            is_absent = false;
-            room.take(1, 0)?;
+            is_empty = false;
+            budget.take(1, 0)?;
             let znode = self.get(path.as_str()).ok_or(Code::NoNode)?;
             check_permitted(znode, client, Perms::READ)?;
             if !is_met(condition, Some(znode)) {
                 return Ok(false);
             }
         }
-        Ok(!is_absent || is_met(condition, None))
+
+        Ok(!is_empty || is_met(condition, None))
     }
 
+    /// Runs a range query: counts, filters, sorts and limits the keys.
     fn query_keys(
         &self,
         client: OpClient<'_>,
         query: &KeyQuery,
-        room: &mut Room,
+        budget: &mut Room,
     ) -> Result<KeyPage, Code> {
-        let count = self.keys.visible_to(query).take(room.keys.saturating_add(1)).count();
-        room.take(count, 0)?;
+        let count = self.keys.visible_to(query).take(budget.keys.saturating_add(1)).count();
+        budget.take(count, 0)?;
         let mut page = KeyPage { count: count as u64, ..KeyPage::default() };
         if query.wanted == Wanted::Count {
             return Ok(page);
         }
-        let all = self.keys.visible_to(query);
-        let all = all.filter_map(|(key, path)| Some((key, self.get(path.as_str())?)));
-        let all = all.filter(|(_, znode)| {
+
+        let matching = self.keys.visible_to(query);
+        let matching = matching.filter_map(|(key, path)| Some((key, self.get(path.as_str())?)));
+        let matching = matching.filter(|(_, znode)| {
             is_between(create_revision(znode), query.created)
                 && is_between(znode.mzxid, query.modified)
         });
+
+        // Fetch one key more than the limit, to find out whether there are more.
         let limit = match query.limit {
             0 => usize::MAX,
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
         };
-        let is_in_order = query.by == KeyOrder::Key && !query.descending;
-        let is_cut_first = is_in_order || query.sorts_page;
-        let needed = if is_cut_first { limit.saturating_add(1) } else { usize::MAX };
-        let mut found: Vec<(&Data, &Arc<Znode>)> = all.take(needed).collect();
+        let is_index_order = query.by == KeyOrder::Key && !query.descending;
+        let can_truncate_early = is_index_order || query.sorts_page;
+        let needed = if can_truncate_early { limit.saturating_add(1) } else { usize::MAX };
+        let mut found: Vec<(&Data, &Arc<Znode>)> = matching.take(needed).collect();
+
         if query.descending {
-            // What is equal stays in the order of the keys.
+            // Reverse before and after the stable sort, so that ties stay in ascending key order.
             found.reverse();
         }
         match query.by {
@@ -152,14 +168,16 @@ impl Tree {
         if query.descending {
             found.reverse();
         }
+
         page.more = found.len() > limit;
         for (key, znode) in found.into_iter().take(limit) {
-            page.keys.push(reveal(client, key, znode, query.wanted, room)?);
+            page.keys.push(reveal(client, key, znode, query.wanted, budget)?);
         }
+        debug_assert!(page.keys.len() <= count, "a page cannot have more keys than its range");
         Ok(page)
     }
 
-    /// Creates or changes a key, or does nothing. `None` keeps its value or its lease.
+    /// Creates or updates a key atomically. A `value` or `lease` of `None` keeps the current one.
     fn put_key(
         &mut self,
         client: OpClient<'_>,
@@ -170,24 +188,30 @@ impl Tree {
         let lifetime = match lease {
             Some(SessionId::NONE) => Some(Lifetime::Persistent),
             Some(lease) => {
-                let lives = self.session(lease).is_some() && !self.is_silent(lease);
-                Code::SessionExpired.unless(lease.is_lease() && lives)?;
+                let is_alive = self.session(lease).is_some() && !self.is_silent(lease);
+                if !lease.is_lease() || !is_alive {
+                    return Err(Code::SessionExpired);
+                }
                 Some(Lifetime::Ephemeral(lease))
             }
             None => None,
         };
+
         if let Some((path, znode)) = self.key(key) {
-            let (path, present) = (path.clone(), znode.data.clone());
+            let (path, current_value) = (path.clone(), znode.data.clone());
             let state = znode.key_state();
             let former_lease = znode.ephemeral_owner();
-            let is_leaf = znode.num_children() == 0;
-            Code::NotEmpty.unless(is_leaf || !matches!(lifetime, Some(Lifetime::Ephemeral(_))))?;
-            self.set_data(client, &path, value.or(present.as_ref()), None, lifetime)?;
+            if znode.num_children() != 0 && matches!(lifetime, Some(Lifetime::Ephemeral(_))) {
+                return Err(Code::NotEmpty);
+            }
+
+            self.set_data(client, &path, value.or(current_value.as_ref()), None, lifetime)?;
             if lifetime.is_some() {
-                // The lease that it had before may be suspect. This one lives.
+                // The key's previous lease may be suspect, but the new one is alive.
                 self.note_suspicion(&path, false);
 
-                // Its process has written this, or a successor has.
+                // The write came from the instance's provider or its successor, so the instance is
+                // alive.
                 if self.has(Feature::HiddenKeys) {
                     self.note_back(&path);
                 }
@@ -201,10 +225,13 @@ impl Tree {
             }
             return Ok(());
         }
+
+        // The key is new. Create it together with any missing directories.
         let (value, lease) = value.zip(lease).ok_or(Code::NoNode)?;
         let path = ZnodePath::of_key(key).map_err(|_| Code::BadArguments)?;
         let mode = if lease.is_none() { CreateMode::Persistent } else { CreateMode::Ephemeral };
         let client = OpClient { session: lease, ..client };
+
         let mut ops = self.missing_as(CreateMode::Container, path.parent().as_ref());
         ops.push(self.create_op(&path, Some(value.clone()), mode));
         match &ops[..] {
@@ -218,11 +245,11 @@ impl Tree {
         client: OpClient<'_>,
         range: &KeyRange,
         wants_former: bool,
-        room: &mut Room,
+        budget: &mut Room,
     ) -> Result<KeyReply, Code> {
-        let found = self.keys.within(range).take(room.keys.saturating_add(1));
+        let found = self.keys.within(range).take(budget.keys.saturating_add(1));
         let found: Vec<_> = found.map(|(key, path)| (key.clone(), path.clone())).collect();
-        room.take(found.len(), 0)?;
+        budget.take(found.len(), 0)?;
 
         let mut count = 0;
         let mut former = Vec::new();
@@ -232,7 +259,7 @@ impl Tree {
             count += u64::from(is_visible);
 
             if let Some(znode) = self.get(path.as_str()).filter(|_| wants_former && is_visible) {
-                former.push(reveal(client, &key, znode, Wanted::Values, room)?);
+                former.push(reveal(client, &key, znode, Wanted::Values, budget)?);
             }
             self.change_znode(client, &Op::Delete { path, version: None })?;
         }
@@ -240,18 +267,28 @@ impl Tree {
     }
 }
 
-/// Returns a key for the answer to a client that may read it.
+/// Returns a key for the response, after checking that the client may read it and charging it to
+/// `budget`.
 fn reveal(
     client: OpClient<'_>,
     key: &Data,
     znode: &Znode,
     wanted: Wanted,
-    room: &mut Room,
+    budget: &mut Room,
 ) -> Result<KeyValue, Code> {
     check_permitted(znode, client, Perms::READ)?;
-    let found = key_value(key, znode, wanted);
-    room.take(0, size_of::<KeyValue>() + found.key.len() + found.value.len())?;
-    Ok(found)
+    let entry = key_value(key, znode, wanted);
+    budget.take(0, size_of::<KeyValue>() + entry.key.len() + entry.value.len())?;
+    Ok(entry)
+}
+
+/// Returns whether `requests` can change at most one key.
+fn is_single_change(requests: &[KeyRequest]) -> bool {
+    match requests {
+        [KeyRequest::Delete { range, .. }] => range.end.is_empty(),
+        [KeyRequest::Txn(_)] => false,
+        requests => requests.len() <= 1,
+    }
 }
 
 pub(super) fn key_value(key: &Data, znode: &Znode, wanted: Wanted) -> KeyValue {
@@ -274,25 +311,29 @@ fn version(znode: &Znode) -> i64 {
     znode.key_state().version(znode.version)
 }
 
-fn is_between(zxid: Zxid, (least, most): (i64, i64)) -> bool {
+/// Returns whether `zxid` is within the inclusive bounds. A bound of 0 is ignored.
+fn is_between(zxid: Zxid, (min, max): (i64, i64)) -> bool {
     let revision = zxid.0 as i64;
-    (least == 0 || least <= revision) && (most == 0 || revision <= most)
+    (min == 0 || min <= revision) && (max == 0 || revision <= max)
 }
 
-/// Returns whether a znode meets a condition. `None` stands for a key that does not exist.
+/// Returns whether `znode` satisfies `condition`. `None` stands for a key that does not exist.
 fn is_met(condition: &KeyCondition, znode: Option<&Arc<Znode>>) -> bool {
-    let number = |of: fn(&Znode) -> i64, than: i64| znode.map_or(0, |znode| of(znode)).cmp(&than);
-    let found = match &condition.than {
-        KeyFact::Version(than) => number(version, *than),
-        KeyFact::Created(than) => number(|znode| create_revision(znode).0 as i64, *than),
-        KeyFact::Modified(than) => number(|znode| znode.mzxid.0 as i64, *than),
-        KeyFact::Lease(than) => {
-            number(|znode| znode.ephemeral_owner().unwrap_or_default().lease_number(), *than)
+    let compare = |field: fn(&Znode) -> i64, operand: i64| {
+        znode.map_or(0, |znode| field(znode)).cmp(&operand)
+    };
+
+    let ordering = match &condition.than {
+        KeyFact::Version(operand) => compare(version, *operand),
+        KeyFact::Created(operand) => compare(|znode| create_revision(znode).0 as i64, *operand),
+        KeyFact::Modified(operand) => compare(|znode| znode.mzxid.0 as i64, *operand),
+        KeyFact::Lease(operand) => {
+            compare(|znode| znode.ephemeral_owner().unwrap_or_default().lease_number(), *operand)
         }
-        KeyFact::Value(than) => match znode {
-            Some(znode) => znode.bytes().unwrap_or_default().cmp(than),
+        KeyFact::Value(operand) => match znode {
+            Some(znode) => znode.bytes().unwrap_or_default().cmp(operand),
             None => return false,
         },
     };
-    condition.relation.holds(found)
+    condition.relation.holds(ordering)
 }

@@ -1,4 +1,4 @@
-//! The index of etcd keys and of the latest deleted ones, and reads of their present and past state.
+//! The index of existing and recently deleted etcd keys, and reads of their current and past state.
 
 use std::mem;
 use std::ops::Bound;
@@ -18,26 +18,30 @@ use crate::types::{
     KeyTxn, KeysDone, Perms, SessionId, Stat, Wanted, ZnodePath, Zxid,
 };
 
-/// The keys, and the latest deleted ones.
+/// An index of the existing keys and the most recently deleted ones.
 #[derive(Clone, Default)]
 pub(super) struct KeyIndex {
-    /// In byte order, each with the path of its znode.
+    /// The existing keys in byte order, each with the path of its znode.
     present: OrdMap<Data, ZnodePath>,
-    /// By the transaction that deleted them. The list is complete after the transaction of the first entry, which has no key at first.
+    /// The deleted keys, ordered by the zxid of their deletion. All deletions after the zxid of the
+    /// first entry are listed. Initially, the first entry is a marker with an empty key.
     deleted: OrdSet<(Zxid, Data)>,
+
+    /// The total length of the keys in `deleted`.
     deleted_bytes: usize,
-    /// The transaction that deleted each of them last.
+    /// The zxid of the latest deletion of each key in `deleted`.
     last_deleted: OrdMap<Data, Zxid>,
     /// The keys in `present` that ranges leave out. Derived from their [`KeyState`].
     hidden: OrdSet<Data>,
 }
 
 impl KeyIndex {
+    /// Iterates over the existing keys in `range`, including hidden ones.
     pub(super) fn within(&self, range: &KeyRange) -> impl Iterator<Item = (&Data, &ZnodePath)> {
         range.bounds().into_iter().flat_map(move |bounds| self.present.range::<_, [u8]>(bounds))
     }
 
-    /// Yields the keys that a query can see.
+    /// Iterates over the keys that `query` can see.
     pub(super) fn visible_to<'a>(
         &'a self,
         query: &'a KeyQuery,
@@ -58,32 +62,41 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the transaction after which the list of deleted keys is complete. `None` before [`Feature::Keys`].
+    /// Returns the zxid after which all deletions are known, or `None` before [`Feature::Keys`].
     fn complete_after(&self) -> Option<Zxid> {
         self.deleted.get_min().map(|(zxid, _)| *zxid)
     }
 
-    /// Adds a deleted key, and forgets the oldest ones beyond the limits. Returns the change of the sum of hashes.
+    /// Records a deleted key and evicts the oldest deletions if a limit is exceeded. Returns the
+    /// amount to add to the rolling hash.
     pub(super) fn add_deleted(&mut self, zxid: Zxid, key: Data) -> RecordHash {
-        let (mut change, bytes) = (digest::of_deleted_key(zxid, &key), key.len());
+        let mut hash_delta = digest::of_deleted_key(zxid, &key);
+        let bytes = key.len();
+
         self.last_deleted.insert(key.clone(), zxid);
         if self.deleted.insert((zxid, key)).is_some() {
-            // The same transaction has created and deleted it again.
+            // The same transaction has already deleted this key once, and recreated it in between.
             return RecordHash::default();
         }
         self.deleted_bytes += bytes;
+
         while self.deleted.len() > DELETED_KEYS_MAX || self.deleted_bytes > DELETED_KEYS_BYTES_MAX {
             let Some((zxid, key)) = self.deleted.remove_min() else { break };
-            change -= digest::of_deleted_key(zxid, &key);
+            hash_delta -= digest::of_deleted_key(zxid, &key);
             self.deleted_bytes -= key.len();
             if self.last_deleted.get(&key) == Some(&zxid) {
                 self.last_deleted.remove(&key);
             }
         }
-        change
+
+        debug_assert!(
+            self.last_deleted.len() <= self.deleted.len(),
+            "`last_deleted` must only index entries of `deleted`"
+        );
+        hash_delta
     }
 
-    /// Yields the deleted keys from there on, oldest first.
+    /// Iterates over the deleted keys starting at `from`, oldest first.
     pub(super) fn deleted(
         &self,
         from: Bound<(Zxid, Data)>,
@@ -93,13 +106,15 @@ impl KeyIndex {
 }
 
 impl Tree {
-    /// Updates the index after the znode at a path was created or deleted. Cost: very little if it is no key.
+    /// Updates the key index after the znode at `path` was created or deleted. Returns quickly if
+    /// the znode is not a key.
     pub(super) fn follow_key(&mut self, path: &ZnodePath, exists: bool) {
         let Some(key) = path.key() else { return };
         if exists {
             self.keys.present.insert(key, path.clone());
             return;
         }
+
         self.keys.present.remove(&key);
         self.keys.set_hidden(key.clone(), false);
         if self.has(Feature::Keys) {
@@ -107,26 +122,29 @@ impl Tree {
         }
     }
 
-    /// Begins the list of deleted keys when the feature becomes active.
+    /// Starts tracking deleted keys once the feature is active.
     pub(super) fn begin_deleted_keys(&mut self) {
         if self.has(Feature::Keys) && self.keys.complete_after().is_none() {
             self.rolling += self.keys.add_deleted(self.zxid, Data::new(&[]));
         }
     }
 
-    /// Begins the list again, so that all earlier positions of watches are too old.
+    /// Restarts the list of deleted keys, so that a watch can no longer resume from any earlier
+    /// revision.
     pub(super) fn forget_deleted_keys(&mut self) {
         for (zxid, key) in mem::take(&mut self.keys.deleted) {
             self.rolling -= digest::of_deleted_key(zxid, &key);
         }
-        (self.keys.deleted_bytes, self.keys.last_deleted) = Default::default();
+        self.keys.deleted_bytes = 0;
+        self.keys.last_deleted = OrdMap::new();
+
         self.begin_deleted_keys();
     }
 
-    /// Finds all keys, after a tree was loaded. Cost: O(znodes below [`KEYS`]).
+    /// Rebuilds the key index after a snapshot was loaded. Takes O(znodes under [`KEYS`]).
     pub(super) fn find_keys(&mut self) {
-        let below = self.descendants(KEYS).map(|(path, _)| path);
-        self.keys.present = below.filter_map(|path| Some((path.key()?, path.clone()))).collect();
+        let paths = self.descendants(KEYS).map(|(path, _)| path);
+        self.keys.present = paths.filter_map(|path| Some((path.key()?, path.clone()))).collect();
 
         let is_hidden = |path: &ZnodePath| {
             self.get(path.as_str()).is_some_and(|znode| znode.key_state().is_hidden())
@@ -135,22 +153,27 @@ impl Tree {
         self.keys.hidden = hidden.map(|(key, _)| key.clone()).collect();
     }
 
-    /// Returns the result of a transaction that only reads, on this state. Refusals as for [`Op::Keys`](crate::types::Op::Keys), but a single range may have any
-    /// number of keys. It leaves out [hidden](Tree::hides_key) keys.
+    /// Runs a read-only transaction against this state, leaving out [hidden](Tree::hides_key) keys.
+    ///
+    /// Fails like [`Op::Keys`](crate::types::Op::Keys), except that a single range request may
+    /// cover any number of keys.
     pub fn read_keys(&self, txn: &KeyTxn, authority: &[AclId]) -> Result<KeysDone, Code> {
         let client = OpClient::new(SessionId::NONE, authority);
-        let (mut seen, mut room) = (self.clone(), Room::OF_TXN);
+        let (mut view, mut budget) = (self.clone(), Room::OF_TXN);
+
         let KeyTxn { conditions, then, otherwise } = txn;
         if let ([], [KeyRequest::Range(query)], []) = (&conditions[..], &then[..], &otherwise[..]) {
-            room = Room::OF_RANGE;
+            budget = Room::OF_RANGE;
             for key in self.keys_hidden_by_notes(&query.range) {
-                seen.keys.set_hidden(key, true);
+                view.keys.set_hidden(key, true);
             }
         }
-        seen.run_keys(Some(self), client, txn, &mut room)
+
+        view.run_keys(Some(self), client, txn, &mut budget)
     }
 
-    /// Returns whether a range leaves out the key at `path`, because its instance must not be called.
+    /// Returns whether a range leaves out the key at `path`, because its instance must not be
+    /// called.
     pub fn hides_key(&self, range: &KeyRange, path: &ZnodePath) -> bool {
         if !range.hides_instances() {
             return false;
@@ -163,22 +186,24 @@ impl Tree {
         }
     }
 
-    /// Finds the hidden keys in a range before [`Feature::HiddenKeys`], when only the notes about
-    /// overrides identify them.
+    /// Finds the hidden keys in `range` before [`Feature::HiddenKeys`], when only the override
+    /// records identify them.
     fn keys_hidden_by_notes(&self, range: &KeyRange) -> Vec<Data> {
         if self.has(Feature::HiddenKeys) || !range.hides_instances() || !self.has_effects() {
             return Vec::new();
         }
 
-        let first = range.top().and_then(|top| Effect::note_of(&top));
-        let (Some(notes), Ok(first)) = (self.get(EFFECTS), first) else { return Vec::new() };
-        let notes = notes.children_after(first.as_str());
-        let notes = notes.take_while(|note| note.as_str().starts_with(first.as_str()));
-        let paths = notes.filter_map(Effect::target_of);
+        let prefix = range.top().and_then(|root| Effect::note_of(&root));
+        let (Some(records), Ok(prefix)) = (self.get(EFFECTS), prefix) else { return Vec::new() };
+
+        let records = records.children_after(prefix.as_str());
+        let records = records.take_while(|record| record.as_str().starts_with(prefix.as_str()));
+        let paths = records.filter_map(Effect::target_of);
         paths.filter(|path| self.hides_key(range, path)).filter_map(|path| path.key()).collect()
     }
 
-    /// Like [`Tree::read_keys`], on the state before these events. The latest one comes first.
+    /// Like [`Tree::read_keys`], but against the state before the events in `undone`, which must be
+    /// ordered newest first.
     pub fn read_past_keys<'a>(
         &self,
         txn: &KeyTxn,
@@ -196,11 +221,12 @@ impl Tree {
                     continue;
                 }
             };
+
             let lifetime = match stat.ephemeral_owner {
                 SessionId::NONE => Lifetime::Persistent,
                 owner => Lifetime::Ephemeral(owner),
             };
-            // Only what queries of keys need.
+            // Restore only the fields that key queries read.
             let Stat { czxid, mzxid, version, .. } = *stat;
             let (data, acl) = (data.clone(), Arc::clone(&event.acl));
             let state = event.key_transition().before;
@@ -212,12 +238,15 @@ impl Tree {
             past.nodes.insert(event.path.clone(), Arc::new(znode));
             past.keys.present.insert(key, event.path.clone());
         }
+
         past.read_keys(txn, authority)
     }
 
-    /// Returns the last change of each key in a range after a transaction, in the order of the transactions. Only the changes in between are
-    /// missing, and keys that the client may not read or find. `None` if not all deletions since then are known. Cost: O(keys in the range, and
-    /// deleted ones).
+    /// Returns the last change to each key in `range` after the zxid `after`, in zxid order.
+    ///
+    /// Intermediate changes are left out, as are keys that the client may not read or discover.
+    /// Returns `None` if some deletions since `after` are no longer known. Takes O(existing and
+    /// deleted keys in the range).
     pub fn key_changes(
         &self,
         range: &KeyRange,
@@ -225,42 +254,52 @@ impl Tree {
         authority: &[AclId],
     ) -> Option<Vec<KeyChange>> {
         self.keys.complete_after().filter(|known| *known <= after)?;
-        let deleted = &self.keys.last_deleted;
-        let deleted = range.bounds().into_iter().flat_map(move |it| deleted.range::<_, [u8]>(it));
+
+        let last_deleted = &self.keys.last_deleted;
+        let deleted = range
+            .bounds()
+            .into_iter()
+            .flat_map(move |bounds| last_deleted.range::<_, [u8]>(bounds));
         let mut changes: Vec<KeyChange> = Vec::new();
         for (key, zxid) in deleted.filter(|(_, zxid)| **zxid > after) {
-            // The same transaction can have created it again.
-            let is_back = self.key(key).is_some_and(|(_, znode)| znode.czxid == *zxid);
-            // Nobody knows who could read it, but who may not list its directory must not learn its name.
-            let is_found = || ZnodePath::of_key(key).is_ok_and(|it| self.is_found(&it, authority));
-            if !is_back && is_found() {
+            // The transaction that deleted the key may also have recreated it.
+            if self.key(key).is_some_and(|(_, znode)| znode.czxid == *zxid) {
+                continue;
+            }
+
+            // The deleted key's own ACL is gone. At least keep its name from clients that may not
+            // list its directory.
+            if ZnodePath::of_key(key).is_ok_and(|path| self.is_found(&path, authority)) {
                 changes.push(KeyChange { zxid: *zxid, key: key.clone(), now: None });
             }
         }
+
         for (key, path) in self.keys.within(range) {
             let znode = self.get(path.as_str()).filter(|znode| znode.mzxid > after);
-            if let Some(znode) = znode.filter(|it| permits(&it.acl, authority, Perms::READ)) {
-                let is_seen = !self.hides_key(range, path);
-                let now = is_seen.then(|| key_value(key, znode, Wanted::Values));
+            if let Some(znode) = znode.filter(|znode| permits(&znode.acl, authority, Perms::READ)) {
+                let is_visible = !self.hides_key(range, path);
+                let now = is_visible.then(|| key_value(key, znode, Wanted::Values));
 
-                // For this client, a hidden key was deleted when it was hidden. It never hears of
-                // later writes.
-                let hidden_at = znode.key_state().hidden_at.filter(|_| !is_seen);
+                // To this client, a hidden key was deleted at the moment it was hidden. Later
+                // writes to it are not reported.
+                let hidden_at = znode.key_state().hidden_at.filter(|_| !is_visible);
                 let zxid = hidden_at.unwrap_or(znode.mzxid);
                 if zxid > after {
                     changes.push(KeyChange { zxid, key: key.clone(), now });
                 }
             }
         }
+
         changes.sort_by(|a, b| (a.zxid, &a.key).cmp(&(b.zxid, &b.key)));
         Some(changes)
     }
 
-    /// Returns the number of keys in a range, at most `max`.
+    /// Counts the keys in `range`, stopping at `max`.
     pub fn count_keys(&self, range: &KeyRange, max: usize) -> usize {
         self.keys.within(range).take(max).count()
     }
 
+    /// Returns the path and znode of `key`, if it exists.
     pub(super) fn key(&self, key: &[u8]) -> Option<(&ZnodePath, &Arc<Znode>)> {
         let path = self.keys.present.get(key)?;
         Some((path, self.get(path.as_str())?))

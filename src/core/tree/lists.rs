@@ -1,4 +1,4 @@
-//! The access control lists of all znodes. Each distinct list is stored once.
+//! Interns the access control lists of all znodes, so that each distinct list is stored once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,20 +9,23 @@ use super::Tree;
 use crate::identity::{is_super, permits, speaks_of, superuser};
 use crate::types::{Acl, AclId, AclList, Perms};
 
-/// The lists in use.
+/// The access control lists in use, with reference counts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AclTable {
-    /// With the number of znodes that use each list.
+    /// The number of znodes that use each list.
     pub(super) lists: OrdMap<AclList, u64>,
-    /// The identities that may read while others may not, with the number of rules that say so.
+    /// The identities that have read access to a list that is not world-readable, with the number
+    /// of entries that grant it.
     readers: OrdMap<AclId, u64>,
 }
 
-/// Returns the shared list with these rules, and counts a further user. The empty list is not counted.
+/// Returns the shared list for `rules` and increments its reference count. The empty list is not
+/// counted.
 pub(super) fn intern(acls: &mut AclTable, rules: Vec<Acl>) -> AclList {
     if rules.is_empty() {
         return AclList::default();
     }
+
     let shared = match acls.lists.get_key_value(rules.as_slice()) {
         Some((list, _)) => Arc::clone(list),
         None => {
@@ -32,38 +35,43 @@ pub(super) fn intern(acls: &mut AclTable, rules: Vec<Acl>) -> AclList {
             Arc::from(rules)
         }
     };
+
     *acls.lists.entry(Arc::clone(&shared)).or_insert(0) += 1;
     shared
 }
 
-/// Counts one user less.
+/// Decrements the reference count of `list`, and removes the list when the count reaches zero.
 pub(super) fn release(acls: &mut AclTable, list: &AclList) {
-    let Some(users) = acls.lists.get_mut(list) else { return };
-    *users -= 1;
-    if *users > 0 {
+    let Some(ref_count) = acls.lists.get_mut(list) else { return };
+    *ref_count -= 1;
+    if *ref_count > 0 {
         return;
     }
+
     acls.lists.remove(list);
     for id in readers(list) {
-        if let Some(rules) = acls.readers.get_mut(id) {
-            *rules -= 1;
-            if *rules == 0 {
+        if let Some(entries) = acls.readers.get_mut(id) {
+            *entries -= 1;
+            if *entries == 0 {
                 acls.readers.remove(id);
             }
         }
     }
 }
 
-/// Yields the identities that may read only because a list names them.
+/// Iterates over the identities to which `list` grants read access. Yields nothing if the list is
+/// world-readable.
 fn readers(list: &[Acl]) -> impl Iterator<Item = &AclId> {
-    let is_closed = !permits(list, &[], Perms::READ);
-    let named = list.iter().filter(move |rule| is_closed && rule.perms.allows(Perms::READ));
-    named.map(|rule| &rule.id)
+    let is_restricted = !permits(list, &[], Perms::READ);
+    let grants = list.iter().filter(move |rule| is_restricted && rule.perms.allows(Perms::READ));
+    grants.map(|rule| &rule.id)
 }
 
 impl Tree {
-    /// Returns the identities and networks of a client by which access control lists decide what it may read. Two clients with the
-    /// same ones may read the same. Cost: O(identities · log lists), and O(networks in lists).
+    /// Returns those of a client's identities and networks that affect what it may read. Two
+    /// clients with the same result can read the same znodes.
+    ///
+    /// Takes O(identities · log lists + networks in lists).
     pub fn reads_as(&self, authority: &[AclId]) -> BTreeSet<AclId> {
         let readers = &self.acls.readers;
         if readers.is_empty() {
@@ -72,11 +80,12 @@ impl Tree {
         if is_super(authority) {
             return BTreeSet::from([superuser()]);
         }
+
         let first = AclId::new("ip", "");
         let networks = readers.range(first..).map(|(id, _)| id).take_while(|id| id.scheme == "ip");
         let networks = networks.filter(|network| speaks_of(network, authority));
-        let own = authority.iter().filter(|id| readers.contains_key(*id));
-        own.chain(networks).cloned().collect()
+        let identities = authority.iter().filter(|id| readers.contains_key(*id));
+        identities.chain(networks).cloned().collect()
     }
 }
 
@@ -85,15 +94,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_identities_that_lists_need_for_reading_tell_clients_apart() {
+    fn only_identities_that_affect_reading_distinguish_clients() {
         let id = AclId::new;
         let rule = |perms, id| Acl { perms, id };
         let mut tree = Tree::new();
         let ann = [id("ip", "10.0.0.7"), id("digest", "ann:h"), id("sasl", "ann")];
+
         let open =
             vec![rule(Perms::READ, id("world", "anyone")), rule(Perms::ALL, id("digest", "ann:h"))];
         drop(intern(&mut tree.acls, open));
         assert!(tree.reads_as(&ann).is_empty());
+
         let closed = vec![
             rule(Perms::READ, id("ip", "10.0.0.0/8")),
             rule(Perms::WRITE, id("digest", "ann:h")),
@@ -103,7 +114,10 @@ mod tests {
         let expected = BTreeSet::from([id("ip", "10.0.0.0/8"), id("sasl", "ann")]);
         assert_eq!(tree.reads_as(&ann), expected);
         assert!(tree.reads_as(&[id("ip", "11.0.0.7"), id("sasl", "bob")]).is_empty());
-        lists.iter().for_each(|list| release(&mut tree.acls, list));
+
+        for list in &lists {
+            release(&mut tree.acls, list);
+        }
         assert!(tree.reads_as(&ann).is_empty());
     }
 }

@@ -14,22 +14,33 @@ use crate::limits::{
 use crate::traffic::SUSPECTS;
 use crate::types::{Digest, Failure, Reply, SessionId, ZnodePath, Zxid, ensure};
 
-/// The longest record: a stored result can use the whole space for results. The rest is for its other fields.
+/// The maximum size of a record. A single stored result can fill the whole budget for results, and
+/// the remainder is for the record's other fields.
 const RECORD_BYTES_MAX: usize = IDEMPOTENCY_BYTES_MAX + 4096;
-/// Clients compare zxids as signed numbers, and every transaction must be able to add one.
+/// The highest zxid accepted from a snapshot. Clients compare zxids as signed numbers, so this
+/// leaves headroom for future transactions.
 const ZXID_MAX: u64 = (i64::MAX / 2) as u64;
 
-/// Builds a tree from the bytes of a [`SnapshotWriter`](super::SnapshotWriter), in chunks of any size. It does not trust them: the result
-/// is a tree with all invariants and the digest of the original, or an error. It stores at most one record besides.
+/// Builds a tree from the output of a [`SnapshotWriter`](super::SnapshotWriter), which may arrive
+/// in chunks of any size.
+///
+/// The input is untrusted. Loading either fails or produces a tree that satisfies all invariants
+/// and has the digest of the original. Apart from the tree, the loader buffers at most one record.
 pub struct Loader {
     tree: Tree,
+
+    /// Input that does not form a complete record yet.
     buffer: Vec<u8>,
-    /// The format of the snapshot, once it is known.
+    /// The snapshot's format version, once the header has been read.
     format: Option<u8>,
-    /// The kind of the last record, in the order of [`Record`].
+    /// The section that the last record belongs to. Sections must appear in the order of
+    /// [`Record`].
     stage: u8,
-    /// The znodes from the root to the last one. Their children can follow.
+    /// The stack of znodes from the root to the last one read. More children may follow for each of
+    /// them.
     open: Vec<OpenZnode>,
+
+    /// The expected digest, znode count and session count, once the end record has been read.
     end: Option<(Digest, u64, u64)>,
 }
 
@@ -41,7 +52,7 @@ struct OpenZnode {
 }
 
 impl Default for Loader {
-    /// Returns a loader without input.
+    /// Creates a loader that has not received any input.
     fn default() -> Loader {
         Loader {
             tree: Tree::empty(),
@@ -55,10 +66,12 @@ impl Default for Loader {
 }
 
 impl Loader {
-    /// Reads the next bytes. Error: the reason, as a sentence. The loader cannot be used afterwards.
+    /// Consumes the next chunk of the snapshot. Fails with a description of the problem, after
+    /// which the loader must not be used.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
         self.buffer.extend_from_slice(bytes);
-        let mut at = 0;
+        let mut offset = 0;
+
         if self.format.is_none() {
             let Some(header) = self.buffer.first_chunk::<8>() else { return Ok(()) };
             let [magic @ .., format] = *header;
@@ -71,45 +84,57 @@ impl Loader {
                 "the snapshot has format {format}, but this program reads formats up to {FORMAT_LEVEL}: run a later version of roost"
             );
             self.format = Some(format);
-            at = header.len();
+            offset = header.len();
         }
-        while let Some(prefix) = self.buffer[at..].first_chunk::<4>() {
+
+        // Each record is prefixed with its length as a little-endian `u32`.
+        while let Some(prefix) = self.buffer[offset..].first_chunk::<4>() {
             let len = u32::from_le_bytes(*prefix) as usize;
             ensure!(
                 len <= RECORD_BYTES_MAX,
                 "a record of the snapshot has {len} bytes, but the limit is {RECORD_BYTES_MAX}"
             );
-            let Some(record) = self.buffer[at + 4..].get(..len) else { break };
+
+            let Some(record) = self.buffer[offset + 4..].get(..len) else { break };
             let record = codec::decode(record, RECORD_BYTES_MAX)
                 .map_err(|reason| format!("cannot decode a record of the snapshot: {reason}"))?;
             self.take(record)?;
-            at += 4 + len;
+            offset += 4 + len;
         }
-        self.buffer.drain(..at);
+
+        self.buffer.drain(..offset);
         Ok(())
     }
 
-    /// Returns the tree after the last bytes. Errors: the input is incomplete, or the tree differs from the original.
+    /// Returns the tree once all chunks have been pushed. Fails if the snapshot is incomplete or
+    /// the tree does not match the original.
     pub fn finish(self) -> Result<Tree, String> {
         let (digest, znodes, sessions) =
             self.end.ok_or("the snapshot is cut off before its end")?;
-        let rest = self.buffer.len();
-        ensure!(rest == 0, "{rest} bytes follow the end of the snapshot");
+        let trailing = self.buffer.len();
+        ensure!(trailing == 0, "{trailing} bytes follow the end of the snapshot");
+        debug_assert!(self.open.is_empty(), "the end record must close all znodes");
+
         let mut tree = self.tree;
         for path in BUILT_IN {
-            let is_there = tree.get(path).is_some_and(|it| it.lifetime == Lifetime::Persistent);
-            ensure!(is_there, "the snapshot lacks the built-in znode {path}");
+            let is_present =
+                tree.get(path).is_some_and(|znode| znode.lifetime == Lifetime::Persistent);
+            ensure!(is_present, "the snapshot lacks the built-in znode {path}");
         }
-        let (got_znodes, got_sessions) = (tree.znode_count() as u64, tree.session_count() as u64);
+
+        let (actual_znodes, actual_sessions) =
+            (tree.znode_count() as u64, tree.session_count() as u64);
         ensure!(
-            (got_znodes, got_sessions) == (znodes, sessions),
-            "the snapshot holds {got_znodes} znodes and {got_sessions} sessions, but says {znodes} and {sessions}"
+            (actual_znodes, actual_sessions) == (znodes, sessions),
+            "the snapshot holds {actual_znodes} znodes and {actual_sessions} sessions, but says {znodes} and {sessions}"
         );
-        let got = tree.digest();
+        let actual_digest = tree.digest();
         ensure!(
-            got == digest,
-            "the snapshot is damaged: its digest is {got}, but should be {digest}"
+            actual_digest == digest,
+            "the snapshot is damaged: its digest is {actual_digest}, but should be {digest}"
         );
+
+        // Derived state is not part of the snapshot, so rebuild it.
         tree.find_quotas();
         tree.find_policies();
         tree.find_providers();
@@ -118,6 +143,7 @@ impl Loader {
         Ok(tree)
     }
 
+    /// Checks that `record` is in the right section, and adds it to the tree.
     fn take(&mut self, record: Record) -> Result<(), String> {
         let stage = match &record {
             Record::Level(_) => 0,
@@ -129,6 +155,9 @@ impl Loader {
             Record::Znode { .. } | Record::KeyState(_) => 6,
             Record::End { .. } => 7,
         };
+
+        // A snapshot starts with its feature level, if the format has one, and then the clock. Each
+        // of them appears exactly once.
         let lacks_level = self.format == Some(FORMAT_LEVEL) && self.tree.level == 0;
         let is_in_order = match self.stage {
             0 => stage == u8::from(!lacks_level),
@@ -137,6 +166,7 @@ impl Loader {
         };
         ensure!(is_in_order, "a record of kind {stage} follows one of kind {}", self.stage);
         self.stage = stage;
+
         match record {
             Record::Level(level) => self.tree.level = level.level(),
             Record::Clock { zxid, time, sessions_opened } => {
@@ -202,8 +232,10 @@ impl Loader {
             !id.is_none() && is_known && is_next,
             "the session {id} is out of range or out of order"
         );
-        let has_room = self.tree.session_count() < SESSIONS_MAX;
-        ensure!(has_room, "there are more than {SESSIONS_MAX} sessions");
+
+        let has_capacity = self.tree.session_count() < SESSIONS_MAX;
+        ensure!(has_capacity, "there are more than {SESSIONS_MAX} sessions");
+
         self.tree.put_session(id, session);
         Ok(())
     }
@@ -226,12 +258,16 @@ impl Loader {
             idempotency::is_valid(Some(key)) && results.len() < IDEMPOTENCY_RESULTS_MAX,
             "the kept result of zxid {zxid} exceeds a limit"
         );
+
         self.tree.rolling += self.tree.results.insert(zxid, session, key, result);
         Ok(())
     }
 
+    /// Adds a znode to the stack. Znodes must arrive in depth-first order, with siblings sorted by
+    /// path.
     fn take_znode(&mut self, path: ZnodePath, mut znode: Znode) -> Result<(), String> {
         self.check_znode(&path, &znode)?;
+
         if let Some(parent) = path.parent_str() {
             while self.open.last().is_some_and(|open| open.path.as_str() != parent) {
                 self.close_one();
@@ -239,6 +275,7 @@ impl Loader {
             let Some(open) = self.open.last_mut() else {
                 return Err(format!("the znode {path} does not follow its parent"));
             };
+
             let is_persistent = open.znode.ephemeral_owner().is_none();
             ensure!(is_persistent, "the znode {path} has an ephemeral parent");
             let is_next = open.children.last().is_none_or(|last| *last < path);
@@ -248,13 +285,15 @@ impl Loader {
             let is_first = self.open.is_empty() && self.tree.znode_count() == 0;
             ensure!(is_first, "the root comes twice");
         }
+
         znode.acl = lists::intern(&mut self.tree.acls, znode.acl.to_vec());
         self.open.push(OpenZnode { path, znode, children: Vec::new() });
         Ok(())
     }
 
     fn check_znode(&self, path: &ZnodePath, znode: &Znode) -> Result<(), String> {
-        // Before `ShortSuspects`, the note of a session with very many services could be larger than clients may write.
+        // Before `ShortSuspects`, the record of a suspect session with very many services could
+        // exceed the limit for client writes.
         let is_unbounded = path.parent_str() == Some(SUSPECTS);
         ensure!(
             is_unbounded || znode.data_len() <= DATA_BYTES_MAX,
@@ -264,6 +303,7 @@ impl Loader {
             fix_up(&znode.acl, &[], true).as_deref() == Ok(&znode.acl),
             "the access control list of {path} is not well formed"
         );
+
         match znode.lifetime {
             Lifetime::Ephemeral(owner) if !self.tree.sessions.contains_key(&owner) => {
                 Err(format!("the ephemeral {path} belongs to {owner}, which is no session"))
@@ -275,15 +315,24 @@ impl Loader {
         }
     }
 
-    /// Adds the deepest open znode to the tree, after its last child. Returns whether there was one.
+    /// Pops the deepest open znode, whose children are now complete, and inserts it into the tree.
+    /// Returns false if the stack is empty.
     fn close_one(&mut self) -> bool {
         let Some(OpenZnode { path, mut znode, children }) = self.open.pop() else { return false };
+        debug_assert!(
+            !self.tree.nodes.contains_key(path.as_str()),
+            "{path} must be loaded only once"
+        );
+
         if !children.is_empty() {
             znode.offspring_mut().children = PathSet::from_sorted(children);
         }
+
+        // A snapshot does not record when a container became empty, so restart its grace period.
         if let Some(offspring) = &mut znode.offspring {
             offspring.lost_ms = self.tree.time.cluster_ms;
         }
+
         self.tree.put(path, znode);
         true
     }
@@ -331,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_bounded_and_large_data_survives_being_cut() {
+    fn chunks_are_bounded_and_large_data_survives_chunking() {
         let mut tree = Tree::new();
         for n in 0..2000usize {
             let len = if n % 700 == 0 { DATA_BYTES_MAX } else { n };
@@ -342,11 +391,15 @@ mod tests {
                 true,
             );
         }
+
         let mut writer = SnapshotWriter::new(tree.clone());
         let chunks: Vec<_> = std::iter::from_fn(|| writer.next_chunk()).collect();
         assert!(chunks.iter().all(|chunk| (1..=SNAPSHOT_CHUNK_BYTES_MAX).contains(&chunk.len())));
+
         let mut loader = Loader::default();
-        chunks.iter().for_each(|chunk| loader.push(chunk).unwrap());
+        for chunk in &chunks {
+            loader.push(chunk).unwrap();
+        }
         let loaded = loader.finish().unwrap();
         assert_eq!(loaded.recomputed_digest(), tree.digest());
         assert!(
@@ -358,12 +411,13 @@ mod tests {
                 .iter()
                 .all(|byte| *byte == 700usize as u8)
         );
-        let mut again = SnapshotWriter::new(loaded);
-        assert!(std::iter::from_fn(|| again.next_chunk()).eq(chunks));
+
+        let mut second_writer = SnapshotWriter::new(loaded);
+        assert!(std::iter::from_fn(|| second_writer.next_chunk()).eq(chunks));
     }
 
     #[test]
-    fn a_snapshot_that_is_none_or_of_another_format_is_named_so() {
+    fn malformed_input_and_unknown_formats_get_clear_errors() {
         assert!(load(b"").unwrap_err().contains("cut off"));
         assert!(load(b"PNG\0\0\0\0\0").unwrap_err().contains("not a snapshot"));
         assert!(load(b"roost-t\x03").unwrap_err().contains("format 3"));
@@ -372,6 +426,7 @@ mod tests {
                 .unwrap_err()
                 .contains("limit")
         );
+
         let mut whole: Vec<u8> = Vec::new();
         let mut writer = SnapshotWriter::new(Tree::new());
         whole.extend(std::iter::from_fn(|| writer.next_chunk()).flatten());
@@ -380,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_feature_level_is_the_first_record_of_format_2_and_no_record_of_format_1() {
+    fn the_level_record_is_first_in_format_2_and_absent_in_format_1() {
         let level = || Record::Level(Requirement::of(1).unwrap());
         for (format, records, reason) in [
             (FORMAT_PLAIN, vec![level()], "kind 0 follows one of kind 0"),
@@ -391,7 +446,9 @@ mod tests {
             let error = load(&frame_in(format, &records)).expect_err(reason);
             assert!(error.contains(reason), "expected {reason:?}, got {error:?}");
         }
-        // The snapshot of a later version: the tag of the record, the level, and the required version.
+
+        // Forge the level record of a newer version from the record tag, the level and the version
+        // string.
         let mut later = codec::encode(&level());
         later.truncate(4);
         later.extend(codec::encode(&(FEATURE_LEVEL_MAX + 1, "7.8.9")));
@@ -401,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_would_break_an_invariant_are_refused() {
+    fn records_that_would_break_an_invariant_are_rejected() {
         let session = |id| Record::Session {
             id: SessionId(id),
             timeout_ms: 1,
@@ -414,9 +471,10 @@ mod tests {
             || Znode { lifetime: Lifetime::Ephemeral(SessionId(1)), ..Znode::default() };
         let ttl =
             Znode { lifetime: Lifetime::Ttl { ttl_ms: 0, renewed_ms: 0 }, ..Znode::default() };
-        let listed = Znode { acl: [Acl::everyone(Perms(99))].into(), ..Znode::default() };
+        let bad_acl = Znode { acl: [Acl::everyone(Perms(99))].into(), ..Znode::default() };
         let large =
             Znode { data: Some(Data::new(&vec![0; DATA_BYTES_MAX + 1])), ..Znode::default() };
+
         for (records, reason) in [
             (vec![znode("/")], "kind 6 follows one of kind 0"),
             (vec![clock(1), clock(1)], "kind 1 follows one of kind 1"),
@@ -442,7 +500,7 @@ mod tests {
                 "ephemeral parent",
             ),
             (vec![clock(1), znode("/"), with("/t", ttl)], "TTL"),
-            (vec![clock(1), znode("/"), with("/l", listed)], "not well formed"),
+            (vec![clock(1), znode("/"), with("/l", bad_acl)], "not well formed"),
             (vec![clock(1), znode("/"), with("/d", large)], "exceeds"),
         ] {
             let error = load(&frame(&records)).expect_err(reason);

@@ -1,12 +1,13 @@
 //! Applies overrides and drains to a registration, in the transaction that writes it.
 //!
-//! The registration's data show the operator's values, so that consumers of every framework see
-//! them. A note under `/roost/effects` keeps the instance's own values ([`Patched`]), and they
-//! return when the override ends. An etcd key keeps its value, and only the note changes.
+//! The stored registration contains the operator's values, so that consumers of every framework see
+//! them. An *effect record* under `/roost/effects` keeps the instance's own values ([`Patched`]),
+//! which are restored when the override ends. The value of an etcd key is never modified, so only
+//! its effect record changes.
 //!
-//! Because the tree does this itself, consumers never see an instance without its override, and
-//! there is no doubt about who wrote a value. When an override is set or removed, the leader finds
-//! the affected instances and proposes [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides).
+//! Because the tree does this itself, consumers never see an instance without its override, and it
+//! is always clear who wrote a value. When an override is set or removed, the leader finds the
+//! affected instances and proposes [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides).
 
 use std::collections::BTreeMap;
 
@@ -27,17 +28,17 @@ pub(super) struct Incarnation<'a> {
     pub(super) owner: Option<SessionId>,
 }
 
-/// The instance's own registration, and what overrides and drains make of it.
+/// The result of applying overrides and drains to an instance's own registration.
 struct Overlay {
-    /// The JSON with the operator's values.
+    /// The registration with the operator's values applied.
     json: Value,
-    /// The note for it, or `None` if nothing applies.
+    /// The effect record, or `None` if no override or drain applies.
     effect: Option<Patched>,
 }
 
 impl Tree {
-    /// Returns the data to store when a client writes `data` to a znode, and updates the note about
-    /// the operator's values. The caller must not reject the write afterwards.
+    /// Returns the data to store when a client writes `data` to a znode, and updates the znode's
+    /// effect record. The caller must not reject the write afterwards.
     pub(super) fn override_written_data(
         &mut self,
         incarnation: Incarnation<'_>,
@@ -50,9 +51,10 @@ impl Tree {
         }
         let Some(written) = data.as_deref().and_then(parse_object) else { return data };
 
-        // The owner always writes its own values, even if they equal those of an override. Anyone
-        // else has probably read the data and changed a part of it. The same goes for a transaction
-        // that has just written the note, as the leader does below feature level 5.
+        // The owner always writes its own values, even if they equal those of an override. Any
+        // other client has probably read the overridden data and changed a part of it, so the
+        // operator's values must be removed first. The same applies to a transaction that has just
+        // written the effect record, as the leader does below feature level 5.
         let mut own = written.clone();
         let is_new = incarnation.czxid == self.zxid;
         let is_owner = incarnation.owner == Some(writer) && !self.has_written_effect(path);
@@ -99,7 +101,8 @@ impl Tree {
         }
     }
 
-    /// Makes the znode at `path` show exactly the overrides and the drain that apply to it now.
+    /// Updates the znode at `path` to reflect exactly the overrides and the drain that currently
+    /// apply to it.
     pub(super) fn apply_overrides(&mut self, path: &ZnodePath) {
         if !self.has_outdated_overrides(path) {
             return;
@@ -114,7 +117,7 @@ impl Tree {
         }
 
         if path.key().is_some() {
-            // The value stays, but the service's subscribers need a new revision.
+            // The value is unchanged, but the service's subscribers need a new revision.
             self.touch_key(path);
         } else if self.differs_from(path, &json) {
             let data = Data::new(json.to_string().as_bytes());
@@ -123,7 +126,8 @@ impl Tree {
         }
     }
 
-    /// Returns whether the tree applies overrides, and has any reason to look for them.
+    /// Returns whether the feature is active and any override, effect record or drain exists. This
+    /// lets most writes skip the override logic.
     fn may_have_overrides(&self) -> bool {
         if !self.has(Feature::OverridesInWrites) {
             return false;
@@ -143,8 +147,8 @@ impl Tree {
         Some(self.overlay(incarnation, self.registered(path)?, key))
     }
 
-    /// Lays the operator's values over `own`, the JSON that the instance has registered. For an etcd
-    /// key, `own` is only a translation, and `key` has the stored value.
+    /// Applies the operator's values to `own`, the JSON that the instance registered. For an etcd
+    /// key, `own` is only a translation of the value, and `key` is the stored znode.
     fn overlay(&self, incarnation: Incarnation<'_>, own: Value, key: Option<&Znode>) -> Overlay {
         let own_text = own.to_string();
         let entry = match key {
@@ -179,8 +183,8 @@ impl Tree {
         Overlay { json, effect: Some(effect) }
     }
 
-    /// Returns the overrides that select an instance, by name and with the lowest precedence first.
-    /// A drain comes last.
+    /// Returns the overrides that select an instance, with their names, in ascending order of
+    /// precedence. A drain comes last.
     fn overrides_for(
         &self,
         incarnation: Incarnation<'_>,
@@ -205,44 +209,45 @@ impl Tree {
             }
         }
 
-        let mut all: Vec<_> = by_precedence.into_values().collect();
+        let mut selected: Vec<_> = by_precedence.into_values().collect();
         if let Some((_, drain)) = self.drain_at(incarnation.path)
             && drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
         {
-            all.push((drain.name(), Overrides::draining()));
+            selected.push((drain.name(), Overrides::draining()));
         }
-        all
+        selected
     }
 
-    /// Returns the drain that was started for `path`, and the path of its note.
+    /// Returns the path and contents of the drain record for `path`, if there is one.
     fn drain_at(&self, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
-        let note = Drain::note_of(path).ok()?;
-        let drain = Drain::read(self.get(note.as_str())?.data()?)?;
-        Some((note, drain))
+        let record = Drain::note_of(path).ok()?;
+        let drain = Drain::read(self.get(record.as_str())?.data()?)?;
+        Some((record, drain))
     }
 
     /// Ends the drain of a key that now belongs to another lease.
     ///
-    /// A put keeps the key's znode, so the deadline of the old drain could not tell the successor
-    /// from the instance that was drained.
+    /// A put reuses the key's znode, so the old drain's deadline could not otherwise distinguish
+    /// the successor from the drained instance.
     fn end_drain_of_predecessor(&mut self, path: &ZnodePath) {
         let Some(znode) = self.get(path.as_str()).filter(|_| is_below_keys(path.as_str())) else {
             return;
         };
-        let Some((note, drain)) = self.drain_at(path) else { return };
+        let Some((record, drain)) = self.drain_at(path) else { return };
 
         if !drain.applies_to(path, znode.czxid, znode.ephemeral_owner()) {
-            self.remove_note(&note);
+            self.remove_note(&record);
         }
     }
 
+    /// Returns whether the current transaction has written the effect record for `path`.
     fn has_written_effect(&self, path: &ZnodePath) -> bool {
-        let note = Effect::note_of(path).ok().and_then(|note| self.get(note.as_str()));
-        note.is_some_and(|note| note.mzxid == self.zxid)
+        let record = Effect::note_of(path).ok().and_then(|record| self.get(record.as_str()));
+        record.is_some_and(|record| record.mzxid == self.zxid)
     }
 
-    /// Returns whether the stored data of a registration differ from `json`. The value of a key is
-    /// never changed, so it does not count.
+    /// Returns whether the stored registration differs from `json`. Always false for an etcd key,
+    /// whose value is never modified.
     fn differs_from(&self, path: &ZnodePath, json: &Value) -> bool {
         if path.key().is_some() {
             return false;
@@ -252,32 +257,35 @@ impl Tree {
         stored.is_some_and(|stored| stored != *json)
     }
 
-    /// Writes or removes the note about the operator's values. Returns false if it cannot be
-    /// written. The registration must then stay as it is, because its own values would be lost.
+    /// Writes or removes the effect record for `path`.
+    ///
+    /// Returns false if the record cannot be written. The registration must then be left unchanged,
+    /// because its own values would be lost.
     fn store_effect(&mut self, path: &ZnodePath, effect: Option<Patched>) -> bool {
         match (self.patched_by(path), effect) {
             (None, None) => true,
             (Some((_, current)), Some(effect)) if current == effect => true,
-            (Some((note, _)), None) => {
-                self.remove_note(&note);
+            (Some((record, _)), None) => {
+                self.remove_note(&record);
                 true
             }
             (_, Some(effect)) => {
                 let data = Effect::Patched(effect).to_data();
                 Effect::note_of(path)
-                    .is_ok_and(|note| self.put_note(&note, &data, Lifetime::Persistent))
+                    .is_ok_and(|record| self.put_note(&record, &data, Lifetime::Persistent))
             }
         }
     }
 
-    fn remove_note(&mut self, note: &ZnodePath) {
-        if self.get(note.as_str()).is_some_and(|note| note.num_children() == 0) {
-            self.unlink(note);
+    /// Deletes a system znode, unless it has children.
+    fn remove_note(&mut self, path: &ZnodePath) {
+        if self.get(path.as_str()).is_some_and(|znode| znode.num_children() == 0) {
+            self.unlink(path);
         }
     }
 }
 
-/// Parses data that are a JSON object. Other data are rejected by their first character.
+/// Parses `data` as a JSON object. Checks the first character to avoid parsing anything else.
 fn parse_object(data: &[u8]) -> Option<Value> {
     if !data.trim_ascii_start().starts_with(b"{") {
         return None;
@@ -285,7 +293,7 @@ fn parse_object(data: &[u8]) -> Option<Value> {
     serde_json::from_slice(data).ok()
 }
 
-/// Returns whether an overridden registration and its note stay within the limits of a znode.
+/// Returns whether an overridden registration and its effect record each fit in a znode.
 fn can_store(path: &ZnodePath, json: &Value, effect: &Patched) -> bool {
     Effect::note_of(path).is_ok()
         && json.to_string().len() <= DATA_BYTES_MAX

@@ -4,14 +4,17 @@ use imbl::OrdSet;
 
 use crate::types::ZnodePath;
 
-/// Above this number of paths, a set becomes a search tree.
+/// A set that grows beyond this size is converted to a search tree.
 const FEW_MAX: usize = 16;
-/// Below this number, it becomes an array again. Lower than the other bound, so that a set at the limit does not change with each
-/// update.
+/// A set that shrinks below this size is converted back to an array. The gap to `FEW_MAX` keeps a
+/// set near the threshold from being converted on every update.
 const MANY_MIN: usize = 8;
 
-/// An ordered set of paths, which are shared with the table of znodes. Most znodes have no children, most sessions a few ephemeral ones,
-/// and some parents a million. So it needs no memory when empty, little when small, and has cheap clones when large.
+/// An ordered set of paths, whose strings are shared with the znode table.
+///
+/// Most znodes have no children and most sessions own only a few ephemeral znodes, but some parents
+/// have a million children. The set therefore does not allocate when empty, is compact when small,
+/// and is cheap to clone when large.
 #[derive(Clone, Debug)]
 pub(super) enum PathSet {
     Few(Vec<ZnodePath>),
@@ -25,7 +28,7 @@ impl Default for PathSet {
 }
 
 impl PartialEq for PathSet {
-    /// Independent of the history.
+    /// Compares the paths, regardless of the representation.
     fn eq(&self, other: &PathSet) -> bool {
         self.iter().eq(other.iter())
     }
@@ -34,7 +37,7 @@ impl PartialEq for PathSet {
 impl Eq for PathSet {}
 
 impl PathSet {
-    /// Returns a set with these paths, which are in ascending order.
+    /// Creates a set from `paths`, which must be in ascending order.
     pub(super) fn from_sorted(paths: Vec<ZnodePath>) -> PathSet {
         debug_assert!(paths.is_sorted(), "paths arrive in order");
         if paths.len() <= FEW_MAX {
@@ -56,12 +59,16 @@ impl PathSet {
     pub(super) fn insert(&mut self, path: ZnodePath) {
         match self {
             PathSet::Few(paths) => {
-                let Err(at) = paths.binary_search(&path) else { return };
-                // Most sets have one or two paths, and doubling would waste most of the array.
+                debug_assert!(paths.len() <= FEW_MAX, "a large set must use the search tree");
+                let Err(index) = paths.binary_search(&path) else { return };
+
+                // Most sets have one or two paths, so the default growth would waste most of the
+                // array.
                 if paths.len() < 4 {
                     paths.reserve_exact(1);
                 }
-                paths.insert(at, path);
+                paths.insert(index, path);
+
                 if paths.len() > FEW_MAX {
                     *self = PathSet::Many(paths.drain(..).collect());
                 }
@@ -75,11 +82,12 @@ impl PathSet {
     pub(super) fn remove(&mut self, path: &str) {
         match self {
             PathSet::Few(paths) => {
-                if let Ok(at) = paths.binary_search_by(|probe| probe.as_str().cmp(path)) {
-                    paths.remove(at);
+                if let Ok(index) = paths.binary_search_by(|probe| probe.as_str().cmp(path)) {
+                    paths.remove(index);
                 }
             }
             PathSet::Many(paths) => {
+                debug_assert!(paths.len() >= MANY_MIN, "a small set must use the array");
                 paths.remove(path);
                 if paths.len() < MANY_MIN {
                     *self = PathSet::Few(paths.iter().cloned().collect());
@@ -96,7 +104,7 @@ impl PathSet {
         few.iter().chain(many.into_iter().flatten())
     }
 
-    /// Yields the paths after this one.
+    /// Iterates over the paths that sort after `path`.
     pub(super) fn iter_after(&self, path: &str) -> impl Iterator<Item = &ZnodePath> {
         let after = (Bound::Excluded(path), Bound::Unbounded);
         let (few, many) = match self {
@@ -123,15 +131,18 @@ mod tests {
         let mut set = PathSet::default();
         let mut expected = std::collections::BTreeSet::new();
         let order = (0..60).map(|n| (n * 37) % 60);
+
         for n in order.clone().chain([3, 3]) {
             set.insert(path(n));
             expected.insert(path(n));
             assert!(set.iter().eq(expected.iter()));
         }
         assert!(matches!(set, PathSet::Many(_)));
+
         for n in order.clone() {
             assert!(set.iter_after(path(n).as_str()).eq(expected.range(path(n)..).skip(1)));
         }
+
         for n in order.chain([3]) {
             set.remove(path(n).as_str());
             expected.remove(&path(n));
@@ -144,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_made_of_sorted_paths_equals_one_made_step_by_step() {
+    fn from_sorted_keeps_all_paths_in_order() {
         for len in [0, 1, FEW_MAX, FEW_MAX + 1, 100] {
             let paths: Vec<_> = (0..len).map(path).collect();
             assert!(PathSet::from_sorted(paths.clone()).iter().eq(paths.iter()));

@@ -6,15 +6,20 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::types::ZnodePath;
 
-/// A table by path with O(1) clones. Every transaction uses it. Everything else is O(log n).
+/// A persistent map keyed by path. Cloning is O(1), and other operations are O(log n). Every
+/// transaction uses it.
 ///
-/// It is a search tree over the hashes of the paths. Its nodes are fuller than those of a hash trie, which needs two and a half
-/// times the memory for a hundred thousand paths, and it compares numbers instead of texts. Each table has a random seed, so that
-/// nobody can choose paths that collide. Colliding paths get consecutive numbers.
+/// The map is a search tree keyed by the hash of the path, so lookups compare integers instead of
+/// strings. Its nodes are fuller than those of a hash trie, which needs 2.5 times as much memory
+/// for 100,000 paths. Each table has a random seed, so clients cannot choose paths that collide.
+/// Collisions are resolved by linear probing.
 #[derive(Clone, Debug)]
 pub(super) struct PathTable<V> {
-    /// By the hash of the path, or the next free number if another path has that hash.
+    /// The entries by slot. A path's slot is its hash, or the next free number if that slot is
+    /// taken.
     places: OrdMap<u64, (ZnodePath, V)>,
+
+    /// The hash function. Tests replace it to force collisions.
     hash: fn(&[u8], u64) -> u64,
     seed: u64,
 }
@@ -27,7 +32,7 @@ impl<V> Default for PathTable<V> {
 }
 
 impl<V: Clone + PartialEq> PartialEq for PathTable<V> {
-    /// Independent of the history and the seeds.
+    /// Compares the entries, regardless of their slots and the seeds.
     fn eq(&self, other: &PathTable<V>) -> bool {
         self.len() == other.len()
             && self.places.values().all(|(path, value)| other.get(path.as_str()) == Some(value))
@@ -49,66 +54,78 @@ impl<V: Clone> PathTable<V> {
         self.get_key_value(path).map(|(_, value)| value)
     }
 
-    /// Also returns the path as stored, so that it can be shared.
+    /// Like [`PathTable::get`], but also returns the stored path, so that the caller can share it.
     pub(super) fn get_key_value(&self, path: &str) -> Option<(&ZnodePath, &V)> {
-        self.find(path).ok().map(|(_, known, value)| (known, value))
+        self.find(path).ok().map(|(_, stored_path, value)| (stored_path, value))
     }
 
-    /// Like [`PathTable::get`], to change the value in place.
+    /// Like [`PathTable::get`], but returns a mutable reference.
     pub(super) fn get_mut(&mut self, path: &str) -> Option<&mut V> {
         self.get_key_value_mut(path).map(|(_, value)| value)
     }
 
-    /// Like [`PathTable::get_key_value`], to change the value in place.
+    /// Like [`PathTable::get_key_value`], but returns a mutable reference to the value.
     pub(super) fn get_key_value_mut(&mut self, path: &str) -> Option<(&ZnodePath, &mut V)> {
-        let (place, ..) = self.find(path).ok()?;
-        self.places.get_mut(&place).map(|(known, value)| (&*known, value))
+        let (slot, ..) = self.find(path).ok()?;
+        self.places.get_mut(&slot).map(|(stored_path, value)| (&*stored_path, value))
     }
 
-    /// Inserts a value and returns the one that it replaces.
+    /// Inserts a value and returns the previous one, if any.
     pub(super) fn insert(&mut self, path: ZnodePath, value: V) -> Option<V> {
-        let place = self.find(path.as_str()).map_or_else(|free| free, |(place, ..)| place);
-        self.places.insert(place, (path, value)).map(|(_, before)| before)
+        let slot = match self.find(path.as_str()) {
+            Ok((slot, ..)) | Err(slot) => slot,
+        };
+        self.places.insert(slot, (path, value)).map(|(_, previous)| previous)
     }
 
     pub(super) fn remove(&mut self, path: &str) -> Option<V> {
-        let (mut place, ..) = self.find(path).ok()?;
-        let (_, removed) = self.places.remove(&place)?;
-        // The following entries may be there only because this number was taken.
-        place = place.wrapping_add(1);
-        while self.places.contains_key(&place) {
-            let (path, value) = self.places.remove(&place)?;
+        let (mut slot, ..) = self.find(path).ok()?;
+        let (_, removed) = self.places.remove(&slot)?;
+
+        // The following entries may have been displaced by the removed one. Reinsert them, so that
+        // the gap does not end their probe sequence.
+        slot = slot.wrapping_add(1);
+        while self.places.contains_key(&slot) {
+            let (path, value) = self.places.remove(&slot)?;
             self.insert(path, value);
-            place = place.wrapping_add(1);
+            slot = slot.wrapping_add(1);
         }
+
+        debug_assert!(!self.contains_key(path), "{path} must have had only one slot");
         Some(removed)
     }
 
-    /// Returns the number of a path with its entry, or else the free number for it.
+    /// Returns the slot and entry of `path`, or else the free slot in which to insert it.
     fn find(&self, path: &str) -> Result<(u64, &ZnodePath, &V), u64> {
-        let mut place = (self.hash)(path.as_bytes(), self.seed);
+        let mut slot = (self.hash)(path.as_bytes(), self.seed);
         loop {
-            match self.places.get(&place) {
-                Some((known, value)) if known.as_str() == path => return Ok((place, known, value)),
-                Some(_) => place = place.wrapping_add(1),
-                None => return Err(place),
+            match self.places.get(&slot) {
+                Some((stored_path, value)) if stored_path.as_str() == path => {
+                    return Ok((slot, stored_path, value));
+                }
+                Some(_) => slot = slot.wrapping_add(1),
+                None => return Err(slot),
             }
         }
     }
 }
 
 impl<V: Clone + PartialEq> PathTable<V> {
-    /// Yields the paths whose entries differ between an earlier state of this table and the present one. `None` if the other table has
-    /// another history. Cost: O(differences · log n).
+    /// Iterates over the paths whose entries differ between this table and `earlier`, an older
+    /// clone of it. Returns `None` if the tables do not share a history. Takes O(differences · log
+    /// n).
     pub(super) fn changed_since<'a>(
         &'a self,
         earlier: &'a PathTable<V>,
     ) -> Option<impl Iterator<Item = &'a ZnodePath>> {
-        let is_same_table = self.seed == earlier.seed;
-        let differences = is_same_table.then(|| earlier.places.diff(&self.places))?;
+        if self.seed != earlier.seed {
+            return None;
+        }
+
+        let differences = earlier.places.diff(&self.places);
         let paths = differences.flat_map(|difference| match difference {
             DiffItem::Add(_, (path, _)) | DiffItem::Remove(_, (path, _)) => [Some(path), None],
-            // Another path can take the number of one that was removed.
+            // A different path may have taken the slot of a removed one.
             DiffItem::Update { old: (_, (old, _)), new: (_, (new, _)) } => {
                 [Some(new), Some(old).filter(|old| *old != new)]
             }
@@ -124,12 +141,14 @@ mod tests {
     use super::PathTable;
     use crate::types::ZnodePath;
 
-    /// Changes a table and a map in the same way, in a pseudo-random order, and compares them after each step.
+    /// Applies the same pseudo-random operations to `table` and to a `BTreeMap`, and compares them
+    /// after each step.
     fn compare(mut table: PathTable<u32>) {
         let empty = table.clone();
         let (mut earlier, mut before) = (table.clone(), BTreeMap::new());
         let mut expected = BTreeMap::new();
         let mut state = 1u32;
+
         for step in 0..2_000 {
             state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
             let path = ZnodePath::parse(&format!("/{}", (state >> 16) % 12)).unwrap();
@@ -142,11 +161,13 @@ mod tests {
                     expected.get_mut(&path).map(|value| std::mem::replace(value, step)),
                 ),
             }
+
             assert_eq!(table.len(), expected.len());
             for n in 0..12 {
                 let path = ZnodePath::parse(&format!("/{n}")).unwrap();
                 assert_eq!(table.get_key_value(path.as_str()), expected.get_key_value(&path));
             }
+
             if step % 7 == 0 {
                 let found: BTreeSet<&ZnodePath> = table.changed_since(&earlier).unwrap().collect();
                 let all = before.keys().chain(expected.keys());
@@ -155,6 +176,7 @@ mod tests {
                 (earlier, before) = (table.clone(), expected.clone());
             }
         }
+
         assert!(table.changed_since(&PathTable::default()).is_none(), "it has another history");
         assert_eq!(empty.len(), 0, "what was cloned before stays as it was");
     }
@@ -165,24 +187,26 @@ mod tests {
     }
 
     #[test]
-    fn paths_whose_hashes_fall_together_are_kept_apart() {
-        // Three hashes for twelve paths, at the end of the numbers, after which a row continues at 0.
+    fn colliding_paths_are_kept_apart() {
+        // Map twelve paths to three hashes at the top of the range, so that probing wraps around
+        // to 0.
         let hash = |path: &[u8], _| u64::MAX - u64::from(path[path.len() - 1] % 3);
         compare(PathTable { hash, ..PathTable::default() });
     }
 
     #[test]
-    fn tables_are_equal_when_they_hold_the_same() {
+    fn tables_with_the_same_entries_are_equal() {
         let path = |n: u32| ZnodePath::parse(&format!("/{n}")).unwrap();
-        let [mut one, mut other] = [(); 2].map(|()| PathTable::default());
+        let [mut left, mut right] = [(); 2].map(|()| PathTable::default());
         for n in 0..50 {
-            one.insert(path(n), n);
-            other.insert(path(49 - n), 49 - n);
+            left.insert(path(n), n);
+            right.insert(path(49 - n), 49 - n);
         }
-        assert_eq!(one, other);
-        other.insert(path(7), 8);
-        assert_ne!(one, other);
-        other.remove("/7");
-        assert_ne!(one, other);
+
+        assert_eq!(left, right);
+        right.insert(path(7), 8);
+        assert_ne!(left, right);
+        right.remove("/7");
+        assert_ne!(left, right);
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps the policies and permissions in step with their znodes.
+//! Keeps the parsed policies and permissions in sync with their znodes.
 
 use super::{Lifetime, Tree};
 use crate::access::{self, Access, Record, Right};
@@ -12,12 +12,12 @@ impl Tree {
         &self.policies
     }
 
-    /// Returns the layouts in which services are found.
+    /// Returns the layouts in which services are discovered.
     pub fn layouts(&self) -> &Layouts {
         self.policies.layouts()
     }
 
-    /// Returns how this state reads registrations.
+    /// Returns the rules for parsing registrations at the active feature level.
     pub(super) fn edition(&self) -> Edition {
         if self.has(Feature::LocksAreNotInstances) {
             Edition::Present
@@ -28,7 +28,8 @@ impl Tree {
         }
     }
 
-    /// Updates the policies, and everything that depends on them, after the znode at a path was created, changed or deleted.
+    /// Updates the policies, and the state that depends on them, after the znode at `path` was
+    /// created, changed or deleted.
     pub(super) fn follow_policy(&mut self, path: &ZnodePath) {
         let Some((kind, _)) = policy::at(path.as_str()) else { return };
         self.read_policy(path);
@@ -50,53 +51,66 @@ impl Tree {
         }
     }
 
-    /// Updates what depends on the feature level: the layouts, the znodes that count as
-    /// providers, and the deleted and hidden keys.
+    /// Updates everything that depends on the feature level: the layouts, the provider counts, the
+    /// deleted and hidden keys, and the watch history.
     pub(super) fn follow_level(&mut self) {
         let before = self.layouts().clone();
         self.find_policies();
         if before != *self.layouts() {
             self.follow_layouts(&before);
         }
+
         self.find_providers();
         self.begin_deleted_keys();
         self.start_watch_history();
         self.begin_hiding_keys();
     }
 
+    /// Parses the policy znode at `path` into the policy table, or removes the policy if the znode
+    /// is missing or invalid.
     fn read_policy(&mut self, path: &ZnodePath) {
         let Some((kind, name)) = policy::at(path.as_str()) else { return };
-        // Interfaces refuse invalid policies. One that was written in another way is ignored.
+
+        // The APIs reject invalid policies, so an invalid one was written some other way. Ignore
+        // it.
         let policy = self.get(path.as_str()).and_then(|znode| {
             let policy = Policy::parse(kind, znode.data()?).ok()?;
             let is_ttl = matches!(znode.lifetime(), Lifetime::Ttl { .. });
             policy::check_end(kind, &policy, is_ttl).ok().map(|()| policy)
         });
-        let is_later = |policy: &Policy| match &policy.terms {
+
+        // Layout templates under the services root are valid only with `FrameworkReadings`.
+        let needs_feature = |policy: &Policy| match &policy.terms {
             Terms::Layout(layout) => layout.template.is_in_services(),
             _ => false,
         };
-        let policy = policy.filter(|it| self.has(Feature::FrameworkReadings) || !is_later(it));
+        let policy =
+            policy.filter(|policy| self.has(Feature::FrameworkReadings) || !needs_feature(policy));
+
         match policy {
             Some(policy) => self.policies.set(kind, name, policy),
             None => self.policies.remove(kind, name),
         }
     }
 
-    /// Returns the zxid of the latest change of the policies with layouts. Cost: O(policies of the kind).
+    /// Returns the zxid of the latest change to any layout policy. Takes O(layout policies).
     fn layouts_changed(&self) -> Zxid {
-        let folder = self.get(&policy::folder_of(Kind::Layout));
-        folder.map_or(Zxid(0), |folder| {
-            let all = folder.children().filter_map(|path| self.get(path.as_str()));
-            all.map(|policy| policy.mzxid).fold(folder.pzxid(), Zxid::max)
-        })
+        let Some(folder) = self.get(&policy::folder_of(Kind::Layout)) else { return Zxid(0) };
+        let policies = folder.children().filter_map(|path| self.get(path.as_str()));
+        policies.map(|policy| policy.mzxid).fold(folder.pzxid(), Zxid::max)
     }
 
-    /// Finds all policies and permissions, after a tree was loaded. Cost: O(policies + users + tokens + grants).
+    /// Reloads all policies and permissions from their znodes, after a snapshot was loaded or the
+    /// feature level changed. Takes O(policies + users + tokens + grants).
     pub(super) fn find_policies(&mut self) {
-        self.paths_below(policy::ROOT).iter().for_each(|path| self.read_policy(path));
+        for path in &self.paths_below(policy::ROOT) {
+            self.read_policy(path);
+        }
         self.policies.follow_layouts(self.layouts_changed(), self.has(Feature::Keys));
-        self.paths_below(access::ROOT).iter().for_each(|path| self.follow_access(path));
+
+        for path in &self.paths_below(access::ROOT) {
+            self.follow_access(path);
+        }
     }
 
     /// Returns the users and their permissions.
@@ -104,19 +118,20 @@ impl Tree {
         &self.access
     }
 
-    /// Returns whether a client has a right at a path. Always true unless logins are required.
+    /// Returns whether a client has `right` at `path`. Always true unless authentication is
+    /// required.
     pub fn may(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.access.may(authority, path, right)
     }
 
-    /// Updates the permissions after the znode at a path was created, changed or deleted.
+    /// Updates the permissions after the znode at `path` was created, changed or deleted.
     pub(super) fn follow_access(&mut self, path: &ZnodePath) {
         let Some(place) = access::at(path.as_str()) else { return };
         let znode = self.nodes.get(path.as_str()).cloned();
-        let record = znode.as_ref().map(|it| Record {
-            data: it.data().map_or(&[][..], |data| data),
-            created: it.czxid,
-            changed: it.mzxid,
+        let record = znode.as_ref().map(|znode| Record {
+            data: znode.data().map_or(&[][..], |data| data),
+            created: znode.czxid,
+            changed: znode.mzxid,
         });
         self.access.follow(place, record);
     }
