@@ -1,42 +1,43 @@
-/// When an instance counts as failing, and how often it is probed then.
+/// Settings for failure accrual: when an instance is ejected, and how often it is then probed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccrualOptions {
-    /// Number of failed calls in a row that exclude it, at least 1.
+    /// The number of consecutive failed calls that ejects an instance. At least 1.
     pub failures: u32,
-    /// Time from the exclusion to the first probe, and between probes, ms.
+    /// The interval between probes of an ejected instance, and before the first probe, in ms.
     pub probe_interval_ms: u64,
 }
 
 impl Default for AccrualOptions {
-    /// Returns 3 failures and 5 s.
+    /// Ejects an instance after 3 failures and probes it every 5 s.
     fn default() -> AccrualOptions {
         AccrualOptions { failures: 3, probe_interval_ms: 5_000 }
     }
 }
 
-/// The results of calls to one instance. Times are ms from any fixed moment.
+/// Tracks consecutive failures of one instance. Times are in ms from an arbitrary fixed origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Accrual {
-    /// Failed calls since the last successful one.
+    /// The number of failed calls since the last success.
     failures: u32,
-    /// While it is excluded, the time of the next probe.
+    /// When the next probe is due. Set only while the instance is ejected.
     probe_at_ms: Option<u64>,
 }
 
 impl Accrual {
-    /// Returns whether it is not excluded.
+    /// Returns `true` unless the instance is ejected.
     pub fn is_available(&self) -> bool {
         self.probe_at_ms.is_none()
     }
 
-    /// Notes a successful call or probe, which includes it again. Returns whether it was excluded.
+    /// Records a successful call or probe, which readmits the instance. Returns whether it had been
+    /// ejected.
     pub fn succeeded(&mut self) -> bool {
-        let was_out = !self.is_available();
+        let was_ejected = !self.is_available();
         *self = Accrual::default();
-        was_out
+        was_ejected
     }
 
-    /// Notes a failed call. Returns whether this one excludes the instance.
+    /// Records a failed call. Returns whether this failure ejected the instance.
     pub fn failed(&mut self, options: AccrualOptions, now_ms: u64) -> bool {
         self.failures = self.failures.saturating_add(1);
         if self.failures < options.failures.max(1) || !self.is_available() {
@@ -46,12 +47,12 @@ impl Accrual {
         true
     }
 
-    /// Returns the time of the next probe, ms. `None` if it is not excluded.
+    /// Returns when the next probe is due, or `None` if the instance is not ejected.
     pub fn probe_at_ms(&self) -> Option<u64> {
         self.probe_at_ms
     }
 
-    /// Notes that a probe begins. The next one is due an interval later, whatever the result.
+    /// Records the start of a probe, and schedules the next one an interval later.
     pub fn probing(&mut self, options: AccrualOptions, now_ms: u64) {
         if self.probe_at_ms.is_some() {
             self.probe_at_ms = Some(now_ms.saturating_add(options.probe_interval_ms));
@@ -66,10 +67,11 @@ mod tests {
     const OPTIONS: AccrualOptions = AccrualOptions { failures: 3, probe_interval_ms: 5_000 };
 
     #[test]
-    fn three_failures_in_a_row_take_it_out_and_one_success_brings_it_back() {
+    fn three_consecutive_failures_eject_and_one_success_readmits() {
         let mut accrual = Accrual::default();
         assert!(!accrual.failed(OPTIONS, 0) && !accrual.failed(OPTIONS, 1));
         assert!(!accrual.succeeded(), "it was not out");
+
         assert!(
             !accrual.failed(OPTIONS, 2) && !accrual.failed(OPTIONS, 3) && accrual.is_available()
         );
@@ -77,6 +79,7 @@ mod tests {
         assert_eq!(accrual.probe_at_ms(), Some(5_004));
         assert!(!accrual.failed(OPTIONS, 9), "a call that was under way changes nothing");
         assert_eq!(accrual.probe_at_ms(), Some(5_004));
+
         accrual.probing(OPTIONS, 5_010);
         assert_eq!(accrual.probe_at_ms(), Some(10_010));
         assert!(accrual.succeeded() && accrual.is_available());

@@ -1,14 +1,14 @@
 use std::time::Duration;
 
-/// The longest wait before the first retry.
+/// The maximum delay before the first retry.
 const FIRST_MS: u64 = 100;
-/// The longest wait before any retry.
+/// The maximum delay before any retry.
 const MAX_MS: u64 = 10_000;
-/// The part of a timeout after which a session is renewed. Two renewals may fail before it is lost.
+/// How many times a session is renewed per timeout, so that it can survive two failed renewals.
 const RENEWALS_PER_TIMEOUT: u64 = 3;
 
-/// The wait between failing attempts: a random part ("full jitter") of a time that doubles from 100 ms to 10 s. The caller
-/// provides the random number and waits.
+/// Exponential backoff with full jitter: each delay is a random fraction of a ceiling that doubles
+/// from 100 ms to 10 s. The caller supplies the randomness and does the waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backoff {
     failures: u32,
@@ -22,20 +22,22 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Returns a backoff with this maximum, at most 10 s.
+    /// Creates a backoff whose delays are capped at `max`, which is clamped to between 100 ms and
+    /// 10 s.
     pub fn up_to(max: Duration) -> Backoff {
         let max_ms = u64::try_from(max.as_millis()).unwrap_or(MAX_MS).clamp(FIRST_MS, MAX_MS);
         Backoff { failures: 0, max_ms }
     }
 
-    /// Notes a failure and returns how long to wait. `random` can be any number.
+    /// Records a failure and returns the delay before the next attempt. `random` can be any random
+    /// number.
     pub fn failed(&mut self, random: u64) -> Duration {
         let ceiling_ms = self.ceiling_ms();
         self.failures = self.failures.saturating_add(1);
         Duration::from_millis(random % (ceiling_ms + 1))
     }
 
-    /// Notes a success, after which the next wait is short again.
+    /// Records a success, which resets the delay.
     pub fn succeeded(&mut self) {
         self.failures = 0;
     }
@@ -45,14 +47,17 @@ impl Backoff {
         self.failures
     }
 
-    /// Returns the maximum wait after the next failure, ms.
+    /// Returns the maximum delay after the next failure, in ms.
     pub fn ceiling_ms(&self) -> u64 {
         (FIRST_MS << self.failures.min(10)).min(self.max_ms)
     }
 }
 
-/// Returns the time from a renewal to the next one: as the registry advises, or a third of the timeout, less a random part of up
-/// to a fifth, so that clients do not renew together. `random` can be any number. At most two thirds of the timeout.
+/// Returns the delay until the next session renewal.
+///
+/// The delay is the registry's `advised_ms`, or else a third of the timeout, and is capped at two
+/// thirds of the timeout. Up to 20% of jitter is subtracted, so that clients do not renew in
+/// lockstep. `random` can be any random number.
 pub fn renew_after(timeout_ms: u64, advised_ms: Option<u64>, random: u64) -> Duration {
     let longest = (timeout_ms * 2 / RENEWALS_PER_TIMEOUT).max(1);
     let base = advised_ms.unwrap_or(timeout_ms / RENEWALS_PER_TIMEOUT).clamp(1, longest);
@@ -68,7 +73,7 @@ mod tests {
     use super::{Backoff, renew_after};
 
     #[test]
-    fn the_wait_doubles_from_a_tenth_of_a_second_to_ten_and_begins_anew_after_a_success() {
+    fn ceiling_doubles_up_to_the_maximum_and_resets_on_success() {
         let mut backoff = Backoff::default();
         let ceilings: Vec<u64> = (0..9)
             .map(|_| {
@@ -78,16 +83,19 @@ mod tests {
             })
             .collect();
         assert_eq!(ceilings, [100, 200, 400, 800, 1_600, 3_200, 6_400, 10_000, 10_000]);
+
         backoff.succeeded();
         assert_eq!((backoff.ceiling_ms(), backoff.failed(0)), (100, Duration::ZERO));
+
         let mut short = Backoff::up_to(Duration::from_secs(1));
         let longest = (0..20).map(|_| short.failed(u64::MAX - 1)).max();
         assert!(longest <= Some(Duration::from_secs(1)) && short.ceiling_ms() == 1_000);
     }
 
     #[test]
-    fn two_thousand_clients_that_failed_together_come_back_evenly_spread() {
-        // The longest wait in 20 buckets. None may have more than three times the mean.
+    fn retries_of_many_clients_are_spread_evenly() {
+        // Split the maximum delay into 20 buckets. No bucket may get more than three times the
+        // mean.
         let mut buckets = [0_u32; 20];
         let mut random = 0x9E37_79B9_7F4A_7C15_u64;
         for _ in 0..2_000 {
@@ -98,6 +106,7 @@ mod tests {
             let wait = backoff.failed(random >> 16).as_millis();
             buckets[usize::try_from(wait * 20 / 10_001).unwrap()] += 1;
         }
+
         assert!(buckets.iter().all(|&count| count > 30 && count < 300), "{buckets:?}");
     }
 

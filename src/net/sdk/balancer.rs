@@ -4,11 +4,14 @@ use std::sync::Arc;
 use super::accrual::{Accrual, AccrualOptions};
 use super::instance::Instance;
 
-/// Chooses the next instance of a service to call. Times are ms from any fixed moment. The caller provides random numbers.
+/// A load balancer that picks the next instance of a service to call. Times are in ms from an
+/// arbitrary fixed origin, and the caller supplies the randomness.
 ///
-/// It prefers instances that want traffic (weight above 0, not starting, draining or out of service), whose calls succeed, and
-/// which the registry does not call `unhealthy`. The results of calls count for more than the registry's view. Neither excludes
-/// the last instance, because a consumer without a network must not conclude that no provider is left.
+/// It only picks instances that accept traffic: those with a weight above 0 that are not starting,
+/// draining or out of service. Among them, it prefers instances whose calls succeed, and then
+/// instances that the registry does not report as `unhealthy`. Neither criterion ever rules out all
+/// instances, because a consumer that has lost its own network must not conclude that no provider
+/// is left.
 #[derive(Clone, Debug, Default)]
 pub struct Balancer {
     options: AccrualOptions,
@@ -19,7 +22,7 @@ pub struct Balancer {
 struct BalancedInstance {
     instance: Arc<Instance>,
     accrual: Accrual,
-    /// The credit of smooth weighted round robin.
+    /// The instance's current weight in the smooth weighted round-robin algorithm.
     credit: i64,
 }
 
@@ -30,42 +33,47 @@ impl BalancedInstance {
 }
 
 impl Balancer {
-    /// Returns a balancer without instances.
+    /// Creates a balancer with no instances.
     pub fn new(options: AccrualOptions) -> Balancer {
         Balancer { options, targets: BTreeMap::new() }
     }
 
-    /// Uses a new list. Instances that stay keep their state, except if another incarnation has the same address.
+    /// Replaces the instance list. An instance that remains keeps its state, unless a new
+    /// incarnation has taken over its address.
     pub fn update(&mut self, instances: &[Arc<Instance>]) {
-        let before = std::mem::take(&mut self.targets);
+        let previous = std::mem::take(&mut self.targets);
         for instance in instances {
             let addr = instance.addr();
-            let known = before.get(&addr);
+            let known = previous.get(&addr);
             let same = known.filter(|known| known.instance.incarnation == instance.incarnation);
             let (accrual, credit) =
                 same.map_or_else(Default::default, |known| (known.accrual.clone(), known.credit));
             self.targets
                 .insert(addr, BalancedInstance { instance: instance.clone(), accrual, credit });
         }
-        // Credit is limited to one round. Otherwise an instance whose weight has changed would be called, or skipped, many times
-        // in a row.
+
+        // Limit the credit to one round. Otherwise, an instance whose weight has changed would be
+        // picked, or skipped, many times in a row.
         let total: i64 = self.targets.values().map(BalancedInstance::weight).sum();
         for target in self.targets.values_mut() {
             target.credit = target.credit.clamp(-total, total);
         }
     }
 
-    /// Returns the next instance by smooth weighted round robin: calls of a heavy instance are spread among the calls of the others.
-    /// `None` if no instance wants traffic. Cost: linear in the number of instances.
+    /// Picks the next instance by smooth weighted round robin, which interleaves the picks of a
+    /// heavy instance with those of the others. Returns `None` if no instance accepts traffic.
+    /// Takes time linear in the number of instances.
     pub fn pick(&mut self) -> Option<Arc<Instance>> {
         self.pick_except(&[])
     }
 
-    /// Like [`pick`](Balancer::pick), but avoids these addresses if there are others. For a second attempt.
+    /// Like [`pick`](Balancer::pick), but avoids the addresses in `tried` if there is an
+    /// alternative. Use it for retries.
     pub fn pick_except(&mut self, tried: &[String]) -> Option<Arc<Instance>> {
         let eligible = self.eligible(tried);
         let total: i64 = eligible.iter().map(|addr| self.targets[addr].weight()).sum();
         let mut best: Option<(i64, &String)> = None;
+
         for addr in &eligible {
             let target = self.targets.get_mut(addr)?;
             target.credit += target.weight();
@@ -73,29 +81,32 @@ impl Balancer {
                 best = Some((target.credit, addr));
             }
         }
+
         let target = self.targets.get_mut(best?.1)?;
         target.credit -= total;
         Some(target.instance.clone())
     }
 
-    /// Returns a random instance by weight. `random` can be any number. `None` if no instance wants traffic.
+    /// Picks an instance at random, in proportion to its weight. `random` can be any random number.
+    /// Returns `None` if no instance accepts traffic.
     pub fn pick_random(&self, random: u64) -> Option<Arc<Instance>> {
         let eligible = self.eligible(&[]);
         let total: u64 =
             eligible.iter().map(|addr| u64::from(self.targets[addr].instance.weight)).sum();
-        let mut left = random.checked_rem(total)?;
+        let mut remaining = random.checked_rem(total)?;
+
         for addr in &eligible {
             let instance = &self.targets[addr].instance;
-            match left.checked_sub(u64::from(instance.weight)) {
-                Some(rest) => left = rest,
+            match remaining.checked_sub(u64::from(instance.weight)) {
+                Some(rest) => remaining = rest,
                 None => return Some(instance.clone()),
             }
         }
         None
     }
 
-    /// Notes the result of a call. Returns whether it excludes the instance or includes it again. Ignores calls of an earlier
-    /// process at the same address.
+    /// Records the result of a call to `called`. Returns whether this ejected or readmitted the
+    /// instance. Calls to an earlier process at the same address are ignored.
     pub fn report(&mut self, called: &Instance, is_ok: bool, now_ms: u64) -> bool {
         let options = self.options;
         let target = self.targets.get_mut(&called.addr());
@@ -106,41 +117,42 @@ impl Balancer {
         })
     }
 
-    /// Returns the instances to probe now. Each is due again after an interval.
+    /// Returns the instances that are due for a probe, and schedules their next probe.
     pub fn due(&mut self, now_ms: u64) -> Vec<Arc<Instance>> {
-        let options = self.options;
-        let due = |target: &&mut BalancedInstance| {
-            target.accrual.probe_at_ms().is_some_and(|at| at <= now_ms)
-        };
-        let probed = self.targets.values_mut().filter(due).map(|target| {
-            target.accrual.probing(options, now_ms);
-            target.instance.clone()
-        });
-        probed.collect()
+        let mut due = Vec::new();
+        for target in self.targets.values_mut() {
+            if target.accrual.probe_at_ms().is_some_and(|probe_at_ms| probe_at_ms <= now_ms) {
+                target.accrual.probing(self.options, now_ms);
+                due.push(target.instance.clone());
+            }
+        }
+        due
     }
 
-    /// Returns the time of the next probe, ms.
+    /// Returns when the next probe is due, if any instance is ejected.
     pub fn next_probe_ms(&self) -> Option<u64> {
         self.targets.values().filter_map(|target| target.accrual.probe_at_ms()).min()
     }
 
-    /// Returns the addresses that are excluded because calls to them failed.
+    /// Returns the addresses that are ejected because calls to them failed.
     pub fn unavailable(&self) -> Vec<String> {
-        let out = self.targets.iter().filter(|(_, target)| !target.accrual.is_available());
-        out.map(|(addr, _)| addr.clone()).collect()
+        let ejected = self.targets.iter().filter(|(_, target)| !target.accrual.is_available());
+        ejected.map(|(addr, _)| addr.clone()).collect()
     }
 
-    /// Returns the addresses in the best category that is not empty.
+    /// Returns the addresses of the highest-ranked instances among those that accept traffic.
     fn eligible(&self, tried: &[String]) -> Vec<String> {
-        // In this order: not tried yet, successful calls, healthy according to the registry.
-        let kind = |(addr, target): (&String, &BalancedInstance)| {
-            let is_new = !tried.contains(addr);
-            (is_new, target.accrual.is_available(), target.instance.is_healthy())
+        // In order of priority: not yet tried, not ejected, and healthy according to the registry.
+        let rank = |(addr, target): (&String, &BalancedInstance)| {
+            let is_untried = !tried.contains(addr);
+            (is_untried, target.accrual.is_available(), target.instance.is_healthy())
         };
-        let wanting = || self.targets.iter().filter(|(_, target)| target.instance.wants_traffic());
-        let best = wanting().map(kind).max();
-        let of_best = wanting().filter(|one| Some(kind(*one)) == best);
-        of_best.map(|(addr, _)| addr.clone()).collect()
+
+        let candidates =
+            || self.targets.iter().filter(|(_, target)| target.instance.wants_traffic());
+        let best = candidates().map(rank).max();
+        let best_ranked = candidates().filter(|entry| Some(rank(*entry)) == best);
+        best_ranked.map(|(addr, _)| addr.clone()).collect()
     }
 }
 
@@ -157,8 +169,9 @@ mod tests {
     const OPTIONS: AccrualOptions = AccrualOptions { failures: 3, probe_interval_ms: 5_000 };
 
     fn weighted(weights: &[(&str, u32)]) -> Vec<Arc<Instance>> {
-        let one = |&(id, weight): &(&str, u32)| Arc::new(Instance { weight, ..instance(id, 1) });
-        weights.iter().map(one).collect()
+        let to_instance =
+            |&(id, weight): &(&str, u32)| Arc::new(Instance { weight, ..instance(id, 1) });
+        weights.iter().map(to_instance).collect()
     }
 
     fn balancer(weights: &[(&str, u32)]) -> Balancer {
@@ -168,30 +181,32 @@ mod tests {
     }
 
     #[test]
-    fn turns_are_shared_by_weight_and_spread() {
+    fn picks_are_weighted_and_interleaved() {
         let mut balancer = balancer(&[("a", 5), ("b", 1), ("c", 1)]);
         let turns: String = (0..14).map(|_| balancer.pick().unwrap().id.clone()).collect();
         assert_eq!(turns, "aabacaaaabacaa");
     }
 
     #[test]
-    fn who_does_not_want_traffic_gets_none() {
+    fn instances_that_accept_no_traffic_are_never_picked() {
         let mut list = weighted(&[("a", 0), ("b", 1)]);
         for (id, status) in [("c", "draining"), ("d", "out_of_service"), ("e", "starting")] {
             list.push(Arc::new(Instance { status: status.to_owned(), ..instance(id, 1) }));
         }
         let mut balancer = Balancer::default();
         balancer.update(&list);
+
         for random in 0..50 {
             assert_eq!(balancer.pick().unwrap().id, "b");
             assert_eq!(balancer.pick_random(random).unwrap().id, "b");
         }
+
         balancer.update(&list[2..]);
         assert!(balancer.pick().is_none() && balancer.pick_random(3).is_none());
     }
 
     #[test]
-    fn who_is_unhealthy_is_called_only_when_nobody_else_is_left_and_who_is_suspect_as_any_other() {
+    fn unhealthy_instances_are_a_last_resort_but_suspect_ones_are_not() {
         let health = |id: &str, health: &str| {
             Arc::new(Instance { health: Some(health.to_owned()), ..instance(id, 1) })
         };
@@ -200,26 +215,30 @@ mod tests {
         let picks = |balancer: &mut Balancer| -> String {
             (0..4).map(|_| balancer.pick().unwrap().id.clone()).collect()
         };
+
         let mut balancer = Balancer::new(AccrualOptions { failures: 1, ..OPTIONS });
         balancer.update(&[bad.clone(), suspect.clone(), fine.clone()]);
         assert_eq!(picks(&mut balancer), "bcbc");
         balancer.update(&[bad.clone(), suspect]);
         assert_eq!(picks(&mut balancer), "bbbb", "the other one is suspect, too");
+
         balancer.update(&[bad.clone(), fine.clone()]);
         assert_eq!(picks(&mut balancer), "cccc");
         assert_eq!(balancer.pick_random(0).unwrap().id, "c");
         assert!(balancer.pick_except(&["host-c:80".to_owned()]).unwrap().id != "c");
-        // Failed calls are worse than a failed probe of the registry.
+
+        // Failed calls outweigh a failed health check at the registry.
         balancer.report(&fine, false, 0);
         assert!(!picks(&mut balancer).contains('c'));
         balancer.report(&fine, true, 0);
         assert_eq!(picks(&mut balancer), "cccc");
+
         balancer.update(&[bad, worse]);
         assert_eq!(picks(&mut balancer).matches('a').count(), 2, "all are unhealthy, so none is");
     }
 
     #[test]
-    fn one_that_refuses_costs_three_errors_and_is_back_after_a_probe() {
+    fn failing_instance_is_ejected_after_three_errors_and_readmitted_by_a_probe() {
         let mut balancer = balancer(&[("a", 1), ("b", 1), ("c", 1)]);
         let mut errors = 0;
         for now_ms in 0..300 {
@@ -229,19 +248,25 @@ mod tests {
             balancer.report(&picked, is_ok, now_ms);
         }
         assert_eq!((errors, balancer.unavailable()), (3, vec!["host-b:80".to_owned()]));
-        let at = balancer.next_probe_ms().unwrap();
-        assert!(balancer.due(at - 1).is_empty());
-        let due = balancer.due(at);
+
+        let probe_at_ms = balancer.next_probe_ms().unwrap();
+        assert!(balancer.due(probe_at_ms - 1).is_empty());
+        let due = balancer.due(probe_at_ms);
         assert_eq!(due[0].id, "b");
-        assert_eq!(balancer.next_probe_ms(), Some(at + 5_000), "a probe that fails is repeated");
-        assert!(balancer.report(&due[0], true, at + 1));
+        assert_eq!(
+            balancer.next_probe_ms(),
+            Some(probe_at_ms + 5_000),
+            "a probe that fails is repeated"
+        );
+
+        assert!(balancer.report(&due[0], true, probe_at_ms + 1));
         assert!(balancer.unavailable().is_empty() && balancer.next_probe_ms().is_none());
-        let back = (0..3).filter(|_| balancer.pick().unwrap().id == "b").count();
-        assert_eq!(back, 1);
+        let picks = (0..3).filter(|_| balancer.pick().unwrap().id == "b").count();
+        assert_eq!(picks, 1);
     }
 
     #[test]
-    fn a_second_attempt_goes_elsewhere_while_there_is_an_elsewhere() {
+    fn retry_avoids_tried_addresses_if_there_is_an_alternative() {
         let mut balancer = balancer(&[("a", 100), ("b", 1)]);
         let tried = ["host-a:80".to_owned()];
         assert!((0..10).all(|_| balancer.pick_except(&tried).unwrap().id == "b"));
@@ -250,8 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn another_process_at_the_same_address_has_a_clean_record_and_no_share_in_the_calls_of_the_first()
-     {
+    fn new_incarnation_is_unaffected_by_calls_to_the_old_one() {
         let mut balancer = balancer(&[("a", 1)]);
         let first = instance("a", 1);
         for _ in 0..3 {
@@ -259,6 +283,7 @@ mod tests {
         }
         balancer.update(&weighted(&[("a", 1)]));
         assert_eq!(balancer.unavailable().len(), 1);
+
         let second = Instance { incarnation: 2, ..instance("a", 5) };
         balancer.update(&[Arc::new(second.clone())]);
         assert!(balancer.unavailable().is_empty());
@@ -268,30 +293,34 @@ mod tests {
                 "that call was on its way to the first"
             );
         }
+
         assert!(!balancer.report(&second, false, 9) && !balancer.report(&second, false, 10));
         balancer.report(&first, true, 11);
         assert!(balancer.report(&second, false, 12));
     }
 
     #[test]
-    fn after_weights_have_become_small_the_turns_are_shared_by_them_at_once() {
+    fn lowered_weights_take_effect_immediately() {
         let mut balancer = balancer(&[("a", 10_000), ("b", 10_000)]);
         assert_eq!(balancer.pick().unwrap().id, "a");
         balancer.update(&weighted(&[("a", 1), ("b", 1)]));
         let turns: String = (0..6).map(|_| balancer.pick().unwrap().id.clone()).collect();
         assert_eq!(turns, "bbabab");
-        // Also for instances that are no longer listed.
+
+        // The same holds when a heavy instance is removed.
         let mut balancer = Balancer::default();
         balancer.update(&weighted(&[("a", 3), ("b", 3), ("c", 10_000)]));
-        (0..1_500).for_each(|_| drop(balancer.pick()));
+        for _ in 0..1_500 {
+            balancer.pick();
+        }
         balancer.update(&weighted(&[("a", 3), ("b", 3)]));
         let turns: String = (0..6).map(|_| balancer.pick().unwrap().id.clone()).collect();
         assert!(turns.matches('a').count() >= 2 && turns.matches('b').count() >= 2, "{turns}");
     }
 
     proptest! {
-        /// Shares are exact over a whole round for all weights, and there is always an instance to choose if one wants traffic,
-        /// however many calls fail.
+        /// Over a full round, picks match the weights exactly. And however many calls fail, there
+        /// is always a pick as long as some instance accepts traffic.
         #[test]
         fn shares_are_exact_and_the_choice_is_never_empty(
             weights in proptest::collection::vec(0_u32..20, 1..8),

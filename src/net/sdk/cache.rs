@@ -8,43 +8,46 @@ use super::instance::{Instance, sign};
 use crate::client::encode_element;
 
 const FORMAT: u32 = 3;
-/// Longest file name with the names of registry and service. A longer one is cut and hashed.
+/// The maximum length of a file name built from the registry and service names. Longer names are
+/// truncated and get a hash suffix.
 const NAME_BYTES_MAX: usize = 200;
 
-/// A list on the disk.
+/// An instance list as stored in the disk cache.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cached {
-    /// Version of the format.
+    /// The version of the file format.
     format: u32,
-    /// The registry.
+    /// The name of the registry.
     pub registry: String,
-    /// The service.
+    /// The name of the service.
     pub service: String,
-    /// The zxid of the state.
+    /// The zxid that the list reflects.
     pub zxid: u64,
-    /// [`sign`] of the instances, 16 hex digits.
+    /// The [`sign`] (checksum) of the instances, as 16 hex digits.
     pub sign: String,
-    /// Hash of the stored instances, 16 hex digits.
+    /// A hash of the serialized instances, as 16 hex digits. It detects corruption.
     check: String,
-    /// The instances.
+    /// The cached instances.
     pub instances: Vec<Instance>,
 }
 
-/// Lists on the local disk, to start without a registry. Each list has a file, which is replaced atomically: a new file is
-/// written, synced and renamed. Several subscriptions and programs can share a directory.
+/// A local cache of instance lists, which lets an application start while the registry is down.
+///
+/// Each list has its own file, which is replaced atomically by writing, syncing and renaming a new
+/// file. Several subscriptions and processes can share one directory.
 #[derive(Clone, Debug)]
 pub struct DiskCache {
     dir: PathBuf,
 }
 
 impl DiskCache {
-    /// Returns the cache in this directory, and creates the directory if necessary.
+    /// Opens the cache in `dir`, creating the directory if necessary.
     pub fn open(dir: &Path) -> io::Result<DiskCache> {
         fs::create_dir_all(dir)?;
         Ok(DiskCache { dir: dir.to_owned() })
     }
 
-    /// Writes a list. Blocks until it is synced.
+    /// Writes an instance list, blocking until it is synced to disk.
     pub fn store(
         &self,
         registry: &str,
@@ -62,21 +65,23 @@ impl DiskCache {
             instances,
         };
         let text = serde_json::to_vec(&cached)?;
+
         let path = self.path(registry, service);
-        let mut new = NewFile::create(&path)?;
-        new.file.write_all(&text)?;
-        new.replace(&path)
+        let mut temp = NewFile::create(&path)?;
+        temp.file.write_all(&text)?;
+        temp.replace(&path)
     }
 
-    /// Returns the list of a service. `None` if there is none, or if it is damaged or has another format, registry or service.
+    /// Loads the instance list of `service`. Returns `None` if the file is missing or corrupt, or
+    /// has a different format, registry or service.
     pub fn load(&self, registry: &str, service: &str) -> Option<Cached> {
         let text = fs::read(self.path(registry, service)).ok()?;
         let cached: Cached = serde_json::from_slice(&text).ok()?;
-        let is_whole = cached.format == FORMAT
+        let is_valid = cached.format == FORMAT
             && cached.registry == registry
             && cached.service == service
             && cached.check == check(&cached.instances);
-        is_whole.then_some(cached)
+        is_valid.then_some(cached)
     }
 
     fn path(&self, registry: &str, service: &str) -> PathBuf {
@@ -92,7 +97,8 @@ impl DiskCache {
     }
 }
 
-/// A new file that will replace another one. Nobody else writes to it. It is deleted if it is dropped before.
+/// A temporary file with a unique name that will replace another file. It is deleted if it is
+/// dropped before then.
 struct NewFile {
     path: PathBuf,
     file: File,
@@ -100,7 +106,8 @@ struct NewFile {
 
 impl NewFile {
     fn create(path: &Path) -> io::Result<NewFile> {
-        // Random, because programs that share a directory may share neither memory nor process ids.
+        // Use a random name. Processes that share the directory may share neither memory nor a PID
+        // namespace.
         let path = path.with_extension(format!("{:016x}.new", rand::random::<u64>()));
         Ok(NewFile { file: File::create_new(&path)?, path })
     }
@@ -113,7 +120,7 @@ impl NewFile {
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        // After the rename there is no such file.
+        // After a successful rename, the file no longer exists and this fails harmlessly.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -131,15 +138,17 @@ mod tests {
     use super::{DiskCache, NewFile, fs};
 
     #[test]
-    fn a_list_is_read_back_and_anything_else_is_not_believed() {
+    fn stored_list_is_loaded_and_corrupt_files_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let cache = DiskCache::open(&dir.path().join("deep/er")).unwrap();
         assert!(cache.load("r", "a/b").is_none());
+
         let list = vec![instance("x", 3), instance("y", 4)];
         cache.store("r", "a/b", 9, list.clone()).unwrap();
         let cached = cache.load("r", "a/b").unwrap();
         assert_eq!((cached.zxid, &cached.instances), (9, &list));
         assert!(cache.load("other", "a/b").is_none() && cache.load("r", "a").is_none());
+
         let long = "s".repeat(5_000);
         cache.store("r", &long, 1, list).unwrap();
         assert_eq!(cache.load("r", &long).unwrap().service, long);
@@ -156,24 +165,29 @@ mod tests {
             fs::write(&path, good.replace(from, to)).unwrap();
             assert!(cache.load("r", "a/b").is_none(), "{from}");
         }
+
         fs::write(&path, &good[..good.len() / 2]).unwrap();
         assert!(cache.load("r", "a/b").is_none());
+
         let names = fs::read_dir(dir.path().join("deep/er")).unwrap();
         assert_eq!(names.count(), 2, "nothing is left beside the lists");
     }
 
     #[test]
-    fn of_two_who_write_one_list_at_the_same_time_neither_touches_what_the_other_writes() {
+    fn concurrent_writers_do_not_corrupt_each_other() {
         let dir = tempfile::tempdir().unwrap();
         let cache = DiskCache::open(dir.path()).unwrap();
         let path = cache.path("r", "web");
         let mut slow = NewFile::create(&path).unwrap();
         slow.file.write_all(b"half of").unwrap();
+
         cache.store("r", "web", 7, vec![instance("x", 7)]).unwrap();
         assert_eq!(cache.load("r", "web").unwrap().zxid, 7);
+
         slow.file.write_all(b" a list").unwrap();
         assert_eq!(fs::read_to_string(&slow.path).unwrap(), "half of a list");
         assert_eq!(cache.load("r", "web").unwrap().zxid, 7, "the other's is whole");
+
         slow.replace(&path).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "half of a list");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);

@@ -1,4 +1,5 @@
-//! The task that follows one registry: reads its streams, compares lists regularly, and saves them to the disk.
+//! The task that subscribes to one registry. It reads the streams, periodically verifies the
+//! instance lists, and writes them to the disk cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,20 +17,22 @@ use super::subscription::SubscriptionState;
 use crate::client::Error;
 use crate::client::model::{ServiceEvent, Versions};
 
-/// How long one node gets to begin the stream.
+/// How long a node has to start the stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Changes are written to the disk at most this often.
+/// The minimum interval between writes to the disk cache.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
-/// Services that are requested at nearly the same time share one stream from its beginning.
+/// How long to wait for more services before reopening the feed, so that services that are added
+/// together cause only one reconnect.
 const GATHER: Duration = Duration::from_millis(10);
-/// If a list has another sign than the registry's, lists are compared at once, but not more often than this.
+/// A checksum mismatch triggers an immediate comparison with the registry, but no more often than
+/// this.
 const HASTE: Duration = Duration::from_secs(2);
 
-/// Follows all wanted services for ever.
+/// Keeps the instance lists of all wanted services up to date. Never returns.
 pub(super) async fn follow(shared: Arc<SubscriptionState>, index: usize, registry: Registry) {
     let mut wanted = shared.wanted.subscribe();
     let now = Instant::now();
-    let mut follower = StreamFollower {
+    let mut subscriber = StreamFollower {
         compared_at: now,
         compare_at: now + compare_after(&shared),
         shared,
@@ -41,32 +44,39 @@ pub(super) async fn follow(shared: Arc<SubscriptionState>, index: usize, registr
         unstored: BTreeSet::new(),
         store_at: None,
     };
+
     let mut positions = BTreeMap::new();
     loop {
         let services = wanted.borrow_and_update().clone();
-        positions = follower.follow_these(&services, positions, &mut wanted).await;
+        positions = subscriber.follow_these(&services, positions, &mut wanted).await;
         sleep(GATHER).await;
     }
 }
 
+/// The state of the task that subscribes to one registry.
 struct StreamFollower {
     shared: Arc<SubscriptionState>,
+
+    /// The index of `registry` among the subscription's registries.
     index: usize,
     registry: Registry,
     backoff: Backoff,
     compared_at: Instant,
     compare_at: Instant,
-    /// Services that this client may not follow. They are left out until a comparison finds that they are permitted.
+    /// The services that this client may not read. They are skipped until a comparison shows that
+    /// access has been granted.
     refused: BTreeSet<String>,
-    /// Services that do not exist at the registry although there is still a list, with the zxid at which this was first noticed.
+    /// The services that have a local list but no longer exist at the registry, each with the zxid
+    /// at which this was first noticed.
     gone: BTreeMap<String, u64>,
-    /// Services whose current list is not on the disk.
+    /// The services whose current list has not been written to disk yet.
     unstored: BTreeSet<String>,
     store_at: Option<Instant>,
 }
 
 impl StreamFollower {
-    /// Follows these services from their positions until others are wanted. Returns their new positions.
+    /// Subscribes to `services`, resuming from `positions`, until the set of wanted services
+    /// changes. Returns the new positions.
     async fn follow_these(
         &mut self,
         services: &[String],
@@ -81,7 +91,8 @@ impl StreamFollower {
                 event = feed.next() => match event {
                     Ok(event) => self.merge(event, feed.is_up()),
                     Err(error) => {
-                        // A refused service must not stop the others.
+                        // One forbidden service must not block the others, so reconnect immediately
+                        // without it.
                         if !(error.is("no_auth") && self.leave_out_refused(services).await) {
                             let wait = reopen_after(&error, &mut self.backoff, rand::random());
                             self.shared.lose(self.index, error);
@@ -96,7 +107,8 @@ impl StreamFollower {
                 () = sleep_until(compare_at), if !services.is_empty() => {
                     let differing = self.compare(services, &feed.positions()).await;
                     if !differing.is_empty() {
-                        // A new stream begins with snapshots of these lists, which also finds new places of a service.
+                        // Reopen the feed with fresh snapshots of these services. This also
+                        // discovers any new paths under which they are registered.
                         let mut positions = feed.positions();
                         positions.retain(|service, _| !differing.contains(service));
                         feed = self.open(services, &positions);
@@ -113,30 +125,34 @@ impl StreamFollower {
         Feed::open(&client, &permitted.cloned().collect::<Vec<_>>(), positions)
     }
 
-    /// Requests which services are refused, and leaves them out from now on. Returns whether there are new ones.
+    /// Asks the registry which services are forbidden, and skips them from now on. Returns whether
+    /// it found any new ones.
     async fn leave_out_refused(&mut self, services: &[String]) -> bool {
         let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
         let Ok(versions) = client.versions(services).await else { return false };
-        let mut is_news = false;
-        for (service, why) in versions.refused {
-            is_news |= self.leave_out(false, service, feed::refused("no_auth".to_owned(), &why));
+
+        let mut found_new = false;
+        for (service, reason) in versions.refused {
+            found_new |=
+                self.leave_out(false, service, feed::refused("no_auth".to_owned(), &reason));
         }
-        is_news
+        found_new
     }
 
-    /// Leaves a service out of the next feed. Returns whether it is new.
-    fn leave_out(&mut self, is_up: bool, service: String, why: Error) -> bool {
-        self.shared.update(self.index, is_up, &service, |list| list.unconfirm(why));
+    /// Excludes `service` from the next feed. Returns `false` if it was already excluded.
+    fn leave_out(&mut self, is_up: bool, service: String, error: Error) -> bool {
+        self.shared.update(self.index, is_up, &service, |list| list.unconfirm(error));
         self.refused.insert(service)
     }
 
-    /// Merges an event. `is_up` says whether all streams have delivered something.
+    /// Applies `event` to the instance lists. `is_up` is whether every stream has delivered an
+    /// event.
     fn merge(&mut self, event: ServiceEvent, is_up: bool) {
         let (now_ms, hold_ms) = (self.shared.now_ms(), self.hold_ms());
         match event {
-            ServiceEvent::Snapshot(all) => {
-                let (service, zxid) = (all.service.clone(), all.to);
-                let (entries, ..) = Entries::of(all);
+            ServiceEvent::Snapshot(snapshot) => {
+                let (service, zxid) = (snapshot.service.clone(), snapshot.to);
+                let (entries, ..) = Entries::of(snapshot);
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
                     let is_changed = list.replace(zxid, entries, now_ms);
                     list.end_guard(now_ms, hold_ms) || is_changed
@@ -147,36 +163,39 @@ impl StreamFollower {
                 let (service, zxid) = (delta.service.clone(), delta.to);
                 let sign = delta.sign.as_deref().and_then(feed::sign_of);
                 let (entries, removes, left) = Entries::of(delta);
-                let mut is_wrong = false;
+                let mut is_mismatch = false;
+
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
-                    let is_news = zxid > list.zxid();
+                    let is_newer = zxid > list.zxid();
                     let is_changed = list.change(zxid, entries, &removes, now_ms);
-                    if is_news {
+                    if is_newer {
                         list.forget(&left);
                     }
-                    is_wrong = sign.is_some_and(|sign| sign != list.sign());
+                    is_mismatch = sign.is_some_and(|sign| sign != list.sign());
                     list.end_guard(now_ms, hold_ms) || is_changed
                 });
-                if is_wrong {
+
+                if is_mismatch {
                     self.compare_at = self.compare_at.min(self.compared_at + HASTE);
                 }
                 self.will_store(service, is_changed);
             }
             ServiceEvent::Refused(refusal) => {
-                let why = feed::refused(refusal.code, "it may not be read any more");
-                self.leave_out(is_up, refusal.service, why);
+                let error = feed::refused(refusal.code, "it may not be read any more");
+                self.leave_out(is_up, refusal.service, error);
             }
             ServiceEvent::Progress { .. } => {
                 self.shared.update(self.index, is_up, "", |_| false);
             }
-            // The lists follow.
+            // A reset is followed by snapshots, so there is nothing to do yet.
             ServiceEvent::Reset(_) => return,
         }
+
         self.backoff.succeeded();
     }
 
-    /// Compares the signs of the lists with the registry's. Returns the services whose lists differ or that are permitted
-    /// again.
+    /// Compares the local checksums with the registry's. Returns the services that need a new
+    /// snapshot, because their lists have diverged or they are no longer forbidden.
     async fn compare(
         &mut self,
         services: &[String],
@@ -184,6 +203,7 @@ impl StreamFollower {
     ) -> Vec<String> {
         self.compared_at = Instant::now();
         self.compare_at = self.compared_at + compare_after(&self.shared);
+
         let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
         let (now_ms, hold_ms) = (self.shared.now_ms(), self.hold_ms());
         let differing = match client.versions(services).await {
@@ -191,19 +211,21 @@ impl StreamFollower {
                 let differs = |service: &&String| self.differs(service, positions, &versions);
                 services.iter().filter(differs).cloned().collect()
             }
-            // The next comparison tries again.
+            // Try again at the next comparison.
             Err(_) => Vec::new(),
         };
+
         for service in services {
-            let end = |list: &mut ServiceList| list.end_guard(now_ms, hold_ms);
-            self.shared.update(self.index, false, service, end);
+            let end_guard = |list: &mut ServiceList| list.end_guard(now_ms, hold_ms);
+            self.shared.update(self.index, false, service, end_guard);
         }
+
         self.registry.refresh_if_due().await;
         differing
     }
 
-    /// Returns whether a service needs a new snapshot. Changes that have not arrived yet are no reason, because a policy may
-    /// delay them.
+    /// Returns whether `service` needs a new snapshot. A mismatch does not count while the latest
+    /// change has not arrived yet, because a policy may be delaying it.
     fn differs(
         &mut self,
         service: &String,
@@ -216,19 +238,22 @@ impl StreamFollower {
         if self.refused.remove(service) {
             return true;
         }
+
         let list = self.shared.list(self.index, service).unwrap_or_default();
         let version = versions.versions.get(service);
         if list.sign() == version.and_then(|version| feed::sign_of(&version.sign)).unwrap_or(0) {
             self.gone.remove(service);
             return false;
         }
-        let changed = match version {
+
+        let changed_zxid = match version {
             Some(version) => version.revision,
             None => *self.gone.entry(service.clone()).or_insert(versions.zxid),
         };
-        positions.get(service).is_some_and(|since| list.zxid().max(*since) >= changed)
+        positions.get(service).is_some_and(|since| list.zxid().max(*since) >= changed_zxid)
     }
 
+    /// Returns the `guard` option in ms.
     fn hold_ms(&self) -> u64 {
         u64::try_from(self.shared.options.guard.as_millis()).unwrap_or(u64::MAX)
     }
@@ -240,11 +265,12 @@ impl StreamFollower {
         }
     }
 
-    /// Writes the lists that have changed to the disk.
+    /// Writes the changed lists to the disk cache.
     async fn store(&mut self) {
         self.store_at = None;
         let Some(cache) = self.shared.cache.clone() else { return };
         let name = self.registry.name().to_owned();
+
         let mut lists: Vec<(String, u64, Vec<Instance>)> = Vec::new();
         for service in std::mem::take(&mut self.unstored) {
             let Some(list) = self.shared.list(self.index, &service) else { continue };
@@ -253,23 +279,25 @@ impl StreamFollower {
                 lists.push((service, list.zxid(), instances));
             }
         }
+
         let written = tokio::task::spawn_blocking(move || {
             for (service, zxid, instances) in lists {
                 cache.store(&name, &service, zxid, instances)?;
             }
             Ok::<(), std::io::Error>(())
         });
-        // If it fails, the next start finds an older list.
+        // Ignore errors. At worst, the next start loads an older list.
         let _ = written.await;
     }
 }
 
-/// Returns how long to wait after a failure before the stream is opened again. A random time is added to the registry's advice,
-/// so that clients do not return together.
+/// Returns the delay before reopening a failed stream: the delay that the registry requested plus
+/// jittered backoff, so that clients do not all reconnect at the same time.
 fn reopen_after(error: &Error, backoff: &mut Backoff, random: u64) -> Duration {
     Duration::from_millis(error.retry_after_ms()) + backoff.failed(random)
 }
 
+/// Returns the delay until the next comparison: the configured interval, minus up to 40% of jitter.
 fn compare_after(shared: &SubscriptionState) -> Duration {
     let ms = u64::try_from(shared.options.compare.as_millis()).unwrap_or(u64::MAX).max(1);
     Duration::from_millis(ms - rand::random_range(0..=ms * 2 / 5))
@@ -281,7 +309,7 @@ mod tests {
     use crate::client::Refusal;
 
     #[test]
-    fn clients_return_a_random_time_after_the_advised_one() {
+    fn reopen_delay_adds_jitter_to_the_requested_delay() {
         let mut backoff = Backoff::default();
         let busy = Refusal { retry_after_ms: Some(1_000), ..Refusal::default() };
         let wait = reopen_after(&Error::Refused(busy), &mut backoff, 70);

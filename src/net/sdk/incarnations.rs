@@ -5,27 +5,30 @@ use parking_lot::Mutex;
 
 use crate::limits::INCARNATIONS_MAX;
 
-/// The incarnations of all providers of this process, also earlier ones, because a consumer may have an older list. Clones share
-/// them.
+/// The incarnations of all providers in this process. Past incarnations are included, because a
+/// consumer may have an outdated list. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Incarnations(Arc<Mutex<VecDeque<(String, u64)>>>);
 
 impl Incarnations {
-    /// Notes a registration. 0 means that the registry does not report incarnations.
+    /// Records the incarnation of a new registration. 0 means that the registry does not report
+    /// incarnations.
     pub(super) fn note(&self, service: &str, incarnation: u64) {
         let mut known = self.0.lock();
-        let one = (service.to_owned(), incarnation);
-        if incarnation == 0 || known.contains(&one) {
+        let entry = (service.to_owned(), incarnation);
+        if incarnation == 0 || known.contains(&entry) {
             return;
         }
-        known.push_back(one);
+
+        known.push_back(entry);
         if known.len() > INCARNATIONS_MAX {
             known.pop_front();
         }
     }
 
-    /// Returns whether a call for this incarnation of a provider has reached the wrong process: an earlier or later one at the
-    /// same address. Refuses nothing before the process is registered, or if the incarnation is 0.
+    /// Returns whether a call addressed to `incarnation` of `service` has reached the wrong
+    /// process, such as a predecessor or successor at the same address. Always `false` before this
+    /// process has registered, or if `incarnation` is 0.
     pub fn refuses(&self, service: &str, incarnation: u64) -> bool {
         let known = self.0.lock();
         let mut own = known.iter().filter(|(name, _)| name == service).peekable();
@@ -38,11 +41,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_for_another_process_is_refused_and_one_for_an_earlier_registration_is_not() {
+    fn rejects_other_processes_but_accepts_earlier_own_incarnations() {
         let incarnations = Incarnations::default();
         assert!(!incarnations.refuses("web", 7), "nothing is known yet");
         incarnations.note("web", 0);
         assert!(!incarnations.refuses("web", 7), "0 says nothing");
+
         incarnations.note("web", 8);
         incarnations.note("web", 12);
         incarnations.note("api", 9);
@@ -50,6 +54,7 @@ mod tests {
         let refused = |service| (7..=12).filter(|n| incarnations.refuses(service, *n)).collect();
         let (web, api): (Vec<u64>, Vec<u64>) = (refused("web"), refused("api"));
         assert_eq!((web, api), (vec![7, 9, 10, 11], vec![7, 8, 10, 11, 12]));
+
         for n in 100..100 + INCARNATIONS_MAX as u64 {
             incarnations.note("web", n);
         }

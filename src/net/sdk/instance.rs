@@ -2,8 +2,9 @@ pub use crate::client::model::Instance;
 use crate::client::model::{Opaque, ServiceDelta};
 use crate::registry::{self, DUBBO_APPLICATION, Layouts};
 
-/// Returns whether the instance belongs to the service whose list contains it. The list of an interface has all registrations
-/// of its applications, but only Dubbo's offer the interface.
+/// Returns whether `instance`, which appears in the list of `service`, really provides that
+/// service. The list of a Dubbo interface includes every registration of the applications behind
+/// it, but only their Dubbo registrations provide the interface.
 fn offers(instance: &Instance, service: &str) -> bool {
     let parent = instance.path.rsplit_once('/').map_or("", |(parent, _)| parent);
     let layouts = Layouts::default();
@@ -11,12 +12,13 @@ fn offers(instance: &Instance, service: &str) -> bool {
     list.is_none_or(|list| list.service == service) || instance.layout == DUBBO_APPLICATION
 }
 
-/// Registrations of a service as a registry lists them, in whatever layout.
+/// The registrations of a service as listed by a registry, in any layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries {
-    /// Registrations that describe an instance.
+    /// The registrations that describe an instance.
     pub instances: Vec<Instance>,
-    /// Registrations that describe no instance of the service but count in the list's sign: the path, and its part of the sign.
+    /// Registrations that are not instances of the service, but count towards the list's checksum.
+    /// Each is a path and its contribution to the checksum.
     pub opaque: Vec<(String, u64)>,
 }
 
@@ -27,29 +29,35 @@ impl From<Vec<Instance>> for Entries {
 }
 
 impl Entries {
-    /// Returns new and changed entries, the paths of removed ones, and the removed instances that left instead of falling silent.
+    /// Splits `delta` into the added or changed entries, the paths of all removed entries, and the
+    /// paths of those that deregistered deliberately instead of expiring.
     pub(super) fn of(delta: ServiceDelta) -> (Entries, Vec<String>, Vec<String>) {
-        let opaque = |it: Opaque| (it.path, registry::sign(&it.id, it.incarnation, it.modified));
         let (instances, others): (Vec<Instance>, Vec<Instance>) =
-            delta.upsert.into_iter().partition(|it| offers(it, &delta.service));
-        let mut entries =
-            Entries { instances, opaque: delta.unparsable.into_iter().map(opaque).collect() };
-        entries.opaque.extend(others.into_iter().map(|it| {
-            let sign = sign([&it]);
-            (it.path, sign)
-        }));
-        let left = delta.silent.map_or_else(Vec::new, |silent| {
+            delta.upsert.into_iter().partition(|instance| offers(instance, &delta.service));
+
+        let mut opaque = Vec::new();
+        for Opaque { path, id, incarnation, modified, .. } in delta.unparsable {
+            opaque.push((path, registry::sign(&id, incarnation, modified)));
+        }
+        for instance in others {
+            let checksum = sign([&instance]);
+            opaque.push((instance.path, checksum));
+        }
+        let entries = Entries { instances, opaque };
+
+        let deregistered = delta.silent.map_or_else(Vec::new, |silent| {
             delta.remove.iter().filter(|path| !silent.contains(path)).cloned().collect()
         });
-        (entries, delta.remove, left)
+        (entries, delta.remove, deregistered)
     }
 }
 
-/// Returns a number that is the same for the same instances in the same versions, in whatever order: the sum of a hash
-/// of each.
+/// Returns an order-independent checksum of the instances and their versions: the sum of one hash
+/// per instance.
 pub fn sign<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> u64 {
-    let one = |it: &Instance| registry::sign(&it.id, it.incarnation, it.modified);
-    instances.into_iter().fold(0, |sum: u64, instance| sum.wrapping_add(one(instance)))
+    let hash =
+        |instance: &Instance| registry::sign(&instance.id, instance.incarnation, instance.modified);
+    instances.into_iter().fold(0, |sum: u64, instance| sum.wrapping_add(hash(instance)))
 }
 
 #[cfg(test)]
@@ -59,7 +67,7 @@ pub(super) mod tests {
     use super::{Entries, Instance, registry, sign};
     use crate::client::model::ServiceDelta;
 
-    /// Returns an instance at port 80 that is up; its znode is named like it.
+    /// Returns an instance that is up on port 80, with `id` as its znode path.
     pub(crate) fn instance(id: &str, modified: u64) -> Instance {
         Instance {
             id: id.to_owned(),
@@ -72,7 +80,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_sign_is_of_the_set_and_not_of_its_order() {
+    fn checksum_depends_on_the_set_but_not_on_its_order() {
         let (a, b) = (instance("a", 1), instance("b", 2));
         assert_eq!(sign([&a, &b]), sign([&b, &a]));
         assert_ne!(sign([&a, &b]), sign([&a]));
@@ -82,24 +90,27 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn of_an_application_that_offers_an_interface_only_what_is_of_dubbo_is_called() {
-        let one = |path: &str, layout: &str| {
+    fn only_dubbo_registrations_of_an_application_provide_its_interface() {
+        let registration = |path: &str, layout: &str| {
             json!({"id": path.rsplit('/').next(), "host": "h", "port": 1, "weight": 1, "status": "up",
                 "path": path, "layout": layout, "incarnation": 1, "modified": 2})
         };
         let delta = json!({"service": "org.Pay", "namespace": "red", "to": 3, "full": true, "remove": [],
         "unparsable": [{"id": "u", "reason": "r", "path": "/ns/red/services/shop/u", "incarnation": 1, "modified": 2}],
         "upsert": [
-            one("/ns/red/dubbo/org.Pay/providers/a", "dubbo"),
-            one("/ns/red/services/org.Pay/b", "spring"),
-            one("/ns/red/services/shop/c", "dubbo_application"),
-            one("/ns/red/services/shop/d", "spring"),
-            one("/mesh/org.Pay/e", "mesh"),
+            registration("/ns/red/dubbo/org.Pay/providers/a", "dubbo"),
+            registration("/ns/red/services/org.Pay/b", "spring"),
+            registration("/ns/red/services/shop/c", "dubbo_application"),
+            registration("/ns/red/services/shop/d", "spring"),
+            registration("/mesh/org.Pay/e", "mesh"),
         ]});
         let delta: ServiceDelta = serde_json::from_value(delta).unwrap();
+
         let (entries, ..) = Entries::of(delta);
-        let ids: Vec<&str> = entries.instances.iter().map(|it| it.id.as_str()).collect();
+        let ids: Vec<&str> =
+            entries.instances.iter().map(|instance| instance.id.as_str()).collect();
         assert_eq!(ids, ["a", "b", "c", "e"]);
+
         let opaque: Vec<(&str, u64)> =
             entries.opaque.iter().map(|(path, sign)| (path.as_str(), *sign)).collect();
         let expected = ["u", "d"].map(|id| registry::sign(id, 1, 2));

@@ -18,21 +18,22 @@ use crate::client::model::{Drained, Registered, Registration};
 use crate::client::{Client, Error, Refusal};
 use crate::limits::REGISTRATION_UPDATES_MAX;
 
-/// The shortest timeout of one call, however short the TTL.
+/// The minimum timeout for a call, however short the TTL is.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(300);
-/// The longest wait before a refused provider is tried again, whatever the registry advises.
+/// The maximum delay before retrying a rejected registration, even if the registry requests a
+/// longer one.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
-/// A changed registration, for a running keeper.
+/// A request to a running keeper to change one of its registrations.
 #[derive(Debug)]
 pub(super) struct Update {
     pub(super) index: usize,
     pub(super) registration: Registration,
-    /// Gets the answer of the registry.
+    /// Receives the registry's response.
     pub(super) done: oneshot::Sender<Result<(), Error>>,
 }
 
-/// The session that holds the registrations.
+/// The session that owns the registrations.
 #[derive(Clone, Debug)]
 struct Held {
     token: String,
@@ -43,23 +44,25 @@ struct Held {
 }
 
 impl Held {
+    /// Records a successful renewal that was sent at `sent_at`, and schedules the next one.
     fn renewed(&mut self, sent_at: Instant, advised_ms: Option<u64>) {
         self.renewed_at = sent_at;
         self.renew_at = Instant::now() + renew_after(self.ttl_ms, advised_ms, rand::random());
     }
 }
 
+/// A provider and the state of its registration.
 #[derive(Debug)]
 struct KeptProvider {
     provider: ServiceProvider,
-    /// Whether it is registered under the present session.
+    /// Whether the provider is registered under the current session.
     is_listed: bool,
     /// The last registration that the registry accepted.
     accepted: Option<Registration>,
-    /// After a refusal: when to try again, and how long to wait after the next one.
+    /// When to retry after a rejection.
     retry_at: Instant,
     backoff: Backoff,
-    /// Callers that wait for the outcome of an update.
+    /// The callers that are waiting for the outcome of an update.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
 }
 
@@ -70,18 +73,19 @@ impl KeptProvider {
             is_listed: false,
             accepted: None,
             retry_at: Instant::now(),
-            // If an earlier run still has the registration, it falls silent within the TTL.
+            // If a previous process still holds the registration, its session becomes unresponsive
+            // within one TTL.
             backoff: Backoff::up_to(ttl / 5),
             waiting: Vec::new(),
         }
     }
 
-    /// Whether the registry lacks the present registration.
+    /// Returns whether the current registration still has to be sent to the registry.
     fn is_pending(&self) -> bool {
         !self.is_listed || !self.waiting.is_empty()
     }
 
-    /// Marks it as not registered, because its session has ended.
+    /// Marks the provider as unregistered, for example because its session has expired.
     fn lose(&mut self) {
         (self.is_listed, self.retry_at) = (false, Instant::now());
     }
@@ -90,8 +94,8 @@ impl KeptProvider {
         self.provider.registration = update.registration;
         self.retry_at = Instant::now();
         if self.waiting.len() == REGISTRATION_UPDATES_MAX {
-            let why = "the registry has not answered, and many later changes wait".to_owned();
-            let _ = self.waiting.remove(0).send(Err(Error::Timeout(why)));
+            let reason = "the registry has not answered, and many later changes wait".to_owned();
+            let _ = self.waiting.remove(0).send(Err(Error::Timeout(reason)));
         }
         self.waiting.push(update.done);
     }
@@ -102,17 +106,20 @@ impl KeptProvider {
         self.answer(&Ok(()));
     }
 
-    /// Notes a refusal. If it concerns a change of an accepted registration, the change is dropped. Otherwise the next session
-    /// would lose the provider.
+    /// Handles a rejected registration. If a change to an accepted registration is rejected
+    /// permanently, the change is rolled back. Otherwise, the provider could not be registered
+    /// again under the next session.
     fn refuse(&mut self, error: &Error) {
         let wait = match Duration::from_millis(error.retry_after_ms()) {
-            // Another session has the registration. The registry knows when the next attempt makes sense.
+            // Another session holds the registration, and the registry knows when it is worth
+            // retrying.
             advised if error.is("node_exists") && !advised.is_zero() => {
                 advised.min(RETRY_AFTER_MAX)
             }
             _ => self.backoff.failed(rand::random()),
         };
         self.retry_at = Instant::now() + wait;
+
         if !is_permanent(error) {
             return;
         }
@@ -126,24 +133,27 @@ impl KeptProvider {
 
     fn answer(&mut self, outcome: &Result<(), Error>) {
         for done in self.waiting.drain(..) {
-            // A caller that has given up needs no answer.
+            // The caller may have stopped waiting.
             let _ = done.send(outcome.clone());
         }
     }
 }
 
+/// Keeps a set of providers registered at one registry.
 #[derive(Debug)]
 pub(super) struct Keeper {
     registry: Registry,
     entries: Vec<KeptProvider>,
     ttl_ms: u64,
-    /// The states of all keepers, and the index of this one.
+    /// The states of all keepers, and this keeper's index among them.
     states: (watch::Sender<States>, usize),
     updates: mpsc::Receiver<Update>,
     held: Option<Held>,
     sessions: SessionStore,
-    /// Tokens of earlier sessions that are still alive and may hold the same registrations.
+    /// The tokens of previous sessions that are still alive and may hold the same registrations.
     earlier: Vec<String>,
+
+    /// The zxid of the last successful registration.
     zxid: u64,
     incarnations: Incarnations,
     backoff: Backoff,
@@ -160,7 +170,10 @@ impl Keeper {
     ) -> Keeper {
         Keeper {
             registry,
-            entries: providers.into_iter().map(|one| KeptProvider::new(one, options.ttl)).collect(),
+            entries: providers
+                .into_iter()
+                .map(|provider| KeptProvider::new(provider, options.ttl))
+                .collect(),
             ttl_ms: u64::try_from(options.ttl.as_millis()).unwrap_or(u64::MAX),
             states,
             updates,
@@ -169,34 +182,42 @@ impl Keeper {
             earlier: Vec::new(),
             zxid: 0,
             incarnations,
-            // After an outage of the registry, providers should be back within a fifth of their TTL.
+            // After a registry outage, providers should register again within a fifth of their TTL.
             backoff: Backoff::up_to(options.ttl / 5),
         }
     }
 
-    /// Keeps the providers registered until `end` changes, then leaves: after draining if it has options for that.
-    pub(super) async fn keep(mut self, mut end: watch::Receiver<Option<ShutdownOptions>>) -> Left {
+    /// Keeps the providers registered until `shutdown` changes, then deregisters them. If
+    /// `shutdown` holds options, the providers are drained first.
+    pub(super) async fn keep(
+        mut self,
+        mut shutdown: watch::Receiver<Option<ShutdownOptions>>,
+    ) -> Left {
         tokio::select! {
-            // A step can be cancelled anywhere. At worst, a session stays open until its timeout.
+            // A step can be cancelled at any point. At worst, a session stays open until it times
+            // out.
             never = self.go_on() => match never {},
-            _ = end.changed() => {}
+            _ = shutdown.changed() => {}
         }
-        let (options, registry) = (*end.borrow(), self.registry.name().to_owned());
+
+        let (options, registry) = (*shutdown.borrow(), self.registry.name().to_owned());
         let mut left = Left { registry, drained: Vec::new(), error: None };
-        if let Some(held) = self.held.take() {
+        if let Some(session) = self.held.take() {
             if let Some(options) = options {
-                left.drained = self.drain(&held, options).await;
+                left.drained = self.drain(&session, options).await;
             }
-            left.error = close(&self.registry, &held.token).await;
+            left.error = close(&self.registry, &session.token).await;
             if left.error.is_none() {
-                self.sessions.remove(&left.registry, &held.token);
+                self.sessions.remove(&left.registry, &session.token);
             }
         }
+
         self.set(RegistrationState::Left);
         left
     }
 
-    /// Runs one step after the other, with the pauses that they ask for. An update ends a pause, unless the last step has failed.
+    /// Runs steps forever, sleeping between them for as long as each step requests. An update cuts
+    /// the sleep short, unless the last step failed.
     async fn go_on(&mut self) -> Infallible {
         loop {
             let until = Instant::now() + self.step().await;
@@ -215,7 +236,7 @@ impl Keeper {
         }
     }
 
-    /// Runs the next step, and returns the pause after it.
+    /// Runs the next step, and returns how long to sleep afterwards.
     pub(super) async fn step(&mut self) -> Duration {
         let wait = match self.advance().await {
             Ok(()) => {
@@ -231,51 +252,62 @@ impl Keeper {
         wait
     }
 
-    /// Returns how long there is nothing to do.
+    /// Returns the time until the next renewal or retry is due.
     fn wait(&self) -> Duration {
-        let Some(held) = &self.held else { return Duration::ZERO };
+        let Some(session) = &self.held else { return Duration::ZERO };
         let now = Instant::now();
         let pending = self.entries.iter().filter(|entry| entry.is_pending());
-        let next = pending.map(|entry| entry.retry_at).fold(held.renew_at, Instant::min);
+        let next = pending.map(|entry| entry.retry_at).fold(session.renew_at, Instant::min);
         next.saturating_duration_since(now)
     }
 
-    /// Returns a client whose calls leave time for another within the TTL.
+    /// Returns a client whose timeout leaves time for another call within the TTL.
     fn client(&self) -> Client {
-        let ttl_ms = self.held.as_ref().map_or(self.ttl_ms, |held| held.ttl_ms);
+        let ttl_ms = self.held.as_ref().map_or(self.ttl_ms, |session| session.ttl_ms);
         let third = Duration::from_millis(ttl_ms / 3).max(CALL_TIMEOUT_MIN);
         let client = self.registry.client();
         client.with_timeout(client.timeout().min(third))
     }
 
-    /// Opens a session, registers the next provider, or renews the session. A refused provider delays no other one.
+    /// Opens a session, registers the next pending provider, or renews the session. A rejected
+    /// provider does not delay the others.
     async fn advance(&mut self) -> Result<(), Error> {
         let (client, now) = (self.client(), Instant::now());
-        let Some(held) = &mut self.held else { return self.open(&client).await };
+        let Some(session) = &mut self.held else { return self.open(&client).await };
+
+        // A renewal that is due takes priority over registrations.
         let is_due = |entry: &KeptProvider| entry.is_pending() && entry.retry_at <= now;
-        let next = self.entries.iter().position(is_due).filter(|_| now < held.renew_at);
+        let next = self.entries.iter().position(is_due).filter(|_| now < session.renew_at);
         let Some(index) = next else {
-            let renewal = client.renew_and_count(&held.token).await?;
-            held.renewed(now, renewal.renewed.next_renew_ms);
-            let listed = self.entries.iter().filter(|entry| entry.is_listed).count() as u64;
-            if renewal.zxid >= self.zxid && renewal.ephemerals.is_some_and(|count| count < listed) {
-                // An operator has deregistered some providers. Registering the others again does not change them.
-                self.entries.iter_mut().for_each(KeptProvider::lose);
+            let renewal = client.renew_and_count(&session.token).await?;
+            session.renewed(now, renewal.renewed.next_renew_ms);
+
+            let registered = self.entries.iter().filter(|entry| entry.is_listed).count() as u64;
+            if renewal.zxid >= self.zxid
+                && renewal.ephemerals.is_some_and(|count| count < registered)
+            {
+                // An operator has deregistered some of the providers. Register all of them again,
+                // which has no effect on those that remain.
+                for entry in &mut self.entries {
+                    entry.lose();
+                }
             }
             self.set_registered();
             return Ok(());
         };
-        let client = client.with_session(&held.token);
+
+        let client = client.with_session(&session.token);
         let provider = self.entries[index].provider.clone();
         match register(&client, &provider, &self.earlier).await {
-            Ok(done) => {
-                held.renewed(now, None);
-                self.zxid = done.zxid;
-                self.incarnations.note(&provider.name, done.incarnation);
+            Ok(response) => {
+                session.renewed(now, None);
+                self.zxid = response.zxid;
+                self.incarnations.note(&provider.name, response.incarnation);
                 self.entries[index].accept(provider.registration);
                 if self.entries.iter().all(|entry| entry.is_listed) {
-                    // Other registrations of the earlier sessions are no longer ours, and expire with them.
-                    self.sessions.keep(self.registry.name(), &held.token);
+                    // Any other registrations of the previous sessions are no longer ours, and
+                    // expire with those sessions.
+                    self.sessions.keep(self.registry.name(), &session.token);
                     self.earlier.clear();
                 }
                 self.set_registered();
@@ -293,97 +325,111 @@ impl Keeper {
         }
     }
 
+    /// Opens a new session, under which all providers have to be registered again.
     async fn open(&mut self, client: &Client) -> Result<(), Error> {
         let sent_at = Instant::now();
         self.earlier = self.predecessors(client).await?;
         let opened = client.open_session(self.ttl_ms).await?;
-        self.entries.iter_mut().for_each(KeptProvider::lose);
+
+        for entry in &mut self.entries {
+            entry.lose();
+        }
+
         let (token, ttl_ms) = (opened.token, opened.timeout_ms);
         self.sessions.add(self.registry.name(), &token);
-        let mut held = Held { token, ttl_ms, renewed_at: sent_at, renew_at: sent_at };
-        held.renewed(sent_at, None);
-        self.held = Some(held);
+        let mut session = Held { token, ttl_ms, renewed_at: sent_at, renew_at: sent_at };
+        session.renewed(sent_at, None);
+        self.held = Some(session);
         Ok(())
     }
 
-    /// Returns the earlier sessions that are alive, and renews them, so that none ends before its registrations are taken over.
+    /// Returns the tokens of the previous sessions that are still alive. Renews those sessions, so
+    /// that they do not expire before their registrations have been taken over.
     async fn predecessors(&self, client: &Client) -> Result<Vec<String>, Error> {
-        let mut living = Vec::new();
+        let mut alive = Vec::new();
         for token in self.sessions.tokens(self.registry.name()) {
             let Err(error) = client.renew_session(&token).await else {
-                living.push(token);
+                alive.push(token);
                 continue;
             };
-            // A damaged note is no token.
-            let is_useless = is_gone(&error) || error.is("bad_arguments");
-            if !is_useless || self.is_locked_out(&error).await {
+
+            // `bad_arguments` means that the stored token is corrupt.
+            let is_stale = is_gone(&error) || error.is("bad_arguments");
+            if !is_stale || self.is_locked_out(&error).await {
                 return Err(error);
             }
             self.sessions.remove(self.registry.name(), &token);
         }
-        Ok(living)
+        Ok(alive)
     }
 
     fn set(&self, state: RegistrationState) {
         let (states, index) = &self.states;
         states.send_if_modified(|states| {
-            let is_new = states[*index].1 != state;
+            let is_changed = states[*index].1 != state;
             states[*index].1 = state;
-            is_new
+            is_changed
         });
     }
 
-    /// Notes that everything is fine, if all providers are registered.
+    /// Publishes the `Registered` state if all providers are registered.
     fn set_registered(&self) {
         if self.entries.iter().all(|entry| entry.is_listed) {
             self.set(RegistrationState::Registered { zxid: self.zxid });
         }
     }
 
-    /// Notes an error. `are_listed` says whether all registrations still exist.
-    fn set_failed(&self, error: Error, are_listed: bool) {
+    /// Publishes the state that follows from `error`. `are_registered` is whether all registrations
+    /// still exist.
+    fn set_failed(&self, error: Error, are_registered: bool) {
         let next = match self.states.0.borrow()[self.states.1].1 {
             RegistrationState::Registering(_) => RegistrationState::Registering(Some(error)),
             RegistrationState::Lost(_) => RegistrationState::Lost(error),
-            _ if are_listed => RegistrationState::Late(error),
+            _ if are_registered => RegistrationState::Late(error),
             _ => RegistrationState::Lost(error),
         };
         self.set(next);
     }
 
-    /// Returns whether the registry refuses the client's login rather than its session. The session is still alive, and a new
-    /// password may follow.
+    /// Returns whether the registry rejected the client's credentials rather than its session
+    /// token. In that case the session is still alive, and the password may be updated soon.
     async fn is_locked_out(&self, error: &Error) -> bool {
-        let asking = self.client();
+        let client = self.client();
         error.is("auth_failed")
-            && asking.cluster().await.is_err_and(|error| error.is("auth_failed"))
+            && client.cluster().await.is_err_and(|error| error.is("auth_failed"))
     }
 
-    /// Notes why a step failed, and drops the session if it has ended.
+    /// Publishes the failure of a step, and discards the session if it has expired.
     async fn note(&mut self, error: Error) {
         if is_gone(&error)
             && !self.is_locked_out(&error).await
-            && let Some(held) = self.held.take()
+            && let Some(session) = self.held.take()
         {
-            self.sessions.remove(self.registry.name(), &held.token);
+            self.sessions.remove(self.registry.name(), &session.token);
         }
-        let is_alive = |held: &Held| held.renewed_at.elapsed() < Duration::from_millis(held.ttl_ms);
+
+        let is_alive =
+            |session: &Held| session.renewed_at.elapsed() < Duration::from_millis(session.ttl_ms);
         self.set_failed(error, self.held.as_ref().is_some_and(is_alive));
     }
 
-    /// Drains the providers, and renews the session until the consumers are notified or the time is over.
-    async fn drain(&self, held: &Held, options: ShutdownOptions) -> Vec<(String, Drained)> {
+    /// Drains the providers, renewing the session until all consumers have been notified or the
+    /// drain times out.
+    async fn drain(&self, session: &Held, options: ShutdownOptions) -> Vec<(String, Drained)> {
         let client = self.registry.client();
-        let listed = self.entries.iter().filter(|entry| entry.is_listed);
-        let providers: Vec<ServiceProvider> = listed.map(|entry| entry.provider.clone()).collect();
-        let draining = drain_all(&client, &held.token, &providers, options);
+        let registered = self.entries.iter().filter(|entry| entry.is_listed);
+        let providers: Vec<ServiceProvider> =
+            registered.map(|entry| entry.provider.clone()).collect();
+        let draining = drain_all(&client, &session.token, &providers, options);
+
         let renewing = async {
             loop {
-                sleep(Duration::from_millis(held.ttl_ms / 3)).await;
-                // The session is closed soon, so a failure does not matter.
-                let _ = client.renew_session(&held.token).await;
+                sleep(Duration::from_millis(session.ttl_ms / 3)).await;
+                // The session is about to be closed, so failures do not matter.
+                let _ = client.renew_session(&session.token).await;
             }
         };
+
         tokio::select! {
             drained = draining => drained,
             () = renewing => Vec::new(),
@@ -391,12 +437,12 @@ impl Keeper {
     }
 }
 
-/// Returns whether a session has ended or is unknown at this registry.
+/// Returns whether `error` means that the session has expired or is unknown to this registry.
 fn is_gone(error: &Error) -> bool {
     matches!(error, Error::Invalid(_)) || error.is("session_expired") || error.is("auth_failed")
 }
 
-/// Returns whether a retry is useless until somebody changes the request or the registry's rules.
+/// Returns whether retrying is pointless until the request or the registry's policies change.
 pub(super) fn is_permanent(error: &Error) -> bool {
     match error {
         Error::Invalid(_) => true,
@@ -407,34 +453,36 @@ pub(super) fn is_permanent(error: &Error) -> bool {
     }
 }
 
-/// Returns whether a refusal concerns the provider, and not its session or the node.
+/// Returns whether `refusal` is specific to the provider, rather than to its session or the node.
 fn concerns_provider(refusal: &Refusal) -> bool {
     (400..500).contains(&refusal.status)
         && !matches!(refusal.code.as_str(), "session_expired" | "auth_failed" | "busy")
 }
 
+/// Adds the provider's id and service to the error message.
 fn about(provider: &ServiceProvider, refusal: Refusal) -> Refusal {
     let (id, service) = (provider.id(), &provider.name);
     let message = format!("cannot register {id} as a provider of {service}: {}", refusal.message);
     Refusal { message, ..refusal }
 }
 
-/// Registers a provider. If one of the earlier sessions holds the registration, takes it over; the newest is tried first.
+/// Registers `provider`. If a session in `previous_tokens` holds the registration, takes it over,
+/// trying the newest session first.
 async fn register(
     client: &Client,
     provider: &ServiceProvider,
-    earlier: &[String],
+    previous_tokens: &[String],
 ) -> Result<Registered, Error> {
-    let mut earlier = earlier.iter().rev();
-    let mut takes_over = earlier.next().cloned();
+    let mut previous_tokens = previous_tokens.iter().rev();
+    let mut takes_over = previous_tokens.next().cloned();
     loop {
         let registration = Registration { takes_over, ..provider.registration.clone() };
-        let done = client.register(&provider.name, &registration).await;
-        match (done, earlier.next()) {
+        let result = client.register(&provider.name, &registration).await;
+        match (result, previous_tokens.next()) {
             (Err(error), Some(token)) if error.is("node_exists") => {
                 takes_over = Some(token.clone())
             }
-            (done, _) => return done,
+            (result, _) => return result,
         }
     }
 }
@@ -444,7 +492,7 @@ mod tests {
     use super::{Duration, Error, Instant, KeptProvider, Refusal, Registration, ServiceProvider};
 
     #[tokio::test(start_paused = true)]
-    async fn a_registration_that_another_session_holds_is_tried_again_when_the_registry_says() {
+    async fn conflicting_registration_is_retried_after_the_requested_delay() {
         let mut entry = KeptProvider::new(
             ServiceProvider::new("web", Registration::new("a", 1)),
             Duration::from_secs(15),

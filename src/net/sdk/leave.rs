@@ -1,4 +1,4 @@
-//! How providers leave a registry: draining, and closing their session.
+//! Graceful shutdown of providers: draining them and closing their session.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use crate::client::model::{Drain, Drained, Registration};
 use crate::client::{Client, Error};
 use crate::limits::POLL_WAIT_MS_MAX;
 
-/// How long closing the session may take, in addition to draining.
+/// The timeout for closing the session, on top of the time spent draining.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Drains these providers and waits for calls that are already on their way. Returns the number of notified consumers for each
-/// service whose registry supports draining.
+/// Drains `providers`, then waits out the grace period for in-flight calls. Returns the number of
+/// notified consumers for each service, if the registry supports draining.
 pub(super) async fn drain_all(
     client: &Client,
     token: &str,
@@ -30,13 +30,15 @@ pub(super) async fn drain_all(
             drained.map(|drained| (provider.name, drained))
         });
     }
+
     let mut drained: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
     drained.sort_by(|a, b| a.0.cmp(&b.0));
     sleep(options.grace).await;
     drained
 }
 
-/// Drains one provider. If the registry does not support that, registers the status `draining` instead, which consumers see too.
+/// Drains one provider. If the registry does not support draining, sets the registration's status
+/// to `draining` instead, which consumers also see.
 async fn drain_one(
     client: &Client,
     provider: &ServiceProvider,
@@ -44,7 +46,8 @@ async fn drain_one(
 ) -> Option<Drained> {
     let deadline = options.drain + options.grace;
     let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1);
-    // The answer must arrive before this client's timeout, to count the consumers that were not notified.
+    // Wait less than this client's timeout, so that the response with the number of unnotified
+    // consumers still arrives.
     let wait_ms = u64::try_from(options.drain.as_millis() / 10 * 9).unwrap_or(u64::MAX);
     let drain = Drain {
         deadline_ms,
@@ -52,12 +55,13 @@ async fn drain_one(
         wait_ms: Some(wait_ms.clamp(1, POLL_WAIT_MS_MAX)),
         reason: None,
     };
+
     match client.drain(&provider.name, &provider.id(), &drain).await {
         Ok(drained) => Some(drained),
         Err(Error::Refused(_)) => {
             let status = Some("draining".to_owned());
             let registration = Registration { status, ..provider.registration.clone() };
-            // If that fails too, the session is closed without notice.
+            // If this fails too, the session is closed without advance notice.
             let _ = client.register(&provider.name, &registration).await;
             None
         }
@@ -65,7 +69,8 @@ async fn drain_one(
     }
 }
 
-/// Closes a session and so deregisters its providers. Tries for some seconds, and returns the error if that fails.
+/// Closes a session, which deregisters its providers. Retries for a few seconds, and returns the
+/// error if it still fails.
 pub(super) async fn close(registry: &Registry, token: &str) -> Option<Error> {
     let client = registry.client().patient().with_timeout(CLOSE_TIMEOUT);
     let closed = client.close_session(token).await;

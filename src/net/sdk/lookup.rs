@@ -2,25 +2,25 @@ use std::fmt;
 
 use crate::client::Error;
 
-/// Why there is no instance to call.
+/// The reason why there is no instance to call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LookupError {
-    /// The list is unknown: no registry has answered or permits access to it, and there is no list on the disk. Check the
-    /// connection to the registry.
+    /// The instance list is unknown: no registry has responded or granted access to it, and it is
+    /// not in the disk cache. Check the connection to the registry.
     NoKnownProviders {
-        /// The service.
+        /// The name of the service.
         service: String,
-        /// The error of the last attempt.
+        /// The error from the last attempt.
         why: Option<Error>,
     },
-    /// The registry says that the service has no providers.
+    /// The registry reports that the service has no providers.
     Empty {
-        /// The service.
+        /// The name of the service.
         service: String,
     },
-    /// No provider accepts traffic: all have weight 0, or are starting, draining or out of service.
+    /// No provider accepts traffic. Each has weight 0, or is starting, draining or out of service.
     NoneWanted {
-        /// The service.
+        /// The name of the service.
         service: String,
     },
 }
@@ -47,7 +47,7 @@ impl fmt::Display for LookupError {
 
 impl std::error::Error for LookupError {}
 
-/// The services whose lists did not arrive in time.
+/// The error for instance lists that did not arrive in time, with one entry per service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotReady(pub Vec<LookupError>);
 

@@ -7,68 +7,73 @@ use super::instance::Instance;
 use super::list::{Origin, ServiceList};
 use crate::registry::Layouts;
 
-/// How the lists of several registries become one. The registries are in the order of their priority.
+/// How to merge the instance lists of several registries, which are given in order of priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MergeRule {
-    /// All instances of all registries. If two have the same address, that of the first registry is used.
+    /// Use the instances of all registries. If two have the same address, the first registry wins.
     #[default]
     Union,
-    /// The list of the first registry that has an instance with traffic and confirms it. Without one, the first list with traffic
-    /// that is from the disk or kept by the guard. Without any, as `Union`. Suits a room that uses another one's providers only
-    /// while it has none of its own.
+    /// Use only the first confirmed list that has an instance that accepts traffic. Failing that,
+    /// use the first such list from the disk cache or the guard, and finally fall back on `Union`.
+    ///
+    /// This suits a data center that should only use another's providers while it has none of its
+    /// own.
     FirstWithTraffic,
 }
 
-/// Returns the lists that are merged.
+/// Returns the range of `lists` that `rule` selects for merging.
 pub(super) fn sources(lists: &[&ServiceList], rule: MergeRule) -> Range<usize> {
     let has_traffic = |list: &ServiceList| list.shown().any(|member| member.wants_traffic());
-    let one = match rule {
+    let chosen = match rule {
         MergeRule::Union => None,
         MergeRule::FirstWithTraffic => lists
             .iter()
             .position(|list| is_heard(list) && has_traffic(list))
             .or_else(|| lists.iter().position(|list| has_traffic(list))),
     };
-    one.map_or(0..lists.len(), |at| at..at + 1)
+    chosen.map_or(0..lists.len(), |index| index..index + 1)
 }
 
-/// Returns whether a registry confirms the list. A short interruption of the connection does not matter.
+/// Returns whether the list is confirmed by its registry. A brief disconnect does not change this.
 fn is_heard(list: &ServiceList) -> bool {
     !list.is_guarded() && list.origin() == Origin::Registry
 }
 
-/// Merges lists, sorted by id and address.
+/// Merges `lists` according to `rule`. The result is sorted by id and address.
 pub fn merged(lists: &[&ServiceList], rule: MergeRule) -> Vec<Arc<Instance>> {
     let lists = &lists[sources(lists, rule)];
     let mut by_address: BTreeMap<(&str, u16), (usize, &Arc<Instance>)> = BTreeMap::new();
-    // A registry that answers knows more than the last answer of another one.
-    let heard = lists.iter().filter(|list| is_heard(list));
-    let unheard = lists.iter().filter(|list| !is_heard(list));
-    for (at, list) in heard.chain(unheard).enumerate() {
+
+    // Confirmed lists go first, because they are more accurate than another registry's stale data.
+    let confirmed = lists.iter().filter(|list| is_heard(list));
+    let unconfirmed = lists.iter().filter(|list| !is_heard(list));
+    for (index, list) in confirmed.chain(unconfirmed).enumerate() {
         for member in list.shown() {
-            let known = by_address.entry((&member.host, member.port)).or_insert((at, member));
-            if known.0 == at && supersedes(member, known.1) {
-                known.1 = member;
+            let entry = by_address.entry((&member.host, member.port)).or_insert((index, member));
+            if entry.0 == index && supersedes(member, entry.1) {
+                entry.1 = member;
             }
         }
     }
-    let mut all: Vec<Arc<Instance>> =
+
+    let mut instances: Vec<Arc<Instance>> =
         by_address.into_values().map(|(_, member)| member.clone()).collect();
-    all.sort_by(|a, b| (&a.id, &a.host, a.port).cmp(&(&b.id, &b.host, b.port)));
-    all
+    instances.sort_by(|a, b| (&a.id, &a.host, a.port).cmp(&(&b.id, &b.host, b.port)));
+    instances
 }
 
-/// Returns whether the first of two instances with the same address in one registry is used. Of several layouts, the first one
-/// counts, as the registry shows them. Within a layout, the newer registration counts.
-fn supersedes(one: &Instance, other: &Instance) -> bool {
-    // Built-in layouts come before custom ones, which only the registry knows.
+/// Returns whether `candidate` should replace `other`, which has the same address in the same
+/// registry. Across layouts, the one that the registry ranks first wins. Within a layout, the newer
+/// registration wins.
+fn supersedes(candidate: &Instance, other: &Instance) -> bool {
+    // Built-in layouts rank before custom ones, which only the registry knows.
     let layouts = Layouts::default();
     let layout = |instance: &Instance| {
         let list = instance.path.rsplit_once('/').and_then(|(list, _)| layouts.list_at(list));
         list.map_or(usize::MAX, |list| list.layout.rank().0)
     };
-    match layout(one).cmp(&layout(other)) {
-        Ordering::Equal => one.incarnation > other.incarnation,
+    match layout(candidate).cmp(&layout(other)) {
+        Ordering::Equal => candidate.incarnation > other.incarnation,
         order => order == Ordering::Less,
     }
 }
@@ -90,27 +95,29 @@ mod tests {
     }
 
     #[test]
-    fn the_first_registry_has_the_last_word_on_an_instance_of_two() {
+    fn first_registry_wins_for_a_duplicate_address() {
         let near = list(vec![Instance { weight: 7, ..instance("a", 1) }]);
         let far = list(vec![instance("a", 9), instance("b", 9)]);
         let union = merged(&[&near, &far], MergeRule::Union);
         assert_eq!(weights(&union), [("a", 7), ("b", 100)]);
+
         let first = merged(&[&near, &far], MergeRule::FirstWithTraffic);
         assert_eq!(weights(&first), [("a", 7)]);
+
         let none = list(vec![Instance { weight: 0, ..instance("a", 1) }]);
         let first = merged(&[&none, &far], MergeRule::FirstWithTraffic);
         assert_eq!(weights(&first), [("a", 100), ("b", 100)]);
     }
 
     #[test]
-    fn of_two_at_one_address_the_one_that_came_last_is_called() {
-        let at = |id: &str, incarnation| Instance {
+    fn newest_registration_wins_at_the_same_address() {
+        let same_host = |id: &str, incarnation| Instance {
             host: "drifted".to_owned(),
             incarnation,
             ..instance(id, 1)
         };
         for order in [["a", "b"], ["b", "a"]] {
-            let both = list(vec![at(order[0], 5), at(order[1], 7)]);
+            let both = list(vec![same_host(order[0], 5), same_host(order[1], 7)]);
             for rule in [MergeRule::Union, MergeRule::FirstWithTraffic] {
                 assert_eq!(weights(&merged(&[&both], rule)), [(order[1], 100)], "{rule:?}");
             }
@@ -118,25 +125,25 @@ mod tests {
     }
 
     #[test]
-    fn of_one_that_is_registered_in_two_layouts_the_registry_s_own_order_decides() {
-        let at = |path: &str, weight, incarnation| Instance {
+    fn layout_rank_decides_between_registrations_in_two_layouts() {
+        let registered_at = |path: &str, weight, incarnation| Instance {
             host: "one".to_owned(),
             path: path.to_owned(),
             weight,
             incarnation,
             ..instance("i", 1)
         };
-        let dubbo = at("/dubbo/pay/providers/dubbo%3A%2F%2Fone%3A80", 7, 3);
+        let dubbo = registered_at("/dubbo/pay/providers/dubbo%3A%2F%2Fone%3A80", 7, 3);
         for all in [
-            vec![dubbo.clone(), at("/services/pay/one:80", 100, 9)],
-            vec![at("/services/pay/one:80", 100, 9), dubbo],
+            vec![dubbo.clone(), registered_at("/services/pay/one:80", 100, 9)],
+            vec![registered_at("/services/pay/one:80", 100, 9), dubbo],
         ] {
             assert_eq!(weights(&merged(&[&list(all)], MergeRule::Union)), [("i", 7)]);
         }
     }
 
     #[test]
-    fn a_registry_that_lists_somebody_is_believed_before_one_that_only_remembers() {
+    fn confirmed_list_wins_over_a_guarded_list() {
         let mut near = list(vec![Instance { weight: 7, ..instance("a", 1) }]);
         near.change(2, Entries::default(), &["a".to_owned()], 0);
         assert!(near.is_guarded());
@@ -146,23 +153,26 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_there_is_called_before_all_who_were_there_once_in_whichever_registry() {
-        let alone = |weight, id: &str| list(vec![Instance { weight, ..instance(id, 1) }]);
-        let mut silent = alone(7, "a");
-        silent.change(2, Entries::default(), &["a".to_owned()], 0);
+    fn first_with_traffic_prefers_confirmed_lists_over_stale_ones() {
+        let single = |weight, id: &str| list(vec![Instance { weight, ..instance(id, 1) }]);
+        let mut guarded = single(7, "a");
+        guarded.change(2, Entries::default(), &["a".to_owned()], 0);
         let mut cached = ServiceList::default();
         cached.restore(1, vec![Instance { weight: 8, ..instance("a", 1) }]);
-        let (live, idle) = (alone(9, "b"), alone(0, "b"));
+        let (live, idle) = (single(9, "b"), single(0, "b"));
         let first = |lists: &[&ServiceList]| merged(lists, MergeRule::FirstWithTraffic)[0].weight;
-        for once in [&silent, &cached] {
-            assert_eq!(first(&[once, &live]), 9);
-            assert_eq!(first(&[&live, once]), 9);
-            assert_eq!(first(&[once, &idle, &live]), 9);
+
+        for stale in [&guarded, &cached] {
+            assert_eq!(first(&[stale, &live]), 9);
+            assert_eq!(first(&[&live, stale]), 9);
+            assert_eq!(first(&[stale, &idle, &live]), 9);
         }
-        // Neither list has an instance with traffic.
-        assert_eq!((first(&[&silent, &idle]), first(&[&idle, &cached])), (7, 8));
-        assert_eq!((first(&[&silent, &cached]), first(&[&cached, &silent])), (7, 8));
-        silent.change(3, vec![Instance { weight: 6, ..instance("a", 3) }], &[], 0);
-        assert_eq!(first(&[&silent, &live]), 6, "it is there again");
+
+        // No confirmed list has an instance that accepts traffic.
+        assert_eq!((first(&[&guarded, &idle]), first(&[&idle, &cached])), (7, 8));
+        assert_eq!((first(&[&guarded, &cached]), first(&[&cached, &guarded])), (7, 8));
+
+        guarded.change(3, vec![Instance { weight: 6, ..instance("a", 3) }], &[], 0);
+        assert_eq!(first(&[&guarded, &live]), 6, "it is there again");
     }
 }

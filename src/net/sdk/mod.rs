@@ -1,15 +1,17 @@
-//! The SDK for programs that provide or use a service. [docs/SDK.md](../../../docs/SDK.md) is its manual, and says what it promises.
+//! The SDK for applications that provide or consume services. [docs/SDK.md](../../../docs/SDK.md)
+//! is its manual and lists its guarantees.
 //!
-//! The [`client`](crate::client) makes single calls. The SDK adds the background work between them. A [`Registry`] is one cluster. A
-//! [`Registrar`] keeps providers registered, a [`Subscription`] keeps lists up to date, and a [`ServicePool`] balances calls. Dropping one
-//! of them ends its work.
+//! The [`client`](crate::client) makes individual calls, and the SDK adds the background work
+//! between them. A [`Registry`] represents one cluster. A [`Registrar`] keeps providers registered,
+//! a [`Subscription`] keeps instance lists up to date, and a [`ServicePool`] load-balances calls.
+//! Dropping any of them stops its background work.
 //!
-//! - The rules are values without clock or I/O ([`ServiceList`], [`Balancer`], [`Accrual`], [`Backoff`], `merged`). The tasks
-//!   around them only do the I/O.
-//! - A list is a snapshot at one zxid plus all later changes in order. Repeated changes are ignored, and a regular comparison
-//!   with the registry corrects any difference.
-//! - There is one attempt at a time for each registry. After a failure, the next one follows after a random part of a growing
-//!   time, so that many clients do not reconnect at the same moment.
+//! - The logic lives in plain values that have no clock and do no I/O ([`ServiceList`],
+//!   [`Balancer`], [`Accrual`], [`Backoff`], `merged`). The tasks around them only do the I/O.
+//! - An instance list is a snapshot at one zxid plus all later changes, in order. Duplicate changes
+//!   are ignored, and a periodic comparison with the registry repairs any divergence.
+//! - Each registry has at most one attempt in flight. Retries use exponential backoff with jitter,
+//!   so that clients do not all reconnect at the same moment.
 
 mod accrual;
 mod backoff;

@@ -17,22 +17,23 @@ use crate::client::{Error, Probe};
 use crate::limits::PROBES_AT_ONCE_MAX;
 use crate::threads::{boxed, spawn};
 
-/// How long one call may take, unless [`ServicePool::with_timeout`] says otherwise. The first list may take as long.
+/// The default timeout for one attempt (see [`ServicePool::with_timeout`]), and for the first
+/// instance list to arrive.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How many instances one request tries, unless [`ServicePool::with_attempts`] says otherwise.
+/// The default number of instances that a request tries (see [`ServicePool::with_attempts`]).
 const ATTEMPTS: usize = 3;
 
-/// How a pool recognises failing instances.
+/// Settings for how a pool detects failing instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolOptions {
-    /// When an instance counts as failing, and how often it is then probed.
+    /// When an instance is ejected, and how often it is then probed.
     pub accrual: AccrualOptions,
-    /// How long a probe, which is a TCP connection, may take.
+    /// The timeout for a probe, which is a TCP connect.
     pub probe_timeout: Duration,
 }
 
 impl Default for PoolOptions {
-    /// Returns 3 failures, a probe each 5 s, 1 s.
+    /// Ejects an instance after 3 failures, and probes it every 5 s with a timeout of 1 s.
     fn default() -> PoolOptions {
         PoolOptions { accrual: AccrualOptions::default(), probe_timeout: Duration::from_secs(1) }
     }
@@ -41,12 +42,13 @@ impl Default for PoolOptions {
 #[derive(Clone, Debug)]
 enum ListSource {
     Registry(Subscription),
-    /// Fixed at the start.
+    /// A static list that never changes.
     Fixed(Arc<Providers>),
 }
 
-/// Balances calls over the instances of one service: picks by weight, excludes instances whose calls fail, and probes these until
-/// they answer. Clones share the state.
+/// Load-balances calls across the instances of one service. It picks instances by weight, ejects
+/// those whose calls fail, and probes ejected instances until they recover. Clones share the same
+/// state.
 #[derive(Clone, Debug)]
 #[must_use = "the list of instances is only kept up to date while the pool exists: keep it between calls"]
 pub struct ServicePool {
@@ -58,18 +60,19 @@ pub struct ServicePool {
 #[derive(Debug)]
 struct Inner {
     service: String,
-    /// Instances of other groups are left out, if there is one.
+    /// If set, only instances in this group are used.
     group: Option<String>,
     source: ListSource,
     options: PoolOptions,
     began: Instant,
     state: Mutex<PoolState>,
-    /// Wakes the task that probes.
+    /// Wakes the probe task when an instance is ejected or the pool is dropped.
     failed: Arc<Notify>,
 }
 
 #[derive(Debug)]
 struct PoolState {
+    /// The revision of the instance list that `balancer` was last updated with.
     revision: u64,
     balancer: Balancer,
 }
@@ -80,7 +83,8 @@ impl Drop for Inner {
     }
 }
 
-/// A picked instance. Report how the call ended with [`succeeded`](Picked::succeeded) or [`failed`](Picked::failed).
+/// An instance picked for a call. Report the outcome with [`succeeded`](Picked::succeeded) or
+/// [`failed`](Picked::failed).
 #[derive(Clone, Debug)]
 pub struct Picked {
     /// The instance to call.
@@ -89,7 +93,7 @@ pub struct Picked {
 }
 
 impl Picked {
-    /// Returns `host:port`.
+    /// Returns the instance's `host:port`.
     pub fn addr(&self) -> String {
         self.instance.addr()
     }
@@ -99,30 +103,30 @@ impl Picked {
         self.inner.report(&self.instance, true);
     }
 
-    /// Reports that the call failed because of the instance: it cannot be reached, or does not answer.
+    /// Reports that the call failed because the instance was unreachable or did not respond.
     pub fn failed(&self) {
         self.inner.report(&self.instance, false);
     }
 }
 
-/// Why [`request`](ServicePool::request) failed.
+/// An error returned by [`request`](ServicePool::request).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RequestError<E> {
     /// There is no instance to call.
     NoInstance(LookupError),
-    /// All attempts failed. Has the error of the last one.
+    /// All attempts failed, and the last one returned an error.
     Failed {
-        /// The instance of the last attempt, `host:port`.
+        /// The `host:port` of the last instance tried.
         addr: String,
-        /// Its error.
+        /// The error from the last attempt.
         error: E,
     },
-    /// All attempts failed, and the last one took too long.
+    /// All attempts failed, and the last one timed out.
     TimedOut {
-        /// The instance of the last attempt, `host:port`.
+        /// The `host:port` of the last instance tried.
         addr: String,
-        /// The time limit of the attempt.
+        /// The timeout that the attempt exceeded.
         after: Duration,
     },
 }
@@ -130,7 +134,7 @@ pub enum RequestError<E> {
 impl<E: fmt::Display> fmt::Display for RequestError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            RequestError::NoInstance(why) => why.fmt(f),
+            RequestError::NoInstance(reason) => reason.fmt(f),
             RequestError::Failed { addr, error } => {
                 write!(f, "all attempts failed, the last one at {addr}: {error}")
             }
@@ -144,20 +148,22 @@ impl<E: fmt::Display> fmt::Display for RequestError<E> {
 
 impl<E: fmt::Debug + fmt::Display> std::error::Error for RequestError<E> {}
 
-/// Why [`call`](ServicePool::call) failed.
+/// An error returned by [`call`](ServicePool::call).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallError<E> {
     /// There is no instance to call.
     Nobody(LookupError),
-    /// All attempts failed. Has the error of the last one.
+    /// All attempts failed. Contains the error from the last one.
     Failed(E),
 }
 
 impl<E: fmt::Display> fmt::Display for CallError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CallError::Nobody(why) => why.fmt(f),
-            CallError::Failed(why) => write!(f, "all attempts failed, the last one with: {why}"),
+            CallError::Nobody(reason) => reason.fmt(f),
+            CallError::Failed(reason) => {
+                write!(f, "all attempts failed, the last one with: {reason}")
+            }
         }
     }
 }
@@ -165,14 +171,17 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
 impl<E: fmt::Debug + fmt::Display> std::error::Error for CallError<E> {}
 
 impl ServicePool {
-    /// Returns the pool of a service, whose list the subscription keeps from now on. Must be called within a runtime.
+    /// Creates a pool for `service`, and adds the service to `subscription`. Must be called within
+    /// a tokio runtime.
     pub fn new(subscription: &Subscription, service: &str, options: PoolOptions) -> ServicePool {
         subscription.want(service);
         ServicePool::of(service, None, ListSource::Registry(subscription.clone()), options)
     }
 
-    /// Returns a pool of fixed addresses without a registry, for example to debug one instance. `targets` has the form
-    /// `static://host:port[,host:port…]`. Must be called within a runtime. Error: another form.
+    /// Creates a pool of fixed addresses that needs no registry, for example to debug one instance.
+    /// Must be called within a tokio runtime.
+    ///
+    /// Fails unless `targets` has the form `static://host:port[,host:port…]`.
     pub fn fixed(targets: &str, options: PoolOptions) -> Result<ServicePool, Error> {
         let instances = parse_fixed(targets)?;
         let providers = Providers { instances, revision: 1, ..Providers::default() };
@@ -195,41 +204,46 @@ impl ServicePool {
             state: Mutex::new(PoolState { revision: 0, balancer: Balancer::new(options.accrual) }),
             failed: failed.clone(),
         });
+
         spawn(probe_failing(Arc::downgrade(&inner), failed));
         ServicePool { inner, attempts: ATTEMPTS, timeout: TIMEOUT }
     }
 
-    /// Returns a pool with only the instances of a group. Must be called within a runtime.
+    /// Returns a pool that only uses the instances in `group`. Must be called within a tokio
+    /// runtime.
     pub fn in_group(&self, group: &str) -> ServicePool {
         let Inner { service, source, options, .. } = &*self.inner;
         let pool = ServicePool::of(service, Some(group.to_owned()), source.clone(), *options);
         ServicePool { attempts: self.attempts, timeout: self.timeout, ..pool }
     }
 
-    /// Returns the same pool, with another time limit for each attempt of a [`request`](ServicePool::request). The default is 10 s.
+    /// Sets the timeout for each attempt of a [`request`](ServicePool::request). The default is 10
+    /// s.
     pub fn with_timeout(self, timeout: Duration) -> ServicePool {
         ServicePool { timeout, ..self }
     }
 
-    /// Returns the same pool, with another number of instances that a [`request`](ServicePool::request) tries. The default is 3.
-    /// Use 1 for calls that must not be repeated.
+    /// Sets how many instances a [`request`](ServicePool::request) tries. The default is 3. Use 1
+    /// for calls that must not be retried.
     pub fn with_attempts(self, attempts: usize) -> ServicePool {
         ServicePool { attempts, ..self }
     }
 
-    /// Returns the next instance by weighted round robin, without waiting. Errors: the list is unknown or empty, or no instance
-    /// accepts traffic.
+    /// Picks the next instance by weighted round robin, without waiting. Fails if the instance list
+    /// is unknown or empty, or if no instance accepts traffic.
     pub fn pick(&self) -> Result<Picked, LookupError> {
         self.pick_except(&[])
     }
 
-    /// Like [`pick`](ServicePool::pick), but avoids these addresses if there are others.
+    /// Like [`pick`](ServicePool::pick), but avoids the addresses in `tried` if there is an
+    /// alternative.
     pub fn pick_except(&self, tried: &[String]) -> Result<Picked, LookupError> {
         self.choose(|balancer| balancer.pick_except(tried))
     }
 
-    /// Like [`pick`](ServicePool::pick), but at random by weight. For many consumers that call rarely, which would otherwise all
-    /// begin with the same instance.
+    /// Like [`pick`](ServicePool::pick), but picks at random in proportion to weight. Use it when
+    /// there are many consumers that call rarely, which would otherwise all start with the same
+    /// instance.
     pub fn pick_random(&self) -> Result<Picked, LookupError> {
         self.choose(|balancer| balancer.pick_random(rand::random()))
     }
@@ -245,14 +259,18 @@ impl ServicePool {
         }
     }
 
-    /// Calls one instance after the other until a call succeeds: up to three, each for at most 10 s. The first request waits for
-    /// the list, at most as long. An error of `call` counts as a failure of the instance, so return `Ok` if the instance answered
-    /// but refused the request. A call may be repeated at another instance: see [`with_attempts`](ServicePool::with_attempts).
+    /// Runs `call` against one instance after another until it succeeds. By default, it tries up to
+    /// three instances for at most 10 s each. The first request also waits up to that timeout for
+    /// the instance list.
+    ///
+    /// An error from `call` counts against the instance, so return `Ok` if the instance responded
+    /// but rejected the request. For calls that must not be retried, see
+    /// [`with_attempts`](ServicePool::with_attempts).
     pub async fn request<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         call: impl FnMut(Picked) -> F,
     ) -> Result<T, RequestError<E>> {
-        // Until the list is known, or the registry has refused it.
+        // Wait until the instance list is known or the registry has denied access to it.
         if let ListSource::Registry(subscription) = &self.inner.source {
             subscription.listed(&self.inner.service, self.timeout).await;
         }
@@ -268,14 +286,16 @@ impl ServicePool {
             let picked = self.pick_except(&tried).map_err(RequestError::NoInstance)?;
             let addr = picked.addr();
             tried.push(addr.clone());
+
             let error = match timeout(self.timeout, call(picked.clone())).await {
-                Ok(Ok(answer)) => {
+                Ok(Ok(response)) => {
                     picked.succeeded();
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Ok(Err(error)) => RequestError::Failed { addr, error },
                 Err(_) => RequestError::TimedOut { addr, after: self.timeout },
             };
+
             picked.failed();
             if tried.len() >= self.attempts {
                 return Err(error);
@@ -283,7 +303,8 @@ impl ServicePool {
         }
     }
 
-    /// Like [`request`](ServicePool::request), with this number of attempts and without a time limit.
+    /// Like [`request`](ServicePool::request), but makes up to `attempts` attempts and has no
+    /// timeout.
     #[deprecated(since = "0.2.0", note = "use `request`, which has a time limit")]
     pub async fn call<T, E, F: Future<Output = Result<T, E>>>(
         &self,
@@ -292,13 +313,13 @@ impl ServicePool {
     ) -> Result<T, CallError<E>> {
         let pool = self.clone().with_attempts(attempts).with_timeout(Duration::MAX);
         pool.try_each(call).await.map_err(|error| match error {
-            RequestError::NoInstance(why) => CallError::Nobody(why),
+            RequestError::NoInstance(reason) => CallError::Nobody(reason),
             RequestError::Failed { error, .. } => CallError::Failed(error),
             RequestError::TimedOut { .. } => unreachable!("there is no time limit"),
         })
     }
 
-    /// Returns the addresses that are excluded because calls to them failed.
+    /// Returns the addresses that are ejected because calls to them failed.
     pub fn unavailable(&self) -> Vec<String> {
         self.inner.state.lock().balancer.unavailable()
     }
@@ -309,30 +330,32 @@ impl Inner {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Brings the balancer up to date with the list and asks it something.
-    fn with_balancer<T>(&self, ask: impl FnOnce(&mut Balancer) -> T) -> Result<T, LookupError> {
-        let found = match &self.source {
+    /// Updates the balancer with the latest instance list, then calls `f` with it.
+    fn with_balancer<T>(&self, f: impl FnOnce(&mut Balancer) -> T) -> Result<T, LookupError> {
+        let latest = match &self.source {
             ListSource::Registry(subscription) => subscription.providers(&self.service),
             ListSource::Fixed(providers) => Ok(providers.clone()),
         };
+
         let mut state = self.state.lock();
-        match found {
-            // Another thread may have set a newer one meanwhile.
+        match latest {
+            // Compare revisions, because another thread may have installed a newer list in the
+            // meantime.
             Ok(providers) if providers.revision > state.revision => {
                 state.revision = providers.revision;
                 let mut instances = providers.instances.clone();
-                instances.retain(|one| self.group.is_none() || one.group == self.group);
+                instances.retain(|instance| self.group.is_none() || instance.group == self.group);
                 state.balancer.update(&instances);
             }
             Ok(_) => {}
             Err(error) => {
-                // The next list is used, whatever its revision.
+                // Reset the revision, so that the next list is accepted whatever its revision.
                 state.revision = 0;
                 state.balancer.update(&[]);
                 return Err(error);
             }
         }
-        Ok(ask(&mut state.balancer))
+        Ok(f(&mut state.balancer))
     }
 
     fn report(&self, called: &Instance, is_ok: bool) {
@@ -343,24 +366,26 @@ impl Inner {
     }
 }
 
-/// Probes excluded instances until they answer. Ends with the pool, because it has no handle to it between the rounds.
-async fn probe_failing(inner: Weak<Inner>, failed: Arc<Notify>) {
+/// Probes ejected instances until they recover. The task only holds a weak reference between
+/// rounds, so it exits when the pool is dropped.
+async fn probe_failing(inner: Weak<Inner>, wake: Arc<Notify>) {
     loop {
         let next = {
             let Some(pool) = inner.upgrade() else { return };
             let now_ms = pool.now_ms();
-            // The current list: instances that are no longer listed are not probed.
+            // This refreshes the list first, so instances that have been removed are not probed.
             let due = pool.with_balancer(|balancer| balancer.due(now_ms)).unwrap_or_default();
             probe_all(&pool, due).await;
             let next_ms = pool.state.lock().balancer.next_probe_ms();
             next_ms.map(|at_ms| pool.began + Duration::from_millis(at_ms))
         };
+
         match next {
-            Some(moment) => tokio::select! {
-                () = failed.notified() => {}
-                () = sleep_until(moment) => {}
+            Some(deadline) => tokio::select! {
+                () = wake.notified() => {}
+                () = sleep_until(deadline) => {}
             },
-            None => failed.notified().await,
+            None => wake.notified().await,
         }
     }
 }
@@ -379,26 +404,27 @@ async fn probe_all(pool: &Arc<Inner>, due: Vec<Arc<Instance>>) {
             }
         }));
     }
+
     while probes.join_next().await.is_some() {}
 }
 
 fn parse_fixed(targets: &str) -> Result<Vec<Arc<Instance>>, Error> {
-    let bad = || {
+    let invalid = || {
         Error::Invalid(format!(
             "{targets:?} does not have the form static://host:port[,host:port…]"
         ))
     };
-    let list = targets.strip_prefix("static://").ok_or_else(bad)?;
-    let one = |target: &str| {
-        let (host, port) = target.rsplit_once(':').ok_or_else(bad)?;
+    let list = targets.strip_prefix("static://").ok_or_else(invalid)?;
+    let parse_target = |target: &str| {
+        let (host, port) = target.rsplit_once(':').ok_or_else(invalid)?;
         let host = host.trim_start_matches('[').trim_end_matches(']');
-        let port = port.parse().map_err(|_| bad())?;
+        let port = port.parse().map_err(|_| invalid())?;
         if host.is_empty() || port == 0 {
-            return Err(bad());
+            return Err(invalid());
         }
         Ok(Arc::new(Instance::fixed(host, port)))
     };
-    list.split(',').map(one).collect()
+    list.split(',').map(parse_target).collect()
 }
 
 #[cfg(test)]
@@ -408,21 +434,22 @@ mod tests {
     use super::{Instance, ListSource, PoolOptions, Providers, ServicePool, parse_fixed};
 
     #[tokio::test]
-    async fn a_pool_of_a_group_has_only_its_instances() {
-        let one = |port, group: &str| {
+    async fn group_pool_only_picks_instances_of_that_group() {
+        let instance_in = |port, group: &str| {
             Arc::new(Instance { group: Some(group.to_owned()), ..Instance::fixed("a", port) })
         };
-        let instances = vec![one(1, "red"), one(2, "blue")];
+        let instances = vec![instance_in(1, "red"), instance_in(2, "blue")];
         let source = ListSource::Fixed(Arc::new(Providers {
             instances,
             revision: 1,
             ..Providers::default()
         }));
         let pool = ServicePool::of("web", None, source, PoolOptions::default());
+
         let picked = |pool: &ServicePool| [0; 4].map(|_| pool.pick().unwrap().instance.port);
-        let mut of_all = picked(&pool);
-        of_all.sort_unstable();
-        assert_eq!((of_all, picked(&pool.in_group("blue"))), ([1, 1, 2, 2], [2; 4]));
+        let mut all_ports = picked(&pool);
+        all_ports.sort_unstable();
+        assert_eq!((all_ports, picked(&pool.in_group("blue"))), ([1, 1, 2, 2], [2; 4]));
         assert!(pool.in_group("green").pick().is_err());
     }
 
@@ -431,6 +458,7 @@ mod tests {
         let all = parse_fixed("static://10.0.0.1:80,[::1]:81,db:82").unwrap();
         let addrs: Vec<String> = all.iter().map(|instance| instance.addr()).collect();
         assert_eq!(addrs, ["10.0.0.1:80", "[::1]:81", "db:82"]);
+
         for bad in [
             "10.0.0.1:80",
             "static://",

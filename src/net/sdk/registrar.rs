@@ -14,23 +14,25 @@ use crate::client::model::{Drained, Registration};
 use crate::limits::REGISTRATION_UPDATES_MAX;
 use crate::threads::spawn;
 
-/// How long registering and updating a provider take at most, unless a method has an argument for it.
+/// The timeout for registering or updating a provider, in methods that take no timeout argument.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// How a provider is kept registered.
+/// Settings for keeping providers registered.
 #[derive(Clone, Debug)]
 pub struct RegistrarOptions {
-    /// How long the provider stays listed after its last sign of life. The registry may adjust this.
+    /// How long a provider stays listed after its last heartbeat. The registry may adjust this
+    /// value.
     pub ttl: Duration,
-    /// Ends the process, with a line on stderr and exit code 1, if no registry has registered the provider within this time
-    /// after the start. A provider that was registered once continues to run.
+    /// If no registry has accepted the provider this long after the start, print a message to
+    /// stderr and exit the process with status 1. Once registered, a provider keeps running
+    /// whatever happens later.
     pub exit_if_cannot_register: Option<Duration>,
-    /// Stores the sessions, so that the next run can take over their registrations.
+    /// Where session tokens are stored, so that the next run can take over their registrations.
     pub sessions: SessionStore,
 }
 
 impl Default for RegistrarOptions {
-    /// Returns 15 s, no exit, and a store that ends with the process.
+    /// A TTL of 15 s, no exit on failure, and an in-memory session store.
     fn default() -> RegistrarOptions {
         RegistrarOptions {
             ttl: Duration::from_secs(15),
@@ -43,28 +45,30 @@ impl Default for RegistrarOptions {
 /// A provider and the service that it provides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceProvider {
-    /// Name of the service.
+    /// The name of the service.
     pub name: String,
-    /// The provider. Its id stays the same over all sessions. The default is `host:port`.
+    /// The provider's registration. Its id, which defaults to `host:port`, stays the same across
+    /// sessions.
     pub registration: Registration,
 }
 
-/// The earlier name of [`ServiceProvider`].
+/// The former name of [`ServiceProvider`].
 #[deprecated(since = "0.2.0", note = "renamed to `ServiceProvider`")]
 pub type Service = ServiceProvider;
 
 impl ServiceProvider {
-    /// Returns a provider of this service.
+    /// Creates a provider of `service`.
     pub fn new(service: &str, registration: impl Into<Registration>) -> ServiceProvider {
         ServiceProvider { name: service.to_owned(), registration: registration.into() }
     }
 
-    /// Returns the id of the provider.
+    /// Returns the provider's id, which defaults to `host:port`.
     pub fn id(&self) -> String {
         let Registration { id, host, port, .. } = &self.registration;
         id.clone().unwrap_or_else(|| format!("{host}:{port}"))
     }
 
+    /// Returns the fields that identify the provider, which an update must not change.
     fn identity(&self) -> (String, &str, u16) {
         (self.id(), &self.registration.host, self.registration.port)
     }
@@ -73,24 +77,25 @@ impl ServiceProvider {
 /// The state of the registrations at one registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegistrationState {
-    /// Not all providers are registered yet. Has the error of the last failed attempt.
+    /// Some providers are not registered yet. Contains the error from the last failed attempt.
     Registering(Option<Error>),
-    /// All providers are registered, and their session is renewed in time.
+    /// All providers are registered, and their session is being renewed on time.
     Registered {
-        /// Zxid of the last registration.
+        /// The zxid of the last registration.
         zxid: u64,
     },
-    /// A renewal failed. The providers are still listed for a part of their TTL.
+    /// A renewal failed. The providers stay listed for the rest of their TTL.
     Late(Error),
-    /// The providers may not be listed any more: their session has ended, or was not renewed for a whole TTL. They are being
-    /// registered again. Usually the connection between the program and the registry is broken.
+    /// The providers may no longer be listed, because their session has expired or was not renewed
+    /// for a whole TTL. The registrar is trying to register them again. This usually means that the
+    /// application cannot reach the registry.
     Lost(Error),
-    /// The providers were deregistered on purpose.
+    /// The providers were deregistered deliberately.
     Left,
 }
 
 impl RegistrationState {
-    /// Returns whether an operator should be alerted: the state is `Late` or `Lost`.
+    /// Returns whether the state is `Late` or `Lost`, which should alert an operator.
     pub fn is_alarm(&self) -> bool {
         matches!(self, RegistrationState::Late(_) | RegistrationState::Lost(_))
     }
@@ -104,77 +109,90 @@ impl RegistrationState {
     }
 }
 
-/// How a provider leaves.
+/// Settings for a provider's graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShutdownOptions {
-    /// How long to wait until all consumers are notified.
+    /// How long to wait for all consumers to be notified.
     pub drain: Duration,
-    /// How long to continue after that, for calls that are already on their way.
+    /// How long to keep serving afterwards, for calls that are already in flight.
     pub grace: Duration,
 }
 
 impl Default for ShutdownOptions {
-    /// Returns 10 s and 1 s.
+    /// Drains for up to 10 s, with a grace period of 1 s.
     fn default() -> ShutdownOptions {
         ShutdownOptions { drain: Duration::from_secs(10), grace: Duration::from_secs(1) }
     }
 }
 
-/// How one registry was left.
+/// The result of deregistering from one registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Left {
     /// The registry's name.
     pub registry: String,
-    /// For each drained service, the number of notified consumers. Empty if the registry does not support draining; then the
-    /// provider registered the status `draining` itself.
+    /// The number of notified consumers for each drained service. Empty if the registry does not
+    /// support draining, in which case the provider set its own status to `draining`.
     pub drained: Vec<(String, Drained)>,
-    /// Why the session could not be closed. It expires after its timeout.
+    /// The error if the session could not be closed. The session then expires after its timeout.
     pub error: Option<Error>,
 }
 
-/// Keeps providers registered at one or several registries until it is shut down. If it is dropped instead, the providers stay
-/// listed until their TTL ends.
+/// Keeps providers registered at one or more registries until it is shut down. If it is dropped
+/// instead, the providers stay listed until their TTL expires.
 #[derive(Debug)]
 #[must_use = "dropping it ends the registration: keep it while the program serves, then call `shutdown`"]
 pub struct Registrar {
     states: watch::Receiver<States>,
-    /// Ends the keepers when it changes, and says how they drain, if they do.
+    /// Signals the keepers to shut down. The value holds the drain options, or `None` to skip
+    /// draining.
     end: watch::Sender<Option<ShutdownOptions>>,
     keepers: Vec<JoinHandle<Left>>,
-    /// The current registrations. Locked until all keepers have a change, so that they get changes in the same order.
+    /// The current registrations. The lock is held until an update has been sent to every keeper,
+    /// so that all keepers see updates in the same order.
     providers: Arc<Mutex<Vec<ServiceProvider>>>,
     updates: Vec<mpsc::Sender<Update>>,
     incarnations: Incarnations,
     ttl: Duration,
-    /// Follows the states beside the program.
+    /// A background task that watches the states, to report a delay or exit the process.
     observer: Option<AbortHandle>,
 }
 
 impl Drop for Registrar {
     fn drop(&mut self) {
-        self.keepers.iter().for_each(JoinHandle::abort);
-        self.observer.iter().for_each(AbortHandle::abort);
+        for keeper in &self.keepers {
+            keeper.abort();
+        }
+        if let Some(observer) = &self.observer {
+            observer.abort();
+        }
     }
 }
 
 impl Registrar {
-    /// Starts to register these providers, under one session for each registry. Must be called within a runtime. Returns at
-    /// once: see [`registered`](Registrar::registered).
+    /// Starts registering `providers`, with one session per registry. Must be called within a tokio
+    /// runtime.
+    ///
+    /// Returns immediately. Use [`registered`](Registrar::registered) to wait for the result.
     pub fn start(
         registries: &[Registry],
         providers: Vec<ServiceProvider>,
         options: &RegistrarOptions,
     ) -> Registrar {
-        let begin = |registry: &Registry| {
+        let initial_state = |registry: &Registry| {
             (Arc::from(registry.name()), RegistrationState::Registering(None))
         };
-        let (states, seen) = watch::channel(registries.iter().map(begin).collect());
-        let (end, ends) = watch::channel(None);
+        let (states, states_rx) = watch::channel(registries.iter().map(initial_state).collect());
+        let (end, shutdown_rx) = watch::channel(None);
         let incarnations = Incarnations::default();
+
         let (mut keepers, mut updates) = (Vec::new(), Vec::new());
         for (index, registry) in registries.iter().enumerate() {
-            let tokens = providers.iter().filter_map(|it| it.registration.takes_over.as_ref());
-            tokens.for_each(|token| options.sessions.add(registry.name(), token));
+            for provider in &providers {
+                if let Some(token) = &provider.registration.takes_over {
+                    options.sessions.add(registry.name(), token);
+                }
+            }
+
             let (sender, receiver) = mpsc::channel(REGISTRATION_UPDATES_MAX);
             let keeper = Keeper::new(
                 registry.clone(),
@@ -184,51 +202,69 @@ impl Registrar {
                 receiver,
                 incarnations.clone(),
             );
-            keepers.push(tokio::spawn(keeper.keep(ends.clone())));
+            keepers.push(tokio::spawn(keeper.keep(shutdown_rx.clone())));
             updates.push(sender);
         }
+
         let ttl = options.ttl;
-        let observer = options
-            .exit_if_cannot_register
-            .map(|within| spawn(exit_unless_registered(seen.clone(), within, ttl)).abort_handle());
+        let observer = options.exit_if_cannot_register.map(|within| {
+            spawn(exit_unless_registered(states_rx.clone(), within, ttl)).abort_handle()
+        });
         let providers = Arc::new(Mutex::new(providers));
-        Registrar { states: seen, end, keepers, providers, updates, incarnations, ttl, observer }
+        Registrar {
+            states: states_rx,
+            end,
+            keepers,
+            providers,
+            updates,
+            incarnations,
+            ttl,
+            observer,
+        }
     }
 
-    /// Returns the incarnations of the providers, kept up to date. With them, a server recognises calls that are meant for
-    /// another process.
+    /// Returns a live view of the providers' incarnations. A server can use it to detect calls that
+    /// were meant for another process.
     pub fn incarnations(&self) -> Incarnations {
         self.incarnations.clone()
     }
 
-    /// Returns the state at each registry, by name, now and after each change. Only the newest state is kept for a slow reader.
+    /// Returns a receiver for the name and state of each registry. A slow reader only sees the
+    /// latest states.
     pub fn states(&self) -> watch::Receiver<States> {
         self.states.clone()
     }
 
-    /// Waits until all registries have registered all providers. Errors: a registry refuses a provider for a reason that a
-    /// retry does not change, which is returned at once; or the time is over. The registrar continues to try in both cases.
+    /// Waits until all providers are registered at all registries.
     ///
-    /// After a crash, an earlier run of the program may still be registered. Then this waits until that has been silent for its
-    /// TTL, also beyond `within`.
+    /// Fails after the timeout `within`, or immediately if a registry rejects a provider for a
+    /// reason that retrying cannot fix. In both cases, the registrar keeps trying.
+    ///
+    /// After a crash, the previous run of the application may still be registered. This method then
+    /// waits for that registration's TTL to pass, even if that takes longer than `within`.
     pub async fn registered(&self, within: Duration) -> Result<(), Error> {
         let mut states = self.states.clone();
-        let refusal = |states: &States| {
+        let permanent_error = |states: &States| {
             let mut errors = states.iter().filter_map(|(_, state)| state.error());
             errors.find(|error| is_permanent(error)).cloned()
         };
-        let is_decided = |states: &States| are_registered(states) || refusal(states).is_some();
+        let is_decided =
+            |states: &States| are_registered(states) || permanent_error(states).is_some();
+
         if !wait_for(&mut states, is_decided, within, self.ttl).await {
             return Err(reason(&states.borrow(), within));
         }
-        refusal(&states.borrow()).map_or(Ok(()), Err)
+        permanent_error(&states.borrow()).map_or(Ok(()), Err)
     }
 
-    /// Changes the registration of a running provider: its weight, status, metadata and so on. Waits until all registries have
-    /// the change, at most 10 s. If several providers of the service were registered, all are changed.
+    /// Updates the registration of a running provider, such as its weight, status or metadata, and
+    /// waits up to 10 s for all registries to apply the change. If there are several providers of
+    /// `service`, all are updated.
     ///
-    /// Errors: no such service; another id, host or port, which would be another provider; a registry refuses the change, and
-    /// keeps the earlier registration; or a registry does not answer in time, and gets the change later.
+    /// Fails if this registrar has no provider of `service`, or if `change` modifies the id, host
+    /// or port, which would make it a different provider. Also fails if a registry rejects the
+    /// change, in which case it keeps the previous registration, or if a registry does not respond
+    /// in time, in which case it receives the change later.
     pub async fn update(
         &self,
         service: &str,
@@ -254,6 +290,7 @@ impl Registrar {
             if provider.name != service {
                 continue;
             }
+
             let mut next = provider.clone();
             change(&mut next.registration);
             if next.identity() != provider.identity() {
@@ -267,49 +304,58 @@ impl Registrar {
         if changed.is_empty() {
             return Err(Error::Invalid(format!("this registrar has no provider of {service}")));
         }
-        let (updates, all) = (self.updates.clone(), self.providers.clone());
-        // The caller may not wait for all of it.
-        let changing = tokio::spawn(async move {
+
+        let (updates, shared_providers) = (self.updates.clone(), self.providers.clone());
+        // Use a separate task, so that the update completes even if the caller stops waiting.
+        let task = tokio::spawn(async move {
             let mut outcomes = Vec::new();
             for (index, _, next) in &changed {
                 providers[*index].registration = next.clone();
                 for updates in &updates {
                     let (done, outcome) = oneshot::channel();
                     let update = Update { index: *index, registration: next.clone(), done };
-                    // A keeper ends only with this registrar, and then nobody waits here.
+                    // A keeper only stops together with the registrar, and then no caller is
+                    // waiting.
                     let _ = updates.send(update).await;
                     outcomes.push(outcome);
                 }
             }
             drop(providers);
-            let mut refusals = Vec::new();
+
+            let mut errors = Vec::new();
             let count = outcomes.len();
             for outcome in outcomes {
-                // Each keeper answers, unless this registrar has been dropped.
-                refusals.extend(outcome.await.ok().and_then(Result::err));
+                // Every keeper responds, unless the registrar has been dropped.
+                errors.extend(outcome.await.ok().and_then(Result::err));
             }
-            if refusals.len() == count {
-                // No registry has taken it, so the next change starts from what they have.
-                let mut providers = all.lock().await;
+
+            if errors.len() == count {
+                // Every registry rejected the update. Roll it back, so that the next update starts
+                // from the registration that they still have.
+                let mut providers = shared_providers.lock().await;
                 for (index, before, next) in changed {
                     if providers[index].registration == next {
                         providers[index].registration = before;
                     }
                 }
             }
-            refusals.into_iter().next().map_or(Ok(()), Err)
+
+            errors.into_iter().next().map_or(Ok(()), Err)
         });
-        changing.await.unwrap_or_else(|err| Err(Error::Invalid(err.to_string())))
+        task.await.unwrap_or_else(|err| Err(Error::Invalid(err.to_string())))
     }
 
-    /// Drains the providers at all registries: notifies the consumers, waits for them, deregisters the providers, and closes the
-    /// session. If a registry cannot be reached, the session expires after its timeout. Takes at most the time of the options
-    /// and about ten seconds.
+    /// Shuts down gracefully at all registries: notifies the consumers, waits for them, deregisters
+    /// the providers and closes the session. If a registry is unreachable, its session expires
+    /// after its timeout.
+    ///
+    /// Takes at most the durations in `options` plus about ten seconds.
     pub async fn shutdown(mut self, options: ShutdownOptions) -> Vec<Left> {
         self.leave(Some(options)).await
     }
 
-    /// Deregisters at once and closes the session, for a provider that no longer works.
+    /// Deregisters immediately and closes the session, without draining. Use it for a provider that
+    /// no longer works.
     pub async fn withdraw(mut self) -> Vec<Left> {
         self.leave(None).await
     }
@@ -326,12 +372,16 @@ impl Registrar {
 }
 
 impl Registry {
-    /// Registers a provider of this service and keeps it registered until the result is shut down. Must be called within a
-    /// runtime. If an earlier run of the program crashed, its registration is replaced after its TTL, and this waits as long.
+    /// Registers a provider of `service`, and keeps it registered until the returned registrar is
+    /// shut down. Must be called within a tokio runtime. If a previous run of the application
+    /// crashed, this waits for the TTL of its registration to pass and then replaces it.
     ///
-    /// Errors: the registry refuses the provider, or does not register it within 10 s. Then nothing stays registered. A server that
-    /// must start without a registry uses [`register_in_background`](Registry::register_in_background). Use [`Registrar::start`] for
-    /// several providers or registries, and for options.
+    /// Fails if the registry rejects the provider or does not register it within 10 s, in which
+    /// case nothing stays registered.
+    ///
+    /// A server that must be able to start without a registry should use
+    /// [`register_in_background`](Registry::register_in_background). For several providers or
+    /// registries, or to set options, use [`Registrar::start`].
     pub async fn register(
         &self,
         service: &str,
@@ -339,16 +389,18 @@ impl Registry {
     ) -> Result<Registrar, Error> {
         let registrar = self.start_registrar(service, registration);
         if let Err(error) = registrar.registered(PATIENCE).await {
-            // The caller need not wait until its session is closed.
+            // Close the session in the background, so that the caller does not have to wait.
             spawn(async move { drop(registrar.withdraw().await) });
             return Err(error);
         }
         Ok(registrar)
     }
 
-    /// Like [`register`](Registry::register), but returns at once, and goes on trying whatever happens. If that takes longer than
-    /// 10 s, it prints the reason to stderr, and a line when the provider is registered. [`Registrar::states`] has the present state.
-    /// Must be called within a runtime.
+    /// Like [`register`](Registry::register), but returns immediately and keeps retrying after any
+    /// error. Must be called within a tokio runtime.
+    ///
+    /// If registering takes longer than 10 s, prints the reason to stderr, and another line once it
+    /// succeeds. [`Registrar::states`] reports the current state.
     pub fn register_in_background(
         &self,
         service: &str,
@@ -368,14 +420,16 @@ impl Registry {
     }
 }
 
+/// The name and registration state of each registry.
 pub(super) type States = Vec<(Arc<str>, RegistrationState)>;
 
 fn are_registered(states: &States) -> bool {
     states.iter().all(|(_, state)| matches!(state, RegistrationState::Registered { .. }))
 }
 
-/// Waits until the states meet a condition, and returns whether they do. It takes at most `within`, or if an earlier run of the
-/// program is still registered, until that has been silent for its TTL and is replaced.
+/// Waits until `is_met` holds for the states, and returns whether it does. Gives up after `within`,
+/// unless a previous run of the application is still registered. In that case, waits long enough
+/// for its `ttl` to pass and its registration to be replaced.
 async fn wait_for(
     states: &mut watch::Receiver<States>,
     is_met: impl Fn(&States) -> bool,
@@ -385,16 +439,19 @@ async fn wait_for(
     if let Ok(met) = timeout(within, states.wait_for(&is_met)).await {
         return met.is_ok();
     }
-    let is_taken = |(_, state): &(Arc<str>, RegistrationState)| {
+
+    let is_conflict = |(_, state): &(Arc<str>, RegistrationState)| {
         state.error().is_some_and(|error| error.is("node_exists"))
     };
-    if !states.borrow().iter().any(is_taken) {
+    if !states.borrow().iter().any(is_conflict) {
         return false;
     }
-    let rest = (ttl * 3 / 2).saturating_sub(within);
-    timeout(rest, states.wait_for(&is_met)).await.is_ok_and(|met| met.is_ok())
+
+    let remaining = (ttl * 3 / 2).saturating_sub(within);
+    timeout(remaining, states.wait_for(&is_met)).await.is_ok_and(|met| met.is_ok())
 }
 
+/// Returns the error that explains why registration did not complete in the time `within`.
 fn reason(states: &[(Arc<str>, RegistrationState)], within: Duration) -> Error {
     let error = states.iter().find_map(|(_, state)| state.error().cloned());
     error.unwrap_or_else(|| {
@@ -405,17 +462,19 @@ fn reason(states: &[(Arc<str>, RegistrationState)], within: Duration) -> Error {
     })
 }
 
+/// Exits the process unless at least one registry accepts the providers in time.
 async fn exit_unless_registered(
     mut states: watch::Receiver<States>,
     within: Duration,
     ttl: Duration,
 ) {
-    let is_any_in = |states: &States| {
+    let is_any_registered = |states: &States| {
         states.iter().any(|(_, state)| !matches!(state, RegistrationState::Registering(_)))
     };
-    if wait_for(&mut states, is_any_in, within, ttl).await {
+    if wait_for(&mut states, is_any_registered, within, ttl).await {
         return;
     }
+
     let error = reason(&states.borrow(), within);
     eprintln!(
         "roost: this process exits, because it could not be registered within {} ms: {error}",
@@ -424,7 +483,8 @@ async fn exit_unless_registered(
     std::process::exit(1);
 }
 
-/// Reports that a provider is not registered in time, and later that it is.
+/// If the provider is not registered in time, reports the delay, and reports again once it is
+/// registered.
 async fn report_delay(
     mut states: watch::Receiver<States>,
     service: String,
@@ -433,8 +493,9 @@ async fn report_delay(
     if timeout(PATIENCE, states.wait_for(are_registered)).await.is_ok() {
         return;
     }
-    let why = reason(&states.borrow(), PATIENCE);
-    report(format!("{service} is not registered yet, but the client keeps trying: {why}"));
+
+    let error = reason(&states.borrow(), PATIENCE);
+    report(format!("{service} is not registered yet, but the client keeps trying: {error}"));
     if states.wait_for(are_registered).await.is_ok() {
         report(format!("{service} is registered now"));
     }
@@ -452,29 +513,31 @@ mod tests {
     use crate::client::Refusal;
 
     #[tokio::test(start_paused = true)]
-    async fn a_provider_that_one_registry_has_taken_is_not_ended_whatever_comes_then() {
+    async fn process_does_not_exit_once_any_registry_has_accepted_it() {
         let within = Duration::from_secs(1);
         let lost = RegistrationState::Lost(Error::Unreachable("away".to_owned()));
         for state in [RegistrationState::Registered { zxid: 1 }, lost] {
             let never = (Arc::from("far"), RegistrationState::Registering(None));
-            let (states, seen) = watch::channel(vec![never, (Arc::from("near"), state)]);
-            // This process would end.
-            exit_unless_registered(seen, within, within).await;
+            let (states, receiver) = watch::channel(vec![never, (Arc::from("near"), state)]);
+            // If the check failed, this call would exit the test process.
+            exit_unless_registered(receiver, within, within).await;
             drop(states);
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_provider_that_is_registered_late_is_reported_twice_and_others_never() {
+    async fn only_a_late_registration_is_reported() {
         for (seconds, expected) in [(5, &[][..]), (15, &["yet", "now"])] {
             let away = RegistrationState::Registering(Some(Error::Unreachable("away".to_owned())));
-            let (states, seen) = watch::channel(vec![(Arc::from("a"), away)]);
+            let (states, receiver) = watch::channel(vec![(Arc::from("a"), away)]);
             let lines = Arc::new(Mutex::new(Vec::new()));
             let written = Arc::clone(&lines);
             let report = move |line| written.lock().push(line);
-            let mut reporting = tokio::spawn(report_delay(seen, "web".to_owned(), report));
-            let ended = tokio::time::timeout(Duration::from_secs(seconds), &mut reporting).await;
-            assert!(ended.is_err(), "it waits for the registration");
+
+            let mut reporting = tokio::spawn(report_delay(receiver, "web".to_owned(), report));
+            let result = tokio::time::timeout(Duration::from_secs(seconds), &mut reporting).await;
+            assert!(result.is_err(), "it waits for the registration");
+
             states.send_modify(|all| all[0].1 = RegistrationState::Registered { zxid: 1 });
             reporting.await.unwrap();
             let lines = lines.lock();
@@ -487,22 +550,23 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_restarted_provider_may_wait_until_its_last_run_has_been_silent_for_its_ttl() {
+    async fn restarted_provider_waits_for_the_ttl_of_its_previous_run() {
         let refused = |code: &str| {
             let refusal = Refusal { status: 409, code: code.to_owned(), ..Refusal::default() };
             RegistrationState::Registering(Some(Error::Refused(refusal)))
         };
         for (code, is_met) in [("node_exists", true), ("no_leader", false)] {
-            let (states, mut seen) = watch::channel(vec![(Arc::from("a"), refused(code))]);
+            let (states, mut receiver) = watch::channel(vec![(Arc::from("a"), refused(code))]);
             let replacing = tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_secs(15)).await;
                 states.send_modify(|all| all[0].1 = RegistrationState::Registered { zxid: 1 });
                 states
             });
-            let is_in =
+
+            let is_registered =
                 |all: &super::States| matches!(all[0].1, RegistrationState::Registered { .. });
             let (within, ttl) = (Duration::from_secs(10), Duration::from_secs(15));
-            assert_eq!(wait_for(&mut seen, is_in, within, ttl).await, is_met, "{code}");
+            assert_eq!(wait_for(&mut receiver, is_registered, within, ttl).await, is_met, "{code}");
             drop(replacing.await.unwrap());
         }
     }

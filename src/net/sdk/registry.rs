@@ -11,19 +11,22 @@ use super::pool::{PoolOptions, ServicePool};
 use super::subscription::{Subscription, SubscriptionOptions};
 use crate::client::{Client, Credentials, Error, TlsFiles};
 
-/// How often the members of the cluster are requested.
+/// How often the cluster's member list is refreshed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// How long that may take.
+/// The timeout for a refresh.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// One cluster and its known addresses. Clones share them.
+/// One roost cluster and its known addresses. Clones share the addresses.
 #[derive(Clone, Debug)]
 pub struct Registry {
     name: Arc<str>,
+
+    /// The addresses that the application configured.
     seeds: Arc<[String]>,
     current: Arc<Mutex<CurrentClient>>,
 }
 
+/// The client for the latest known addresses, and when to refresh them.
 #[derive(Debug)]
 struct CurrentClient {
     client: Client,
@@ -37,29 +40,34 @@ impl CurrentClient {
 }
 
 impl Registry {
-    /// The environment variable with the addresses of the registry, which the command line reads too.
+    /// The environment variable that holds the registry's addresses. The CLI reads it too.
     pub const ENDPOINTS: &str = "ROOST_ENDPOINTS";
     /// The addresses of the cluster that `roost dev` starts.
     pub const ENDPOINTS_DEFAULT: &str =
         "http://127.0.0.1:8081,http://127.0.0.1:8082,http://127.0.0.1:8083";
 
-    /// Returns the cluster that the environment variable `ROOST_ENDPOINTS` names, or the one that `roost dev` starts. Error: as
-    /// [`at`](Registry::at).
+    /// Creates a registry from the addresses in `ROOST_ENDPOINTS`, defaulting to the cluster that
+    /// `roost dev` starts. Fails like [`at`](Registry::at).
     pub fn from_env() -> Result<Registry, Error> {
         let addresses = std::env::var(Registry::ENDPOINTS);
         Registry::at(addresses.as_deref().unwrap_or(Registry::ENDPOINTS_DEFAULT))
     }
 
-    /// Returns the cluster at these addresses, separated by commas. One reachable address is enough. Does not connect yet. Error:
-    /// an invalid address.
+    /// Creates a registry from comma-separated `addresses`, of which only one needs to be
+    /// reachable. No connection is opened yet. Fails if an address is invalid.
     pub fn at(addresses: &str) -> Result<Registry, Error> {
-        let seeds: Vec<String> = addresses.split(',').map(|one| one.trim().to_owned()).collect();
+        let seeds: Vec<String> =
+            addresses.split(',').map(|address| address.trim().to_owned()).collect();
         Registry::new("main", &seeds)
     }
 
-    /// Returns the cluster at these addresses (`host:port`, `http://host:port` or `https://host:port`), with a name that
-    /// distinguishes it from other registries and its lists in a cache. One reachable address is enough. Does not connect yet. The
-    /// first address to use is chosen at random, to balance clients over the nodes. Error: no address, or an invalid one.
+    /// Creates a registry from the addresses in `seeds`, each of which is `host:port`,
+    /// `http://host:port` or `https://host:port`. `name` distinguishes it from other registries,
+    /// including in the disk cache.
+    ///
+    /// Only one address needs to be reachable, and no connection is opened yet. The addresses are
+    /// shuffled to spread clients across the nodes. Fails if `seeds` is empty or contains an
+    /// invalid address.
     pub fn new(name: &str, seeds: &[String]) -> Result<Registry, Error> {
         let mut shuffled = seeds.to_vec();
         shuffled.shuffle(&mut rand::rng());
@@ -71,8 +79,9 @@ impl Registry {
         })
     }
 
-    /// Returns the pool of a service, whose list is kept up to date from now on. Must be called within a runtime. To follow many
-    /// services over one stream, use a [`Subscription`].
+    /// Returns a pool for the service `name`, whose instance list is kept up to date from now on.
+    /// Must be called within a tokio runtime. To watch many services over one stream, use a
+    /// [`Subscription`].
     pub fn service(&self, name: &str) -> ServicePool {
         let registries = std::slice::from_ref(self);
         let subscription =
@@ -80,25 +89,27 @@ impl Registry {
         ServicePool::new(&subscription, name, PoolOptions::default())
     }
 
-    /// Returns the same cluster, limited to a namespace: providers are registered there, and lists contain its services. Its name
-    /// is `name/ns/namespace`.
+    /// Returns a handle to the same cluster that registers providers and looks up services in
+    /// `namespace`. Its name is `name/ns/namespace`.
     pub fn in_namespace(&self, namespace: &str) -> Registry {
         let name = Arc::from(format!("{}/ns/{namespace}", self.name));
         Registry { name, ..self.with_client(self.client().in_namespace(namespace)) }
     }
 
-    /// Returns the same registry, with these files for `https` addresses instead of the ones from the environment.
+    /// Returns a handle to the same cluster that uses `files` for `https` addresses, overriding the
+    /// environment.
     pub fn with_tls(&self, files: TlsFiles) -> Registry {
         self.with_client(self.client().with_tls(files))
     }
 
-    /// Returns the same registry with these credentials, instead of the environment variable `ROOST_AUTH`.
+    /// Returns a handle to the same cluster that authenticates with `credentials`, overriding
+    /// `ROOST_AUTH`.
     pub fn with_login(&self, credentials: Credentials) -> Registry {
         self.with_client(self.client().with_login(credentials))
     }
 
-    /// Returns the same registry with the credentials in a file, which is read again while the program runs. Error: it cannot be read, or
-    /// contains something else.
+    /// Returns a handle to the same cluster that authenticates with the credentials in the file at
+    /// `path`, which is reloaded periodically. Fails if the file cannot be read or is malformed.
     pub fn with_login_file(&self, path: &Path) -> Result<Registry, Error> {
         Ok(self.with_client(self.client().with_login_file(path)?))
     }
@@ -107,18 +118,19 @@ impl Registry {
         Registry { current: CurrentClient::shared(client), ..self.clone() }
     }
 
-    /// Returns its name.
+    /// Returns the registry's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns a client of the currently known servers. It tries each server once and does not wait between attempts.
+    /// Returns a client for the currently known servers. It tries each server once, without backing
+    /// off.
     pub fn client(&self) -> Client {
         self.current.lock().client.clone()
     }
 
-    /// Requests the members of the cluster and uses their addresses from now on, before the initial ones. An answer without
-    /// members changes nothing.
+    /// Fetches the cluster's members and uses their addresses from now on, ahead of the seed
+    /// addresses. If the response has no usable addresses, nothing changes.
     pub async fn refresh(&self) -> Result<(), Error> {
         let client = self.client();
         let cluster = client.with_timeout(REFRESH_TIMEOUT).cluster().await?;
@@ -131,9 +143,13 @@ impl Registry {
         if servers.is_empty() {
             return Ok(());
         }
+
         servers.shuffle(&mut rand::rng());
         servers.extend(self.seeds.iter().cloned());
         let changed = client.with_endpoints(servers)?;
+
+        // Keep the current client, and so its current endpoint, if the set of addresses is the
+        // same.
         let mut current = self.current.lock();
         let mut before = current.client.endpoints().to_vec();
         let mut after = changed.endpoints().to_vec();
@@ -145,7 +161,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Like [`refresh`](Registry::refresh), at most once a minute. Ignores failures.
+    /// Like [`refresh`](Registry::refresh), but only about once a minute, and ignoring errors.
     pub(super) async fn refresh_if_due(&self) {
         {
             let mut current = self.current.lock();
@@ -155,18 +171,19 @@ impl Registry {
             let jitter = rand::random_range(0..REFRESH_INTERVAL.as_millis() as u64 / 5);
             current.refresh_at = Instant::now() + REFRESH_INTERVAL - Duration::from_millis(jitter);
         }
-        // The next call of the client reports the same failure.
+
+        // The client's next call will report the same error.
         let _ = self.refresh().await;
     }
 }
 
-/// Returns whether an address is one that a client can connect to: a node may be configured to listen everywhere, which
-/// is not a place.
+/// Returns whether a client can connect to `addr`. A node may be configured with a wildcard
+/// address, which is only valid for listening.
 fn is_reachable(addr: &str) -> bool {
     let Some((host, port)) = addr.rsplit_once(':') else { return false };
     let host = host.trim_matches(['[', ']']);
-    let is_somewhere = host.parse::<IpAddr>().map_or(!host.is_empty(), |ip| !ip.is_unspecified());
-    is_somewhere && port.parse::<u16>().is_ok_and(|port| port != 0)
+    let is_specific = host.parse::<IpAddr>().map_or(!host.is_empty(), |ip| !ip.is_unspecified());
+    is_specific && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
 #[cfg(test)]
@@ -174,7 +191,7 @@ mod tests {
     use super::is_reachable;
 
     #[test]
-    fn an_address_that_means_everywhere_is_none() {
+    fn wildcard_and_malformed_addresses_are_not_connectable() {
         for good in ["127.0.0.1:80", "[::1]:80", "node-1.example:8080"] {
             assert!(is_reachable(good), "{good}");
         }
