@@ -1,7 +1,8 @@
-//! Locks and elections for clients that let the server do the steps.
+//! The Lock and Election services, which run etcd's concurrency recipes on the server.
 //!
-//! Each candidate has a key with its lease, below the name. The one whose key was created first has the lock, or leads. So clients that do the
-//! steps themselves compete with these.
+//! Each candidate puts a key, attached to its lease, under the lock or election name. The key with
+//! the lowest create revision holds the lock or leads. Clients that run the recipes themselves use
+//! the same keys, so both kinds compete correctly.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -26,26 +27,26 @@ use crate::types::{
 };
 use crate::watch::Watched;
 
-/// The TTL of the lease that a candidate gets if it has none, s.
+/// The TTL of the lease that is granted to a candidate without one, in seconds.
 const TTL_S: i64 = 60;
-/// How often such a lease is renewed while its candidate waits.
+/// How often that lease is renewed while the candidate waits.
 const RENEWAL: Duration = Duration::from_secs(15);
 
 pub(super) fn add(methods: Methods) -> Methods {
-    let open = Open::ToClients;
+    let policy = Open::ToClients;
     methods
-        .unary(open, "/v3lockpb.Lock/Lock", &["/v3/lock/lock"], lock)
-        .unary(open, "/v3lockpb.Lock/Unlock", &["/v3/lock/unlock"], unlock)
-        .unary(open, "/v3electionpb.Election/Campaign", &["/v3/election/campaign"], campaign)
-        .unary(open, "/v3electionpb.Election/Proclaim", &["/v3/election/proclaim"], proclaim)
-        .unary(open, "/v3electionpb.Election/Leader", &["/v3/election/leader"], leader)
-        .unary(open, "/v3electionpb.Election/Resign", &["/v3/election/resign"], resign)
+        .unary(policy, "/v3lockpb.Lock/Lock", &["/v3/lock/lock"], lock)
+        .unary(policy, "/v3lockpb.Lock/Unlock", &["/v3/lock/unlock"], unlock)
+        .unary(policy, "/v3electionpb.Election/Campaign", &["/v3/election/campaign"], campaign)
+        .unary(policy, "/v3electionpb.Election/Proclaim", &["/v3/election/proclaim"], proclaim)
+        .unary(policy, "/v3electionpb.Election/Leader", &["/v3/election/leader"], leader)
+        .unary(policy, "/v3electionpb.Election/Resign", &["/v3/election/resign"], resign)
         .conversation::<Observer>("/v3electionpb.Election/Observe", "/v3/election/observe")
 }
 
 async fn lock(client: EtcdClient, request: LockRequest) -> Result<LockResponse, Status> {
-    let (header, own) = Candidate::win(client, &request.name, request.lease, None).await?;
-    Ok(LockResponse { header, key: bytes(own.key) })
+    let (header, owner) = Candidate::win(client, &request.name, request.lease, None).await?;
+    Ok(LockResponse { header, key: bytes(owner.key) })
 }
 
 async fn unlock(client: EtcdClient, request: UnlockRequest) -> Result<Done, Status> {
@@ -58,29 +59,34 @@ async fn campaign(
     request: CampaignRequest,
 ) -> Result<CampaignResponse, Status> {
     let value = Some(Data::new(&request.value));
-    let (header, own) = Candidate::win(client, &request.name, request.lease, value).await?;
-    let (key, rev, lease) = (bytes(own.key), revision(own.created), own.lease.lease_number());
+    let (header, owner) = Candidate::win(client, &request.name, request.lease, value).await?;
+    let (key, rev, lease) = (bytes(owner.key), revision(owner.created), owner.lease.lease_number());
     let leader = Some(LeaderKey { name: request.name, key, rev, lease });
     Ok(CampaignResponse { header, leader })
 }
 
 async fn proclaim(client: EtcdClient, request: ProclaimRequest) -> Result<Done, Status> {
-    let put = |leader: &LeaderKey| {
+    let update = |leader: &LeaderKey| {
         put(&Data::new(&leader.key), &request.value, SessionId::of_lease(leader.lease))
     };
-    match if_leading(&client, request.leader.as_ref(), put).await? {
-        (true, done) => Ok(done),
-        (false, _) => Err(Status::new(Code::FailedPrecondition, "election: not leader")),
+
+    let (is_leader, response) = if_leading(&client, request.leader.as_ref(), update).await?;
+    if !is_leader {
+        return Err(Status::new(Code::FailedPrecondition, "election: not leader"));
     }
+    Ok(response)
 }
 
 async fn resign(client: EtcdClient, request: ResignRequest) -> Result<Done, Status> {
-    let delete = |leader: &LeaderKey| delete(Data::new(&leader.key));
-    // It may have resigned before.
-    if_leading(&client, request.leader.as_ref(), delete).await.map(|(_, done)| done)
+    let delete_key = |leader: &LeaderKey| delete(Data::new(&leader.key));
+
+    // A missing key is not an error, because the leader may have resigned already.
+    let (_, response) = if_leading(&client, request.leader.as_ref(), delete_key).await?;
+    Ok(response)
 }
 
-/// Carries out a request if the key of a leader still exists. Returns whether it did.
+/// Executes `request` only if the key of `leader` still exists. Returns whether it was executed,
+/// and the response.
 async fn if_leading(
     client: &EtcdClient,
     leader: Option<&LeaderKey>,
@@ -88,19 +94,21 @@ async fn if_leading(
 ) -> Result<(bool, Done), Status> {
     let missing = || Status::new(Code::InvalidArgument, "\"leader\" field must be provided");
     let leader = leader.ok_or_else(missing)?;
+
     let conditions = vec![created(Data::new(&leader.key), leader.rev)];
     let txn = KeyTxn { conditions, then: vec![request(leader)], otherwise: Vec::new() };
-    let (done, zxid) = client.write(txn).await?;
-    Ok((done.succeeded, Done { header: client.server.header(zxid) }))
+    let (result, zxid) = client.write(txn).await?;
+    Ok((result.succeeded, Done { header: client.server.header(zxid) }))
 }
 
 async fn leader(client: EtcdClient, request: LeaderRequest) -> Result<LeaderResponse, Status> {
     let (leader, zxid) = find(&client, first(below(&request.name))).await?;
-    let nobody = || Status::new(Code::FailedPrecondition, "election: no leader");
-    let kv = Some(key_value(leader.ok_or_else(nobody)?));
+    let no_leader = || Status::new(Code::FailedPrecondition, "election: no leader");
+    let kv = Some(key_value(leader.ok_or_else(no_leader)?));
     Ok(LeaderResponse { header: client.server.header(zxid), kv })
 }
 
+/// Returns the comparison that `key` has the create revision `revision`.
 fn created(key: Data, revision: i64) -> KeyCondition {
     let range = KeyRange::one(key);
     KeyCondition { range, relation: Relation::Equal, than: KeyFact::Created(revision) }
@@ -108,7 +116,8 @@ fn created(key: Data, revision: i64) -> KeyCondition {
 
 fn put(key: &Data, value: &[u8], lease: SessionId) -> KeyRequest {
     let (key, value) = (key.clone(), Some(Data::new(value)));
-    // Without a lease, a leader that has left would lead for ever. So its key keeps the lease that it has.
+    // If the request has no lease, keep the key's current one. Otherwise a leader that crashed
+    // would lead forever.
     let lease = Some(lease).filter(|lease| !lease.is_none());
     KeyRequest::Put { key, value, lease, wants_former: false }
 }
@@ -117,23 +126,24 @@ fn delete(key: Data) -> KeyRequest {
     KeyRequest::Delete { range: KeyRange::one(key), wants_former: false }
 }
 
-/// Returns the range of the candidates for a name.
+/// Returns the range of all keys with the prefix `name/`.
 fn below(name: &[u8]) -> KeyRange {
-    // `0` follows `/`.
+    // `0` is the byte after `/`.
     let [key, end] = [b"/", b"0"].map(|last| Data::new(&[name, last].concat()));
     KeyRange { key, end }
 }
 
-/// Returns the query for the candidate that has the lock, or leads.
+/// Returns the query for the oldest key in `range`: the lock holder or leader.
 fn first(range: KeyRange) -> KeyQuery {
     KeyQuery { limit: 1, by: KeyOrder::Created, ..KeyQuery::new(range) }
 }
 
-/// Returns the first key that a query finds in the latest state, and the zxid of that state.
+/// Runs `query` as a linearizable read. Returns the first key, and the zxid of the state that was
+/// read.
 async fn find(client: &EtcdClient, query: KeyQuery) -> Result<(Option<KeyValue>, Zxid), Status> {
     let txn = KeyTxn::of(KeyRequest::Range(query));
-    let (done, zxid) = client.read(&txn, Consistency::Linearizable, Zxid(0)).await?;
-    Ok((done.replies.into_iter().find_map(found), zxid))
+    let (result, zxid) = client.read(&txn, Consistency::Linearizable, Zxid(0)).await?;
+    Ok((result.replies.into_iter().find_map(found), zxid))
 }
 
 fn found(reply: KeyReply) -> Option<KeyValue> {
@@ -143,73 +153,87 @@ fn found(reply: KeyReply) -> Option<KeyValue> {
     }
 }
 
-/// Waits until a key in a range changes after this zxid, or for some seconds.
+/// Waits until a key in `range` changes after the zxid `after`, but at most for
+/// `KEEP_ALIVE_INTERVAL`.
 async fn change(client: &EtcdClient, range: &KeyRange, after: Zxid) -> Result<(), Status> {
     let turn = client.caller().turn();
-    let watched = Watched::keys(range).map_err(|wrong| status(wrong.into()))?;
+    let watched = Watched::keys(range).map_err(|err| status(err.into()))?;
     let subscription = client.node().subscribe(watched, Some(after), turn);
-    let mut subscription = subscription.and_then(|it| it.of(&client.authority)).map_err(failed)?;
+    let mut subscription =
+        subscription.and_then(|sub| sub.of(&client.authority)).map_err(failed)?;
     subscription.next(RENEWAL).await.map(drop).ok_or(Refusal::Stopped.into())
 }
 
-/// The key of a candidate.
+/// A candidate that is waiting for a lock or for leadership.
 struct Candidate {
     client: EtcdClient,
     own: KeyValue,
-    /// Whether no earlier call can have won with this key. Then it is deleted if the client leaves.
+    /// Whether to delete the key if the call is cancelled. This is false if an earlier call may
+    /// already have won with the same key.
     is_unused: bool,
 }
 
 impl Candidate {
-    /// Waits until the candidate is the first one for a name. Returns its key, and the head of the answer. Without a value, the key has an empty
-    /// one.
+    /// Enters as a candidate for `name`, and waits until no older candidate is left. Returns the
+    /// response header and the candidate's key.
+    ///
+    /// A `lease_id` of 0 grants a new lease. A new key without a `value` gets an empty one.
     async fn win(
         client: EtcdClient,
         name: &[u8],
-        lease_of: i64,
+        lease_id: i64,
         value: Option<Data>,
     ) -> Result<(Option<ResponseHeader>, KeyValue), Status> {
-        let (mut own_lease, range) = (SessionId::of_lease(lease_of), below(name));
-        let has_new_lease = own_lease.is_none();
+        let (mut lease, range) = (SessionId::of_lease(lease_id), below(name));
+        let has_new_lease = lease.is_none();
         if has_new_lease {
-            own_lease = open_lease(&client, own_lease, TTL_S).await?.0;
+            lease = open_lease(&client, lease, TTL_S).await?.0;
         }
-        let key = [&range.key[..], format!("{:x}", own_lease.lease_number()).as_bytes()].concat();
+
+        // Create the key unless it exists, and read it back.
+        let key = [&range.key[..], format!("{:x}", lease.lease_number()).as_bytes()].concat();
         let key = Data::new(&key);
         let read = KeyRequest::Range(KeyQuery::new(KeyRange::one(key.clone())));
-        let enter = put(&key, value.as_deref().unwrap_or_default(), own_lease);
-        // A candidate that returns keeps its place. Nobody hears of it, unless it has a new value.
-        let again = value.map(|value| {
+        let put_key = put(&key, value.as_deref().unwrap_or_default(), lease);
+        // A returning candidate keeps its position. Its key is rewritten only if the value differs,
+        // so watchers see no spurious event.
+        let update = value.map(|value| {
             let (range, than) = (KeyRange::one(key.clone()), KeyFact::Value(value));
             let conditions = vec![KeyCondition { range, relation: Relation::NotEqual, than }];
-            let then = vec![enter.clone()];
+            let then = vec![put_key.clone()];
             KeyRequest::Txn(KeyTxn { conditions, then, otherwise: Vec::new() })
         });
         let txn = KeyTxn {
             conditions: vec![created(key.clone(), 0)],
-            then: vec![enter, read.clone()],
-            otherwise: again.into_iter().chain([read]).collect(),
+            then: vec![put_key, read.clone()],
+            otherwise: update.into_iter().chain([read]).collect(),
         };
-        let (done, _) = client.write(txn).await?;
-        let own = done.replies.into_iter().find_map(found).ok_or(Refusal::LeaseNotFound)?;
-        let mut candidate = Candidate { client, own, is_unused: done.succeeded };
+
+        let (result, _) = client.write(txn).await?;
+        let kv = result.replies.into_iter().find_map(found).ok_or(Refusal::LeaseNotFound)?;
+        let mut candidate = Candidate { client, own: kv, is_unused: result.succeeded };
+
+        // Wait for the next older candidate to leave, until there is none.
         loop {
-            let Candidate { client, own, .. } = &candidate;
-            let created = (0, revision(own.created) - 1);
-            let before = KeyQuery { created, descending: true, ..first(range.clone()) };
-            let (before, zxid) = find(client, before).await?;
-            let Some(before) = before else {
-                let (present, zxid) = find(client, KeyQuery::new(KeyRange::one(key))).await?;
-                let own = present.filter(|present| present.created == own.created);
+            let Candidate { client, own: kv, .. } = &candidate;
+            let older = (0, revision(kv.created) - 1);
+            let query = KeyQuery { created: older, descending: true, ..first(range.clone()) };
+            let (predecessor, zxid) = find(client, query).await?;
+
+            let Some(predecessor) = predecessor else {
+                // Confirm that the key still exists, because its lease may have expired meanwhile.
+                let (current, zxid) = find(client, KeyQuery::new(KeyRange::one(key))).await?;
+                let owned = current.filter(|current| current.created == kv.created);
                 let header = client.server.header(zxid);
-                candidate.is_unused &= own.is_none();
-                // Its lease may have ended meanwhile.
-                return Ok((header, own.ok_or(Refusal::LeaseNotFound)?));
+                candidate.is_unused &= owned.is_none();
+                return Ok((header, owned.ok_or(Refusal::LeaseNotFound)?));
             };
+
+            // With a predecessor, no earlier call can have won with this key.
             candidate.is_unused = true;
-            change(&candidate.client, &KeyRange::one(before.key), zxid).await?;
+            change(&candidate.client, &KeyRange::one(predecessor.key), zxid).await?;
             if has_new_lease {
-                candidate.client.node().sessions().touch(own_lease);
+                candidate.client.node().sessions().touch(lease);
             }
         }
     }
@@ -220,32 +244,34 @@ impl Drop for Candidate {
         if !self.is_unused {
             return;
         }
+
         let (node, key) = (self.client.node().clone(), self.own.key.clone());
         let txn = KeyTxn {
             conditions: vec![created(key.clone(), revision(self.own.created))],
             then: vec![delete(key)],
             otherwise: Vec::new(),
         };
+
         let authority = self.client.authority.clone();
-        let deleting = async move {
+        let task = async move {
             let deletion = Request::new(SessionId::NONE, authority, Op::Keys(txn));
             if let Err(error) = node.submit(deletion).await {
                 tracing::debug!(%error, "the key of a candidate stays until its lease ends");
             }
         };
-        tokio::spawn(deleting.boxed());
+        tokio::spawn(task.boxed());
     }
 }
 
-/// A client that follows who leads, and each value that a leader proclaims.
+/// The `Observe` stream, which reports each new leader and each value that a leader proclaims.
 pub(super) struct Observer {
     client: EtcdClient,
     requests: CallRequests<LeaderRequest>,
-    /// The candidates, once the client has said which it wants.
+    /// The range of the candidates' keys, known once the client has named the election.
     candidates: Option<KeyRange>,
-    /// Follows the key of the leader.
+    /// The watch on the current leader's key.
     leader: Option<KeyWatch>,
-    /// The changes of this key that the client does not know yet.
+    /// Events on the leader's key that have not been sent yet.
     changes: VecDeque<Event>,
 }
 
@@ -265,25 +291,28 @@ impl StreamingCall for Observer {
                     let zxid = Zxid(kv.as_ref().map_or(0, |kv| kv.mod_revision.unsigned_abs()));
                     return Ok(LeaderResponse { header: self.client.server.header(zxid), kv });
                 }
-                // Another candidate leads, even if this one has come back.
+
+                // After the deletion another candidate leads, even if this key was created again.
                 (self.leader, self.changes) = Default::default();
             } else if let Some(leader) = &mut self.leader {
                 match leader.next(RENEWAL).await.ok_or(Refusal::Stopped)? {
                     WatchNews::Events(changes, _) => self.changes.extend(changes),
                     WatchNews::Idle(_) => {}
-                    // The next step reads who leads.
+                    // The next iteration looks the leader up again.
                     WatchNews::Compacted(_) | WatchNews::Denied => self.leader = None,
                 }
             } else if let Some(range) = &self.candidates {
-                let found = find(&self.client, first(range.clone())).await;
-                if found.as_ref().is_err_and(|status| status.code == Code::PermissionDenied) {
+                let result = find(&self.client, first(range.clone())).await;
+                if result.as_ref().is_err_and(|status| status.code == Code::PermissionDenied) {
                     self.client.check_reauthentication()?;
                 }
-                let (leader, zxid) = found?;
+
+                let (leader, zxid) = result?;
                 let Some(leader) = leader else {
                     change(&self.client, range, zxid).await?;
                     continue;
                 };
+
                 let (key, request) = (KeyRange::one(leader.key.clone()), Default::default());
                 self.leader = Some(KeyWatch::new(&self.client, request, key, zxid)?);
                 let header = self.client.server.header(zxid);
@@ -304,7 +333,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_candidates_for_a_name_are_below_it() {
+    fn candidate_range_contains_only_keys_under_the_name() {
         let range = below(b"job");
         let is_in =
             ["job", "job/", "job/7f", "job0", "job2/1"].map(|key| range.contains(key.as_bytes()));

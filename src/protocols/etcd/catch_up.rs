@@ -13,11 +13,11 @@ use crate::watch::Change;
 
 /// The revisions between the position of a watch and the retained transactions.
 pub(super) struct Gap<'a> {
-    /// The state after the gap and the retained transactions.
+    /// The current state, which includes the gap and the retained transactions.
     pub(super) tree: &'a Tree,
     pub(super) range: &'a KeyRange,
     pub(super) authority: &'a [AclId],
-    /// The watch has everything up to this zxid.
+    /// The watch has delivered all events up to this zxid.
     pub(super) after: Zxid,
     /// The last zxid of the gap.
     pub(super) end: Zxid,
@@ -25,13 +25,14 @@ pub(super) struct Gap<'a> {
 
 impl Gap<'_> {
     /// Returns the last put and the last deletion of each key within the gap, oldest first.
-    /// `last_changes` are the same up to the state of the tree, which includes `retained`.
+    /// `last_changes` holds the same information up to the current state, so it also covers the
+    /// `retained` transactions.
     pub(super) fn changes(
         &self,
         mut last_changes: Vec<KeyChange>,
         retained: &[Arc<Change>],
     ) -> Vec<KeyChange> {
-        // The first retained event of a key tells how the key was at the end of the gap.
+        // A key's first retained event shows its state at the end of the gap.
         let mut first_events = BTreeMap::new();
         let mut deleted_later = BTreeSet::new();
         for event in retained.iter().flat_map(|change| change.events()) {
@@ -53,7 +54,8 @@ impl Gap<'_> {
                 continue;
             }
 
-            // A single key is never hidden. A key that was hidden in the gap counts as deleted.
+            // Hiding does not apply to a single-key range, so this yields the stored key. A key
+            // that became hidden during the gap counts as deleted.
             let Some(stored) = event.key_before(&KeyRange::one(key.clone())) else { continue };
             let now = event.key_before(self.range);
             let hidden_at = event.key_transition().before.hidden_at.filter(|_| now.is_none());
@@ -68,7 +70,7 @@ impl Gap<'_> {
         changes
     }
 
-    /// Returns the last deletion of each of these keys within the gap.
+    /// Returns the last deletion of each of `keys` within the gap.
     fn deletions_of(&self, keys: &BTreeSet<Data>) -> Vec<KeyChange> {
         if keys.is_empty() {
             return Vec::new();
@@ -86,14 +88,15 @@ impl Gap<'_> {
 
     /// Returns whether `changes` may omit a put of a key that is not an instance.
     pub(super) fn may_lose_values(&self, changes: &[KeyChange]) -> bool {
-        // If a key was created after an earlier deletion, that deletion is checked by itself.
+        // Creations can be skipped: if one follows a deletion, that deletion is checked separately.
         changes
             .iter()
             .filter(|change| !is_creation(change))
             .any(|change| self.tree.may_have_lost_value(&change.key, self.after))
     }
 
-    /// Returns whether all `changes` create a key. Only such events need no previous value.
+    /// Returns whether every change creates a key. Creations are the only events without a
+    /// `prev_kv`.
     pub(super) fn has_only_creations(changes: &[KeyChange]) -> bool {
         changes.iter().all(is_creation)
     }

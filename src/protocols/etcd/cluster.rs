@@ -1,4 +1,5 @@
-//! What clients ask about the cluster: its members, its status, and maintenance that this registry does not need.
+//! The Cluster and Maintenance services: members, status, and maintenance calls that are no-ops in
+//! roost.
 
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
@@ -16,7 +17,8 @@ use crate::http_server::grpc::{Code, Status};
 use crate::node::Consistency;
 use crate::types::{Member as ClusterMember, Zxid};
 
-/// Methods that clients know: the beginnings of their names with gRPC, and of their paths with JSON, and what does the same here.
+/// The etcd methods that roost does not implement: the prefix of the gRPC method, the prefix of the
+/// JSON path, and the alternative to suggest.
 const ELSEWHERE: [(&str, &str, &str); 10] = [
     ("Maintenance/Snapshot", "/maintenance/snapshot", "run `roost backup`"),
     ("Maintenance/MoveLeader", "/maintenance/transfer-leadership", "run `roost transfer`"),
@@ -30,45 +32,50 @@ const ELSEWHERE: [(&str, &str, &str); 10] = [
     ("KV/RangeStream", "/kv/rangestream", "use Range"),
 ];
 
+/// Handles requests for unknown paths, and suggests an alternative for known etcd methods.
 pub(super) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
     let path = uri.path();
     let grpc = path.strip_prefix("/etcdserverpb.").unwrap_or_default();
     let json =
         path.strip_prefix("/v3beta").or_else(|| path.strip_prefix("/v3")).unwrap_or_default();
-    let elsewhere =
+    let unsupported =
         ELSEWHERE.iter().find(|(name, route, _)| grpc.starts_with(name) || json.starts_with(route));
-    let remedy = elsewhere.map_or_else(String::new, |(.., remedy)| format!(": {remedy}"));
+
+    let remedy = unsupported.map_or_else(String::new, |(.., remedy)| format!(": {remedy}"));
     let status = Status::new(Code::Unimplemented, format!("roost has no {path}{remedy}"));
+
     let is_grpc = headers
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    match is_grpc || elsewhere.is_some() {
+    match is_grpc || unsupported.is_some() {
         true => refused(status, !is_grpc),
         false => written(StatusCode::NOT_FOUND, &failure(&status)),
     }
 }
 
 pub(super) fn add(methods: Methods) -> Methods {
-    let open = Open::ToClients;
+    let policy = Open::ToClients;
     methods
-        .unary(open, "/etcdserverpb.Cluster/MemberList", &["/v3/cluster/member/list"], members)
-        .unary(open, "/etcdserverpb.Maintenance/Status", &["/v3/maintenance/status"], state)
-        .unary(open, "/etcdserverpb.Maintenance/Alarm", &["/v3/maintenance/alarm"], nothing_to_do)
+        .unary(policy, "/etcdserverpb.Cluster/MemberList", &["/v3/cluster/member/list"], members)
+        .unary(policy, "/etcdserverpb.Maintenance/Status", &["/v3/maintenance/status"], state)
+        .unary(policy, "/etcdserverpb.Maintenance/Alarm", &["/v3/maintenance/alarm"], nothing_to_do)
         .unary(
-            open,
+            policy,
             "/etcdserverpb.Maintenance/Defragment",
             &["/v3/maintenance/defragment"],
             nothing_to_do,
         )
-        .unary(open, "/etcdserverpb.KV/Compact", &["/v3/kv/compaction"], compact)
+        .unary(policy, "/etcdserverpb.KV/Compact", &["/v3/kv/compaction"], compact)
 }
 
-/// Jobs that compact the history or the files go on to work. Here, both stay small by themselves, so there are no alarms either.
+/// Succeeds without doing anything, so that existing compaction and defragmentation jobs keep
+/// working. roost bounds its history and files automatically, and raises no alarms.
 async fn nothing_to_do(client: EtcdClient, _: Anything) -> Result<Done, Status> {
     Ok(Done { header: client.server.header(client.node().local().zxid()) })
 }
 
-/// Error: there is no such revision yet. Then the client has not meant this cluster.
+/// Only validates the revision. A future revision fails, because the client probably meant another
+/// cluster.
 async fn compact(client: EtcdClient, request: CompactionRequest) -> Result<Done, Status> {
     client.state(Consistency::Stale, past(request.revision)).await?;
     nothing_to_do(client, Anything {}).await
@@ -79,7 +86,7 @@ async fn state(client: EtcdClient, _: Anything) -> Result<StatusResponse, Status
     let status = client.node().cluster().local_status();
     let bytes = i64::try_from(tree.data_bytes()).unwrap_or(i64::MAX);
 
-    // Monitoring tools look for this text, and for the leader 0.
+    // Monitoring tools look for this message, and for a leader ID of 0.
     let leader = client.node().cluster().present_leader();
     let mut errors = Vec::from_iter(status.obstacle);
     if leader.is_none() {
@@ -106,47 +113,55 @@ async fn members(
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Status> {
     if request.linearizable {
-        let read = client.node().read(Consistency::Linearizable, Zxid(0)).await;
-        read.map_err(failed)?;
+        let result = client.node().read(Consistency::Linearizable, Zxid(0)).await;
+        result.map_err(failed)?;
     }
+
     let scheme = if client.uses_tls { "https" } else { "http" };
-    let known = client.node().cluster().local_status().members;
-    let own = known.iter().find(|one| one.member.node == client.node().id());
-    let own_port = own.and_then(|own| split(&own.member.http_addr)).map_or(0, |(_, port)| port);
-    // Members do not tell each other the port of this interface. It is assumed to be as far from that for HTTP as on this node.
-    let distance = client.server.0.port.wrapping_sub(own_port);
+    let cluster_members = client.node().cluster().local_status().members;
+    let this_node = cluster_members.iter().find(|entry| entry.member.node == client.node().id());
+    let http_port =
+        this_node.and_then(|entry| split(&entry.member.http_addr)).map_or(0, |(_, port)| port);
+
+    // Members do not advertise their etcd port. Assume that it has the same offset from the HTTP
+    // port as on this node.
+    let port_offset = client.server.0.port.wrapping_sub(http_port);
     let address = |member: &ClusterMember| {
         let (host, port) = split(&member.http_addr)?;
-        Some(format!("{host}:{}", port.wrapping_add(distance)))
+        Some(format!("{host}:{}", port.wrapping_add(port_offset)))
     };
-    let addresses: Vec<String> = known.iter().filter_map(|one| address(&one.member)).collect();
+    let addresses: Vec<String> =
+        cluster_members.iter().filter_map(|entry| address(&entry.member)).collect();
     let route = ClientRoute::new(client.host.as_deref(), &addresses);
-    let members = known.iter().map(|one| {
-        let is_this_node = one.member.node == client.node().id();
-        let address = route.addresses(address(&one.member), is_this_node);
+
+    let members = cluster_members.iter().map(|entry| {
+        let is_this_node = entry.member.node == client.node().id();
+        let address = route.addresses(address(&entry.member), is_this_node);
         Member {
-            ID: one.member.node,
-            name: format!("roost-{}", one.member.node),
-            peerURLs: vec![format!("{scheme}://{}", one.member.peer_addr)],
-            clientURLs: address.into_iter().map(|it| format!("{scheme}://{it}")).collect(),
-            isLearner: !one.voter,
+            ID: entry.member.node,
+            name: format!("roost-{}", entry.member.node),
+            peerURLs: vec![format!("{scheme}://{}", entry.member.peer_addr)],
+            clientURLs: address.into_iter().map(|addr| format!("{scheme}://{addr}")).collect(),
+            isLearner: !entry.voter,
         }
     });
     let members = members.collect();
+
     let header = client.server.header(client.node().local().zxid());
     Ok(MemberListResponse { header, members })
 }
 
-/// How a client has reached this node, judging by the authority of its request. A client with
-/// auto-sync replaces all of its endpoints with the addresses in the member list.
+/// How a client reached this node, judging by the request's authority. This matters because a
+/// client with auto-sync replaces all its endpoints with those in the member list.
 enum ClientRoute<'a> {
-    /// By the address of a member.
+    /// Through a member's address.
     Direct,
-    /// By another host with the port of a member. That is usually a DNS name of a member, and then
-    /// the client needs the other members to survive a failure. It can also be a forwarded port,
-    /// and then the client needs to keep this address. Clients skip endpoints that are unreachable.
+    /// Through a different host name, on a member's port. Usually this is a member's DNS name, and
+    /// the client needs the other members for failover. It can also be a forwarded port, and then
+    /// the client must keep this address. Listing both is safe, because clients skip unreachable
+    /// endpoints.
     Alias(&'a str),
-    /// By a port that no member uses, so through a proxy or a forwarded port.
+    /// Through a port that no member uses, which implies a proxy or a forwarded port.
     Proxy(&'a str),
 }
 
@@ -157,7 +172,11 @@ impl<'a> ClientRoute<'a> {
 
         if members.iter().any(|member| member == authority) {
             ClientRoute::Direct
-        } else if members.iter().filter_map(|member| split(member)).any(|(_, own)| own == port) {
+        } else if members
+            .iter()
+            .filter_map(|member| split(member))
+            .any(|(_, member_port)| member_port == port)
+        {
             ClientRoute::Alias(authority)
         } else {
             ClientRoute::Proxy(authority)
@@ -189,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_keeps_its_own_route_and_learns_all_members_unless_it_uses_a_proxy() {
+    fn member_list_keeps_the_clients_route_and_hides_members_behind_a_proxy() {
         let members = ["10.0.0.1:2379", "10.0.0.2:2379"].map(str::to_owned);
         let endpoints = |authority| {
             let route = ClientRoute::new(Some(authority), &members);

@@ -17,10 +17,11 @@ impl EtcdClient {
             let access = self.node().access();
             access.permit_keys(SessionId::NONE, &self.authority, &txn).map_err(failed)?;
 
-            // The prediction used a state that may be stale, so the read compares again.
-            let (done, zxid) = self.read(&read, Consistency::Linearizable, Zxid(0)).await?;
-            if done.succeeded == expected {
-                return Ok((done, zxid));
+            // The prediction may have used stale state, so the read evaluates the comparisons
+            // again.
+            let (result, zxid) = self.read(&read, Consistency::Linearizable, Zxid(0)).await?;
+            if result.succeeded == expected {
+                return Ok((result, zxid));
             }
         }
         self.write(txn).await
@@ -29,7 +30,7 @@ impl EtcdClient {
     /// Evaluates the comparisons on the local state. If they select a branch without writes,
     /// returns the transaction with only that branch, and whether it is the `success` branch.
     fn predict_read(&self, txn: &KeyTxn) -> Option<(KeyTxn, bool)> {
-        // Comparisons of ranges are too expensive to evaluate twice.
+        // Range comparisons are too expensive to evaluate twice.
         let compares_ranges = txn.conditions.iter().any(|compare| !compare.range.end.is_empty());
         let can_only_read = only_reads(&txn.then) || only_reads(&txn.otherwise);
         if txn.conditions.is_empty() || compares_ranges || !can_only_read || txn.check().is_err() {

@@ -1,11 +1,12 @@
-//! Refusals. Clients compare the texts, so these are etcd's.
+//! Errors returned to etcd clients. Clients compare the messages, so they must match etcd's
+//! exactly.
 
 use crate::http_server::grpc::{Code, Status};
 use crate::services::ServiceError;
 use crate::types::{Code as TreeCode, Error, table};
 
 table! {
-    /// Why a request is refused, or a stream ends.
+    /// An error that fails a request or closes a stream.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(super) enum Refusal {
         EmptyKey = (Code::InvalidArgument, "etcdserver: key is not provided"),
@@ -26,13 +27,14 @@ table! {
         Compacted = (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
         FutureRevision = (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision"),
         TtlTooLarge = (Code::OutOfRange, "etcdserver: too large lease TTL"),
-        /// The outcome is unknown: clients do not repeat a write.
+        /// The outcome is unknown, so clients do not retry a write.
         TimedOut = (Code::Unavailable, "etcdserver: request timed out"),
-        /// Ends a stream, and its client continues on another node. After "no leader" it would give up, although another node may have one.
+        /// Closes a stream so that the client resumes on another node. After "no leader" it would
+        /// give up instead, even though another node may have a leader.
         Stopped = (Code::Unavailable, "etcdserver: server stopped"),
-        /// Only for clients that require a leader. The Go client ends their watches.
+        /// Only for clients that require a leader. The Go client cancels their watches.
         NoLeader = (Code::Unavailable, "etcdserver: no leader"),
-        /// Nothing was done: clients repeat also writes, on another node.
+        /// The request was not applied, so clients retry it on another node, even if it is a write.
         NothingDone = (Code::Unavailable, "there is no connection available"),
         InvalidToken = (Code::Unauthenticated, "etcdserver: invalid auth token"),
     }
@@ -41,35 +43,36 @@ table! {
 }
 
 impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Status {
-        let (code, text) = refusal.row();
-        Status::new(code, text)
+    fn from(err: Refusal) -> Status {
+        let (code, message) = err.row();
+        Status::new(code, message)
     }
 }
 
-/// Returns how a call ends because of this error.
+/// Converts a node error to a gRPC status.
 pub(super) fn failed(error: Error) -> Status {
     match error {
-        // Members with an earlier version are missing an upgrade, which can take days. So clients must not repeat the call by themselves.
-        Error::Refused(why) => Status::new(Code::Unavailable, format!("etcdserver: {why}")),
+        // This means that some members still await an upgrade, which can take days. Use a message
+        // that clients do not retry automatically.
+        Error::Refused(reason) => Status::new(Code::Unavailable, format!("etcdserver: {reason}")),
         error => status(error.into()),
     }
 }
 
-/// Returns how a call ends because of this failure.
-pub(super) fn status(failed: ServiceError) -> Status {
-    let refusal = match &failed.reason().cause {
+/// Converts a service error to a gRPC status.
+pub(super) fn status(err: ServiceError) -> Status {
+    let etcd_error = match &err.reason().cause {
         Ok(TreeCode::NoAuth) => Refusal::PermissionDenied,
         Ok(TreeCode::AuthFailed) => Refusal::InvalidToken,
         Ok(TreeCode::QuotaExceeded) => Refusal::NoSpace,
         Ok(TreeCode::SessionExpired) => Refusal::LeaseNotFound,
         Err(Error::OutcomeUnknown | Error::Timeout(_)) => Refusal::TimedOut,
         Err(Error::TooLarge { .. }) => Refusal::RequestTooLarge,
-        _ if failed.is_temporary() => Refusal::NothingDone,
+        _ if err.is_temporary() => Refusal::NothingDone,
         _ => {
-            let why = format!("etcdserver: {}", failed.into_message());
-            return Status::new(Code::InvalidArgument, why);
+            let message = format!("etcdserver: {}", err.into_message());
+            return Status::new(Code::InvalidArgument, message);
         }
     };
-    refusal.into()
+    etcd_error.into()
 }

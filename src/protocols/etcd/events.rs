@@ -1,4 +1,4 @@
-//! A watch on a range of keys, and its events as clients receive them.
+//! A watch on a key range, and the conversion of its changes to etcd events.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -26,27 +26,28 @@ use crate::watch::{Message as Delivered, Selection, WatchKind, Watched};
 pub(super) const PUT: i32 = 0;
 pub(super) const DELETE: i32 = 1;
 
-/// What a watch reports.
+/// The result of polling a watch.
 pub(super) enum WatchNews {
-    /// These events, after which the watch has everything up to this zxid.
+    /// New events. With them, the watch is current up to the zxid.
     Events(Vec<Event>, Zxid),
-    /// Nothing has happened up to this zxid.
+    /// There were no events up to the zxid.
     Idle(Zxid),
     /// Events up to this zxid are no longer available.
     Compacted(Zxid),
-    /// The client has lost the permission for this watch.
+    /// The client is no longer permitted to watch the range.
     Denied,
 }
 
+/// A watch on stored keys, backed by a subscription to the tree.
 pub(super) struct KeyWatch {
     node: Node,
     authority: Vec<AclId>,
     request: WatchCreateRequest,
     range: KeyRange,
-    /// The path that contains all keys of the range.
+    /// The znode whose subtree contains every key of the range.
     top: ZnodePath,
     subscription: Subscription,
-    /// The watch has reported everything up to this zxid.
+    /// The watch has reported all events up to this zxid.
     upto: Zxid,
     /// Whether the subscription has delivered anything yet.
     has_started: bool,
@@ -64,21 +65,22 @@ impl KeyWatch {
         upto: Zxid,
     ) -> Result<KeyWatch, Status> {
         let (node, authority) = (client.node().clone(), client.authority.clone());
-        let (top, watched) = (range.top(), Watched::keys(&range));
-        let top = top.map_err(|wrong| status(wrong.into()))?;
-        let watched = watched.map_err(|wrong| status(wrong.into()))?;
-        let (path, reach, access) = (top.as_str(), reach_of(kind(&range)), node.access());
+        let (root, watched) = (range.top(), Watched::keys(&range));
+        let root = root.map_err(|err| status(err.into()))?;
+        let watched = watched.map_err(|err| status(err.into()))?;
+
+        let (path, reach, access) = (root.as_str(), reach_of(kind(&range)), node.access());
         access.permit_following(SessionId::NONE, &authority, path, reach).map_err(failed)?;
         access.admit_subscription(SessionId::NONE, &authority, path, reach).map_err(failed)?;
 
         let subscription = node.subscribe(watched, Some(upto), client.caller().turn());
-        let subscription = subscription.and_then(|it| it.of(&authority)).map_err(failed)?;
+        let subscription = subscription.and_then(|sub| sub.of(&authority)).map_err(failed)?;
         Ok(KeyWatch {
             node,
             authority,
             request,
             range,
-            top,
+            top: root,
             subscription: subscription.of_each_change(),
             upto,
             has_started: false,
@@ -94,7 +96,7 @@ impl KeyWatch {
             return Some(WatchNews::Denied);
         }
 
-        let news = match delivery {
+        let update = match delivery {
             Delivery::Messages { messages, upto, .. } => {
                 WatchNews::Events(self.convert(&messages, &tree), upto)
             }
@@ -103,10 +105,10 @@ impl KeyWatch {
         };
 
         self.has_started = true;
-        if let WatchNews::Events(_, upto) | WatchNews::Idle(upto) = &news {
+        if let WatchNews::Events(_, upto) | WatchNews::Idle(upto) = &update {
             self.upto = self.upto.max(*upto);
         }
-        Some(news)
+        Some(update)
     }
 
     /// Recovers after the subscription has skipped to `tree`, because the client reads too slowly
@@ -155,14 +157,15 @@ impl KeyWatch {
         WatchNews::Events(events, upto)
     }
 
-    /// Returns whether the `missed` changes may stand for everything that happened in a gap.
+    /// Returns whether the reconstructed `missed` changes are an acceptable substitute for the full
+    /// history of `gap`.
     fn can_resume_with(&self, gap: &Gap<'_>, missed: &[KeyChange]) -> bool {
         if self.request.prev_kv {
             return Gap::has_only_creations(missed);
         }
 
-        // Until all members are upgraded, the tree cannot tell which values were replaced. A rolling
-        // upgrade must not cancel the watches that it moves between nodes.
+        // Until all members are upgraded, the tree cannot tell which values were replaced. A
+        // rolling upgrade must not cancel the watches that it moves between nodes.
         let is_upgrading = !self.has_started && !gap.tree.has(Feature::WatchHistory);
         is_upgrading || !gap.may_lose_values(missed)
     }
@@ -177,7 +180,7 @@ impl KeyWatch {
         Some(change_event(KeyChange { zxid, key, now: None }))
     }
 
-    /// Returns the events of these transactions that are in the range and that the client may see.
+    /// Converts `messages` to the events that are in the range and that the client may read.
     fn convert(&mut self, messages: &[Delivered], tree: &Tree) -> Vec<Event> {
         let mut events = Vec::new();
         for message in messages {
@@ -218,7 +221,7 @@ impl KeyWatch {
     }
 }
 
-/// Returns which events of its top path a watch on a range may get.
+/// Returns the kind of subscription that a watch on `range` needs on its root znode.
 fn kind(range: &KeyRange) -> WatchKind {
     if range.end.is_empty() { WatchKind::Data } else { WatchKind::Subtree }
 }
@@ -245,14 +248,14 @@ pub(super) fn event_zxid(event: &Event) -> Zxid {
 pub(super) fn split_events(
     events: Vec<Event>,
     bytes_max: usize,
-    takes_fragments: bool,
+    accepts_fragments: bool,
 ) -> Vec<(Vec<Event>, bool)> {
     let mut responses = Vec::new();
     let mut current = Vec::new();
     let mut bytes = 0;
     for event in events {
         let continues_txn = current.last().map(event_zxid) == Some(event_zxid(&event));
-        if bytes >= bytes_max && (!continues_txn || takes_fragments) {
+        if bytes >= bytes_max && (!continues_txn || accepts_fragments) {
             responses.push((take(&mut current), continues_txn));
             bytes = 0;
         }
@@ -273,20 +276,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_is_cut_only_for_clients_that_take_fragments() {
+    fn transaction_is_split_only_if_the_client_accepts_fragments() {
         let event = |mod_revision| {
             let value = Bytes::from_static(&[b'x'; 10]);
             let kv = KeyValue { mod_revision, value, ..KeyValue::default() };
             Event { kv: Some(kv), ..Event::default() }
         };
-        let sizes = |takes_fragments| {
-            let answers = split_events([1, 1, 2, 2, 3].map(event).to_vec(), 30, takes_fragments);
-            answers.into_iter().map(|(events, is_cut)| (events.len(), is_cut)).collect::<Vec<_>>()
+        let sizes = |accepts_fragments| {
+            let responses =
+                split_events([1, 1, 2, 2, 3].map(event).to_vec(), 30, accepts_fragments);
+            responses
+                .into_iter()
+                .map(|(events, is_fragment)| (events.len(), is_fragment))
+                .collect::<Vec<_>>()
         };
+
         assert_eq!(sizes(false), [(2, false), (2, false), (1, false)]);
         assert_eq!(sizes(true), [(2, false), (2, false), (1, false)]);
-        let cut = split_events(vec![event(1); 3], 10, true);
-        assert_eq!(cut.iter().map(|(_, is_cut)| *is_cut).collect::<Vec<_>>(), [true, true, false]);
+
+        let fragments = split_events(vec![event(1); 3], 10, true);
+        assert_eq!(
+            fragments.iter().map(|(_, is_fragment)| *is_fragment).collect::<Vec<_>>(),
+            [true, true, false]
+        );
         assert!(split_events(Vec::new(), 1, false).is_empty());
     }
 }

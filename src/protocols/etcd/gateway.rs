@@ -1,7 +1,10 @@
-//! Messages as JSON, as etcd's gateway has them: keys and values are base64, 64-bit numbers are texts, and values of enums are names. What is zero or empty is left out.
-//! Requests may also have numbers as they are, and names such as `rangeEnd` instead of `range_end`.
+//! The JSON encoding of etcd's gRPC gateway.
 //!
-//! It translates encoded messages, so nothing else here has to know of JSON.
+//! Keys and values are base64, 64-bit integers are strings, enum values are names, and zero or
+//! empty fields are omitted. Requests may also use plain numbers, and camel case names such as
+//! `rangeEnd` for `range_end`.
+//!
+//! This module transcodes between JSON and encoded protobuf, so the handlers never deal with JSON.
 
 use std::slice;
 
@@ -13,16 +16,16 @@ use serde_json::{Map, Value};
 
 use crate::limits::JSON_OBJECTS_MAX;
 
-/// Some clients leave the padding out.
+/// Accepts input with or without padding, because some clients omit it.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// A field of a message.
+/// Describes a field of a protobuf message.
 pub(super) struct MessageField {
     pub(super) number: u32,
-    /// As it is written in Rust.
+    /// The Rust identifier, which may start with `r#`.
     pub(super) name: &'static str,
     pub(super) kind: FieldKind,
     pub(super) is_list: bool,
@@ -34,17 +37,18 @@ pub(super) enum FieldKind {
     Uint,
     Text,
     Bytes,
-    /// The number of one of these names.
+    /// An enum, with its value names in numeric order.
     Choice(&'static [&'static str]),
-    /// A message with these fields.
+    /// A nested message.
     Message(Fields),
 }
 
-/// Returns the fields of a message. It is a function because messages can contain each other.
+/// Returns the fields of a message. This is a function because messages can be recursive.
 pub(super) type Fields = fn() -> &'static [MessageField];
 
-/// Encodes the JSON objects in a body as messages with these fields. A body can contain several, one
-/// after the other. An empty body is one empty message. Fails with a description of the mistake.
+/// Converts each JSON object in `body` to a protobuf message with the schema `fields`. A body may
+/// contain several concatenated objects, and an empty body yields one empty message. Fails with a
+/// description of the invalid input.
 pub(super) fn read(fields: &[MessageField], body: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let mut messages = Vec::new();
     let mut object_count = 0;
@@ -63,7 +67,8 @@ pub(super) fn read(fields: &[MessageField], body: &[u8]) -> Result<Vec<Vec<u8>>,
     Ok(messages)
 }
 
-/// Returns the number of objects and lists in a value. As messages, they can take a hundred times as much memory as in the text.
+/// Counts the objects and arrays in `value`. They are limited because, as decoded messages, they
+/// can take a hundred times the memory of their text.
 fn objects(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(objects).sum::<usize>(),
@@ -72,12 +77,13 @@ fn objects(value: &Value) -> usize {
     }
 }
 
-/// Encodes an object as a message with these fields.
+/// Encodes a JSON object as a protobuf message. Unknown fields are ignored.
 fn encode(fields: &[MessageField], object: &Map<String, Value>) -> Result<Vec<u8>, String> {
     let mut message = Vec::new();
     for (name, value) in object {
-        let is_it = |field: &&MessageField| bare(field.name()).eq(bare(name));
-        let Some(field) = fields.iter().find(is_it) else { continue };
+        let has_name = |field: &&MessageField| bare(field.name()).eq(bare(name));
+        let Some(field) = fields.iter().find(has_name) else { continue };
+
         let values: &[Value] = match value {
             Value::Null => &[],
             Value::Array(values) if field.is_list => values,
@@ -93,7 +99,7 @@ fn encode(fields: &[MessageField], object: &Map<String, Value>) -> Result<Vec<u8
     Ok(message)
 }
 
-/// Yields a name without that in which its spellings differ.
+/// Lowercases `name` and drops its underscores, so that all spellings compare equal.
 fn bare(name: &str) -> impl Iterator<Item = u8> {
     name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
 }
@@ -103,49 +109,55 @@ impl MessageField {
         self.name.trim_start_matches("r#")
     }
 
-    /// Encodes a value of this field. Error: it cannot have this value.
+    /// Encodes `value` as this field. Fails if it has the wrong type.
     fn encode(&self, value: &Value) -> Result<Vec<u8>, String> {
         let text = value.as_str();
-        let begin = |kind: WireType, number: u64| {
-            let mut field = Vec::new();
-            encode_key(self.number, kind, &mut field);
-            encode_varint(number, &mut field);
-            field
+        let key_and_varint = |wire_type: WireType, varint: u64| {
+            let mut bytes = Vec::new();
+            encode_key(self.number, wire_type, &mut bytes);
+            encode_varint(varint, &mut bytes);
+            bytes
         };
-        let number = |number: u64| begin(WireType::Varint, number);
-        let part =
-            |part: Vec<u8>| [begin(WireType::LengthDelimited, part.len() as u64), part].concat();
+        let varint = |n: u64| key_and_varint(WireType::Varint, n);
+        let delimited = |payload: Vec<u8>| {
+            [key_and_varint(WireType::LengthDelimited, payload.len() as u64), payload].concat()
+        };
+
         let (encoded, expected): (_, &[&str]) = match self.kind {
-            FieldKind::Bool => (value.as_bool().map(|is| number(is.into())), &["true or false"]),
+            FieldKind::Bool => {
+                (value.as_bool().map(|flag| varint(flag.into())), &["true or false"])
+            }
             FieldKind::Int => {
                 let parsed: Option<i64> = value.as_i64().or_else(|| text?.parse().ok());
-                (parsed.map(|value| number(value as u64)), &["a whole number"])
+                (parsed.map(|value| varint(value as u64)), &["a whole number"])
             }
             FieldKind::Uint => {
                 let parsed = value.as_u64().or_else(|| text?.parse().ok());
-                (parsed.map(number), &["a whole number"])
+                (parsed.map(varint), &["a whole number"])
             }
-            FieldKind::Text => (text.map(|text| part(text.into())), &["a text"]),
+            FieldKind::Text => (text.map(|text| delimited(text.into())), &["a text"]),
             FieldKind::Bytes => {
-                (text.and_then(|text| BASE64.decode(text).ok()).map(part), &["base64"])
+                (text.and_then(|text| BASE64.decode(text).ok()).map(delimited), &["base64"])
             }
             FieldKind::Choice(names) => {
-                let place = || names.iter().position(|name| value == name);
-                let choice = value.as_i64().or_else(|| i64::try_from(place()?).ok());
+                let position = || names.iter().position(|name| value == name);
+                let choice = value.as_i64().or_else(|| i64::try_from(position()?).ok());
                 let choice = choice.and_then(|choice| i32::try_from(choice).ok());
-                (choice.map(|choice| number(choice as u64)), names)
+                (choice.map(|choice| varint(choice as u64)), names)
             }
             FieldKind::Message(fields) => {
                 let message = value.as_object().map(|object| encode(fields(), object));
-                (message.transpose()?.map(part), &["an object"])
+                (message.transpose()?.map(delimited), &["an object"])
             }
         };
+
         encoded
             .ok_or_else(|| format!("{} is {value}: expected {}", self.name(), expected.join(", ")))
     }
 }
 
-/// Returns a message that this node has encoded. None has a list of numbers, which would be packed.
+/// Converts a protobuf message that this node encoded to JSON. Packed repeated fields are not
+/// supported, because no response has any.
 pub(super) fn json(fields: &[MessageField], message: &[u8]) -> String {
     let mut json = String::new();
     write(fields, message, &mut json);
@@ -153,42 +165,50 @@ pub(super) fn json(fields: &[MessageField], message: &[u8]) -> String {
 }
 
 fn write(fields: &[MessageField], mut message: &[u8], json: &mut String) {
-    const OWN: &str = "this node has encoded it";
-    let (mut comma, mut list) = ("", None);
+    const WELL_FORMED: &str = "this node has encoded it";
+
+    let (mut comma, mut open_array) = ("", None);
     json.push('{');
     while !message.is_empty() {
-        let (tag, _) = decode_key(&mut message).expect(OWN);
-        let field = fields.iter().find(|field| field.number == tag).expect(OWN);
-        if list == Some(tag) {
+        let (tag, _) = decode_key(&mut message).expect(WELL_FORMED);
+        let field = fields.iter().find(|field| field.number == tag).expect(WELL_FORMED);
+
+        // Consecutive values of a repeated field form one array.
+        if open_array == Some(tag) {
             json.push(',');
         } else {
-            let end = if list.is_some() { "]" } else { "" };
-            let begin = if field.is_list { "[" } else { "" };
-            *json += &format!("{end}{comma}\"{}\":{begin}", field.name());
-            list = field.is_list.then_some(tag);
+            let close = if open_array.is_some() { "]" } else { "" };
+            let open = if field.is_list { "[" } else { "" };
+            *json += &format!("{close}{comma}\"{}\":{open}", field.name());
+            open_array = field.is_list.then_some(tag);
         }
         comma = ",";
-        // The value, or its length.
-        let number = decode_varint(&mut message).expect(OWN);
-        let mut part = || {
-            let (part, rest) = message.split_at(number as usize);
+
+        // The varint is the value itself, or the length of a delimited field.
+        let number = decode_varint(&mut message).expect(WELL_FORMED);
+        let mut take_payload = || {
+            let (payload, rest) = message.split_at(number as usize);
             message = rest;
-            part
+            payload
         };
+
         match field.kind {
             FieldKind::Bool => *json += if number > 0 { "true" } else { "false" },
             FieldKind::Int => *json += &format!("\"{}\"", number as i64),
             FieldKind::Uint => *json += &format!("\"{number}\""),
-            FieldKind::Text => *json += &Value::from(String::from_utf8_lossy(part())).to_string(),
-            FieldKind::Bytes => *json += &format!("\"{}\"", BASE64.encode(part())),
+            FieldKind::Text => {
+                *json += &Value::from(String::from_utf8_lossy(take_payload())).to_string()
+            }
+            FieldKind::Bytes => *json += &format!("\"{}\"", BASE64.encode(take_payload())),
             FieldKind::Choice(names) => match names.get(number as usize) {
                 Some(name) => *json += &format!("\"{name}\""),
                 None => *json += &(number as i32).to_string(),
             },
-            FieldKind::Message(fields) => write(fields(), part(), json),
+            FieldKind::Message(fields) => write(fields(), take_payload(), json),
         }
     }
-    *json += if list.is_some() { "]}" } else { "}" };
+
+    *json += if open_array.is_some() { "]}" } else { "}" };
 }
 
 #[cfg(test)]
@@ -204,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_have_either_spelling() {
+    fn requests_accept_both_spellings() {
         let expected = RangeRequest {
             key: Bytes::from_static(b"a"),
             range_end: Bytes::from_static(b"b"),
@@ -220,26 +240,30 @@ mod tests {
             assert_eq!(read(request.to_string().as_bytes()), Ok(expected.clone()), "{request}");
         }
         assert_eq!(read(b" "), Ok(RangeRequest::default()));
+
         for malformed in
             ["{", "[]", r#"{"key": "?"}"#, r#"{"limit": "x"}"#, r#"{"sort_order": "UP"}"#]
         {
             assert!(read::<RangeRequest>(malformed.as_bytes()).is_err(), "{malformed}");
         }
-        let single = read::<TxnRequest>(br#"{"success": {}}"#);
-        assert_eq!(single, Err("success is {}: expected a list".to_owned()));
-        let many = json!({"success": vec![json!({}); JSON_OBJECTS_MAX]}).to_string();
-        assert!(read::<TxnRequest>(many.as_bytes()).unwrap_err().contains("objects"));
+
+        let not_a_list = read::<TxnRequest>(br#"{"success": {}}"#);
+        assert_eq!(not_a_list, Err("success is {}: expected a list".to_owned()));
+        let too_many = json!({"success": vec![json!({}); JSON_OBJECTS_MAX]}).to_string();
+        assert!(read::<TxnRequest>(too_many.as_bytes()).unwrap_err().contains("objects"));
+
         let put = json!({"success": [{"requestPut": {"key": "YQ=="}}]});
         let txn: TxnRequest = read(put.to_string().as_bytes()).unwrap();
         assert_eq!(txn.success[0].request_put.as_ref().unwrap().key, "a");
     }
 
     #[test]
-    fn answers_are_objects_without_zeros() {
+    fn responses_omit_zero_values() {
         let event = Event { r#type: 1, ..Event::default() };
         let cancel_reason = "\"a\"".to_owned();
         let events = vec![event, Event::default()];
         let watch = WatchResponse { events, watch_id: -7, cancel_reason, ..Default::default() };
+
         let json = super::json(WatchResponse::fields(), &prost::Message::encode_to_vec(&watch));
         let expected =
             r#"{"watch_id":"-7","cancel_reason":"\"a\"","events":[{"type":"DELETE"},{}]}"#;

@@ -15,7 +15,7 @@ use crate::node::Node;
 /// `grpc.health.v1.HealthCheckResponse.ServingStatus`
 const SERVING: i64 = 1;
 
-/// A check with etcd's name for it. It fails with the reason.
+/// A check's name in etcd, and the function that runs it and fails with a reason.
 type HealthCheck = (&'static str, fn(&Node) -> Result<(), String>);
 
 /// A node that waits for its cluster is alive, and restarting it would not help.
@@ -38,10 +38,10 @@ pub(super) fn add(methods: Methods) -> Methods {
 
     for (path, checks) in [("/livez", LIVENESS_CHECKS), ("/readyz", READINESS_CHECKS)] {
         let node = methods.server.0.node.clone();
-        let all = async move |uri: Uri| run_checks(&node, checks, &uri);
+        let run_all = async move |uri: Uri| run_checks(&node, checks, &uri);
 
         let node = methods.server.0.node.clone();
-        let one = async move |Path(name): Path<String>, uri: Uri| match checks
+        let run_one = async move |Path(name): Path<String>, uri: Uri| match checks
             .iter()
             .find(|(known, _)| *known == name)
         {
@@ -49,13 +49,14 @@ pub(super) fn add(methods: Methods) -> Methods {
             None => StatusCode::NOT_FOUND.into_response(),
         };
 
-        let router = methods.router.route(path, get(all));
-        methods.router = router.route(&format!("{path}/{{check}}"), get(one));
+        let router = methods.router.route(path, get(run_all));
+        methods.router = router.route(&format!("{path}/{{check}}"), get(run_one));
     }
     methods
 }
 
-/// Like etcd, this knows only the empty service name, which stands for the whole server.
+/// Handles `grpc.health.v1.Health/Check`. As in etcd, only the empty service name exists, which
+/// stands for the whole server.
 async fn check_grpc(
     _: EtcdClient,
     request: HealthCheckRequest,

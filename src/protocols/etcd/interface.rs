@@ -1,4 +1,4 @@
-//! What the program knows about this interface, and its section of the configuration.
+//! The etcd protocol's static description and configuration section.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined,
 use crate::tls::TlsMode;
 use crate::values;
 
-/// What never changes about it.
+/// Static information about the etcd protocol.
 pub const ABOUT: About = About {
     name: "etcd",
     title: "etcd",
@@ -22,19 +22,20 @@ pub const ABOUT: About = About {
 section! {
     /// `[etcd]`
     pub struct Section {
-        /// Address and port to listen on. etcd's port is 2379. Clients of etcd cannot connect if it is empty.
+        /// The address and port to listen on. etcd's default port is 2379. Leave empty to disable
+        /// the etcd API.
         #[serde(deserialize_with = "values::optional_address")]
         pub listen: Option<SocketAddr> = None,
-        /// Whether clients use TLS. Has no effect without a certificate.
+        /// Whether clients connect with TLS. Has no effect without a certificate.
         pub tls: TlsMode = TlsMode::default(),
     }
 }
 
 impl Interface for Section {
-    fn open(&self, mut opening: Opening) -> OpenInterface {
-        let listener = opening.sockets.next_tcp();
+    fn open(&self, mut context: Opening) -> OpenInterface {
+        let listener = context.sockets.next_tcp();
         let port = listener.socket.local_addr().map_or(ABOUT.port, |address| address.port());
-        let server = EtcdServer::new(opening.node, port, opening.stop);
+        let server = EtcdServer::new(context.node, port, context.stop);
         let serving = serve(listener, server.clone());
         OpenInterface::new(move || server.gauges(), serving)
     }

@@ -1,4 +1,5 @@
-//! Keys: ranges, changes and transactions. `core::tree` has their rules.
+//! The KV service: ranges, puts, deletions and transactions. Their semantics are implemented in
+//! `core::tree`.
 
 use std::sync::Arc;
 
@@ -25,76 +26,87 @@ use crate::types::{
 
 const TOO_LONG: &str =
     "etcdserver: the keys have more than 128 MiB: read them in pages, with a limit";
-/// What a client can do that wants to change a key that shows an instance, or to use one in a transaction.
+/// The hints for a client that tries to modify a key that exposes a service instance, or to use one
+/// in a transaction.
 const REGISTER: &str = "register with another prefix";
 const READ_ALONE: &str = "read them without a transaction";
 const PAST: &str = "etcdserver: a transaction with a revision can only read, and only at this one: send the range by itself";
-/// `RangeRequest.SortTarget` and `Compare.CompareResult`.
+/// The values of `RangeRequest.SortTarget`, by number.
 const ORDERS: [KeyOrder; 5] =
     [KeyOrder::Key, KeyOrder::Version, KeyOrder::Created, KeyOrder::Modified, KeyOrder::Value];
+
+/// The values of `Compare.CompareResult`, by number.
 const RELATIONS: [Relation; 4] =
     [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
-/// So many keys count as many.
+/// The number of keys from which a read counts as expensive. Counting stops there.
 const MANY: usize = 1_000;
 
 pub(super) fn add(methods: Methods) -> Methods {
-    let open = Open::ToClients;
+    let policy = Open::ToClients;
     methods
-        .unary(open, "/etcdserverpb.KV/Range", &["/v3/kv/range"], range)
-        .unary(open, "/etcdserverpb.KV/Put", &["/v3/kv/put"], put)
-        .unary(open, "/etcdserverpb.KV/DeleteRange", &["/v3/kv/deleterange"], delete_range)
-        .unary(open, "/etcdserverpb.KV/Txn", &["/v3/kv/txn"], txn)
+        .unary(policy, "/etcdserverpb.KV/Range", &["/v3/kv/range"], range)
+        .unary(policy, "/etcdserverpb.KV/Put", &["/v3/kv/put"], put)
+        .unary(policy, "/etcdserverpb.KV/DeleteRange", &["/v3/kv/deleterange"], delete_range)
+        .unary(policy, "/etcdserverpb.KV/Txn", &["/v3/kv/txn"], txn)
 }
 
 async fn range(client: EtcdClient, request: RangeRequest) -> Result<RangeResponse, Status> {
     let name = || format!("Range {}", String::from_utf8_lossy(&request.key));
     client.node().monitoring().note_request(address_of(&client.authority), name);
+
     let consistency = match request.serializable {
         true => Consistency::Stale,
         false => Consistency::Linearizable,
     };
+
+    // Keys that expose service instances are computed rather than stored.
     let range = key_range(&request.key, &request.range_end);
     let service = services::wanted(&client.node().local(), &range);
     if let Some(service) = service {
         return services::range(&client, (service, &range), &request, consistency).await;
     }
+
     let at = past(request.revision);
     let query = KeyQuery { range: client.readable_range(range), ..query(request)? };
     let txn = KeyTxn::of(KeyRequest::Range(query));
-    let read = client.read(&txn, consistency, at).await;
-    let done = read.map_err(|status| match status == Status::from(Refusal::RequestTooLarge) {
-        true => Status::new(GrpcCode::ResourceExhausted, TOO_LONG),
-        false => status,
-    });
-    client.only(done?, |one| one.response_range)
+    let result = client.read(&txn, consistency, at).await.map_err(|status| {
+        if status == Status::from(Refusal::RequestTooLarge) {
+            Status::new(GrpcCode::ResourceExhausted, TOO_LONG)
+        } else {
+            status
+        }
+    })?;
+    client.only(result, |op| op.response_range)
 }
 
 async fn put(client: EtcdClient, request: PutRequest) -> Result<PutResponse, Status> {
-    let done = client.write(KeyTxn::of(change(request)?)).await?;
-    client.only(done, |one| one.response_put)
+    let result = client.write(KeyTxn::of(change(request)?)).await?;
+    client.only(result, |op| op.response_put)
 }
 
 async fn delete_range(
     client: EtcdClient,
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
-    let done = client.write(KeyTxn::of(deletion(request)?)).await?;
-    client.only(done, |one| one.response_delete_range)
+    let result = client.write(KeyTxn::of(deletion(request)?)).await?;
+    client.only(result, |op| op.response_delete_range)
 }
 
 async fn txn(client: EtcdClient, request: TxnRequest) -> Result<TxnResponse, Status> {
-    // Software transactions of programs in Go read several keys as they were at one revision.
+    // The Go client's software transactional memory (STM) reads several keys at one past revision.
     let first = request.success.first().filter(|_| request.compare.is_empty());
     let at = first.map_or(0, revision_of);
     let consistency = txn_consistency(&request);
     let txn = transaction(request, at)?;
-    let (done, zxid) = match txn.is_read() {
+
+    let (result, zxid) = match txn.is_read() {
         true => client.read(&txn, consistency, past(at)).await?,
         false => client.execute(txn).await?,
     };
-    // Clients read the revision also there.
-    let inner = ResponseHeader { revision: revision(zxid), ..ResponseHeader::default() };
-    Ok(TxnResponse { header: client.server.header(zxid), ..response(done, &Some(inner)) })
+
+    // Clients also read the revision from the headers of the nested responses.
+    let inner_header = ResponseHeader { revision: revision(zxid), ..ResponseHeader::default() };
+    Ok(TxnResponse { header: client.server.header(zxid), ..response(result, &Some(inner_header)) })
 }
 
 /// A transaction that consists of serializable ranges needs no quorum, as in etcd.
@@ -102,7 +114,7 @@ fn txn_consistency(txn: &TxnRequest) -> Consistency {
     let mut requests = txn.success.iter().chain(&txn.failure).peekable();
     let has_requests = requests.peek().is_some();
     let is_serializable =
-        |op: &RequestOp| op.request_range.as_ref().is_some_and(|it| it.serializable);
+        |op: &RequestOp| op.request_range.as_ref().is_some_and(|range| range.serializable);
 
     if has_requests && requests.all(is_serializable) {
         Consistency::Stale
@@ -112,8 +124,8 @@ fn txn_consistency(txn: &TxnRequest) -> Consistency {
 }
 
 impl EtcdClient {
-    /// Carries out a transaction that only reads, on the state `at` this zxid, or on the present one if it is 0. Returns also the zxid of the
-    /// present state.
+    /// Executes a read-only transaction at the revision `at`, or on the current state if `at` is 0.
+    /// Also returns the current zxid.
     pub(super) async fn read(
         &self,
         txn: &KeyTxn,
@@ -123,12 +135,15 @@ impl EtcdClient {
         txn.check().map_err(invalid)?;
         let (node, authority) = (self.node(), &self.authority);
         node.access().permit_keys(SessionId::NONE, authority, txn).map_err(failed)?;
+
         let tree = self.state(consistency, at).await?;
         let is_past = at != Zxid(0) && at != tree.zxid();
         let read = || match is_past {
             true => node.watching().past_keys(at, txn, authority).ok_or(Refusal::Compacted),
             false => Ok(tree.read_keys(txn, authority)),
         };
+
+        // Estimate the cost, so that an expensive read does not block other tasks.
         let sizes = txn.then.iter().map(|request| match request {
             KeyRequest::Range(query) => tree.count_keys(&query.range, MANY),
             _ => MANY,
@@ -137,7 +152,7 @@ impl EtcdClient {
         Ok((work_on(examined, read)?.map_err(refused)?, tree.zxid()))
     }
 
-    /// Returns a state with this zxid, or a later one.
+    /// Returns a state whose zxid is at least `at`. Fails if `at` is a future revision.
     pub(super) async fn state(
         &self,
         consistency: Consistency,
@@ -145,63 +160,63 @@ impl EtcdClient {
     ) -> Result<Arc<Tree>, Status> {
         let mut tree = self.node().read(consistency, Zxid(0)).await.map_err(failed)?.tree;
         if tree.zxid() < at {
-            // This node may be behind the one that the client has asked before.
+            // This node may lag behind the one that the client used before.
             let latest = self.node().read(Consistency::Linearizable, Zxid(0)).await;
             tree = latest.map_err(failed)?.tree;
         }
         if tree.zxid() < at { Err(Refusal::FutureRevision.into()) } else { Ok(tree) }
     }
 
-    /// Carries out a transaction that may write. Returns also its zxid.
+    /// Replicates a transaction that may write. Returns its result and zxid.
     pub(super) async fn write(&self, txn: KeyTxn) -> Result<(KeysDone, Zxid), Status> {
         txn.check().map_err(invalid)?;
         match self.submit(Op::Keys(txn)).await? {
-            (Ok(Reply::Keys(done)), zxid) => Ok((done, zxid)),
+            (Ok(Reply::Keys(result)), zxid) => Ok((result, zxid)),
             (Ok(_), _) => Err(Refusal::TimedOut.into()),
             (Err(code), _) => Err(refused(code)),
         }
     }
 
-    /// Returns the answer to the only request of a transaction.
+    /// Extracts the response to the only operation of a transaction.
     fn only<T>(
         &self,
-        (done, zxid): (KeysDone, Zxid),
-        part: fn(ResponseOp) -> Option<T>,
+        (result, zxid): (KeysDone, Zxid),
+        extract: fn(ResponseOp) -> Option<T>,
     ) -> Result<T, Status> {
-        let only = response(done, &self.server.header(zxid)).responses.pop();
-        only.and_then(part).ok_or_else(|| Refusal::TimedOut.into())
+        let op = response(result, &self.server.header(zxid)).responses.pop();
+        op.and_then(extract).ok_or_else(|| Refusal::TimedOut.into())
     }
 
-    /// Submits an op. Returns its result and its zxid.
+    /// Submits `op` to the cluster. Returns its result and zxid.
     pub(super) async fn submit(&self, op: Op) -> Result<(Result<Reply, Code>, Zxid), Status> {
         let request = Request::new(SessionId::NONE, self.authority.clone(), op);
-        let answer = self.node().submit(request).await.map_err(failed)?;
-        Ok((answer.result.map_err(|failure| failure.code), answer.zxid))
+        let response = self.node().submit(request).await.map_err(failed)?;
+        Ok((response.result.map_err(|failure| failure.code), response.zxid))
     }
 }
 
-/// Returns how a call ends with a transaction that is invalid in any state.
-fn invalid(why: InvalidKeys) -> Status {
-    let refusal = match why {
+/// Converts the error for a transaction that is invalid regardless of the state.
+fn invalid(err: InvalidKeys) -> Status {
+    let etcd_error = match err {
         InvalidKeys::NoKey => Refusal::EmptyKey,
         InvalidKeys::TooManyRequests => Refusal::TooManyOps,
         InvalidKeys::DuplicateKey => Refusal::DuplicateKey,
         InvalidKeys::TooLarge => Refusal::RequestTooLarge,
-        InvalidKeys::Path(why) => {
-            return Status::new(GrpcCode::InvalidArgument, format!("etcdserver: {why}"));
+        InvalidKeys::Path(reason) => {
+            return Status::new(GrpcCode::InvalidArgument, format!("etcdserver: {reason}"));
         }
     };
-    refusal.into()
+    etcd_error.into()
 }
 
-/// Returns how a call ends if the tree refuses its transaction.
+/// Converts the code with which the tree rejected a transaction.
 fn refused(code: Code) -> Status {
-    let refusal = match code {
+    let etcd_error = match code {
         Code::NoNode => Refusal::KeyNotFound,
         Code::BadArguments => Refusal::RequestTooLarge,
         code => return status(ServiceError::code(code)),
     };
-    refusal.into()
+    etcd_error.into()
 }
 
 pub(super) fn key_range(key: &[u8], end: &[u8]) -> KeyRange {
@@ -212,7 +227,7 @@ pub(super) fn bytes(data: Data) -> Bytes {
     Bytes::from_owner(data)
 }
 
-/// Returns the value of an enum that has this number.
+/// Looks up a protobuf enum value by its `number`.
 fn numbered<T: Copy>(values: &[T], number: i32) -> Option<T> {
     values.get(usize::try_from(number).ok()?).copied()
 }
@@ -221,6 +236,7 @@ fn query(request: RangeRequest) -> Result<KeyQuery, Status> {
     let range = key_range(&request.key, &request.range_end);
     let by = numbered(&ORDERS, request.sort_target);
     let by = by.filter(|_| (0..=2).contains(&request.sort_order));
+
     let wanted = match (request.count_only, request.keys_only) {
         (true, _) => Wanted::Count,
         (false, true) => Wanted::Keys,
@@ -228,6 +244,7 @@ fn query(request: RangeRequest) -> Result<KeyQuery, Status> {
     };
     let created = (request.min_create_revision, request.max_create_revision);
     let modified = (request.min_mod_revision, request.max_mod_revision);
+
     Ok(KeyQuery {
         range,
         limit: u64::try_from(request.limit).unwrap_or_default(),
@@ -242,6 +259,7 @@ fn query(request: RangeRequest) -> Result<KeyQuery, Status> {
 
 fn change(request: PutRequest) -> Result<KeyRequest, Status> {
     let PutRequest { key, value, lease: id, prev_kv, ignore_value, ignore_lease } = request;
+
     if key.is_empty() {
         return Err(Refusal::EmptyKey.into());
     }
@@ -252,6 +270,7 @@ fn change(request: PutRequest) -> Result<KeyRequest, Status> {
     if ignore_lease && id != 0 {
         return Err(Refusal::LeaseProvided.into());
     }
+
     Ok(KeyRequest::Put {
         key: Data::new(&key),
         value: (!ignore_value).then(|| Data::new(&value)),
@@ -266,7 +285,8 @@ fn deletion(request: DeleteRangeRequest) -> Result<KeyRequest, Status> {
     Ok(KeyRequest::Delete { range, wants_former: request.prev_kv })
 }
 
-/// Returns the state that a client wants to read, or 0 for the present one.
+/// Converts a requested revision to a zxid. 0 stands for the current state, as do negative
+/// revisions.
 pub(super) fn past(revision: i64) -> Zxid {
     Zxid(u64::try_from(revision).unwrap_or_default())
 }
@@ -275,20 +295,22 @@ fn revision_of(request: &RequestOp) -> i64 {
     request.request_range.as_ref().map_or(0, |range| range.revision)
 }
 
-/// `at` is the revision that all its requests read, or 0.
+/// Converts a transaction request. Every operation must read at the revision `at`, which is 0 for
+/// the current state.
 fn transaction(request: TxnRequest, at: i64) -> Result<KeyTxn, Status> {
     let TxnRequest { compare, success, failure } = request;
-    let requests = |all: Vec<RequestOp>| {
-        if all.iter().any(|request| revision_of(request) != at) {
-            return Err(Status::new(GrpcCode::InvalidArgument, PAST));
-        }
-        all.into_iter().map(inner).collect::<Result<_, _>>()
-    };
     Ok(KeyTxn {
         conditions: compare.into_iter().map(condition).collect::<Result<_, _>>()?,
-        then: requests(success)?,
-        otherwise: requests(failure)?,
+        then: parse_branch(success, at)?,
+        otherwise: parse_branch(failure, at)?,
     })
+}
+
+fn parse_branch(ops: Vec<RequestOp>, at: i64) -> Result<Vec<KeyRequest>, Status> {
+    if ops.iter().any(|op| revision_of(op) != at) {
+        return Err(Status::new(GrpcCode::InvalidArgument, PAST));
+    }
+    ops.into_iter().map(inner).collect()
 }
 
 fn inner(request: RequestOp) -> Result<KeyRequest, Status> {
@@ -308,6 +330,7 @@ fn inner(request: RequestOp) -> Result<KeyRequest, Status> {
 
 fn condition(compare: Compare) -> Result<KeyCondition, Status> {
     services::refuse_shown(&compare.key, READ_ALONE)?;
+
     let unknown = || Status::new(GrpcCode::InvalidArgument, "etcdserver: unknown comparison");
     let relation = numbered(&RELATIONS, compare.result).ok_or_else(unknown)?;
     let than = match compare.target {
@@ -318,6 +341,7 @@ fn condition(compare: Compare) -> Result<KeyCondition, Status> {
         4 => KeyFact::Lease(compare.lease),
         _ => return Err(unknown()),
     };
+
     let range = key_range(&compare.key, &compare.range_end);
     Ok(KeyCondition { range, relation, than })
 }
@@ -334,31 +358,34 @@ pub(super) fn key_value(stored: StoredKey) -> KeyValue {
     }
 }
 
-/// Returns the answer to a transaction. All that is in it has this head.
+/// Builds the response to a transaction. It and all nested responses get `header`.
 fn response(done: KeysDone, header: &Option<ResponseHeader>) -> TxnResponse {
-    let number = |count| i64::try_from(count).unwrap_or(i64::MAX);
-    let responses = done.replies.into_iter().map(|reply| {
-        let (mut response, header) = (ResponseOp::default(), header.clone());
-        match reply {
-            KeyReply::Range(KeyPage { keys, count, more }) => {
-                let (kvs, count) = (keys.into_iter().map(key_value).collect(), number(count));
-                response.response_range = Some(RangeResponse { header, kvs, more, count });
-            }
-            KeyReply::Put(former) => {
-                let prev_kv = former.map(key_value);
-                response.response_put = Some(PutResponse { header, prev_kv });
-            }
-            KeyReply::Deleted { count, former } => {
-                let prev_kvs = former.into_iter().map(key_value).collect();
-                let deletion = DeleteRangeResponse { header, deleted: number(count), prev_kvs };
-                response.response_delete_range = Some(deletion);
-            }
-            KeyReply::Txn(done) => response.response_txn = Some(self::response(done, &header)),
-        }
-        response
-    });
-    let responses = responses.collect();
+    let responses = done.replies.into_iter().map(|reply| op_response(reply, header)).collect();
     TxnResponse { header: header.clone(), succeeded: done.succeeded, responses }
+}
+
+fn op_response(reply: KeyReply, header: &Option<ResponseHeader>) -> ResponseOp {
+    let to_i64 = |count| i64::try_from(count).unwrap_or(i64::MAX);
+    let header = header.clone();
+
+    let mut op = ResponseOp::default();
+    match reply {
+        KeyReply::Range(KeyPage { keys, count, more }) => {
+            let kvs = keys.into_iter().map(key_value).collect();
+            op.response_range = Some(RangeResponse { header, kvs, more, count: to_i64(count) });
+        }
+        KeyReply::Put(former) => {
+            let prev_kv = former.map(key_value);
+            op.response_put = Some(PutResponse { header, prev_kv });
+        }
+        KeyReply::Deleted { count, former } => {
+            let prev_kvs = former.into_iter().map(key_value).collect();
+            let deletion = DeleteRangeResponse { header, deleted: to_i64(count), prev_kvs };
+            op.response_delete_range = Some(deletion);
+        }
+        KeyReply::Txn(nested) => op.response_txn = Some(response(nested, &header)),
+    }
+    op
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Leases. Each is a session that belongs to no connection, so any node can renew it.
+//! The Lease service. A lease is a session that is not tied to a connection, so any node can renew
+//! it.
 
 use std::sync::Arc;
 
@@ -19,30 +20,31 @@ use crate::node::{Consistency, Node};
 use crate::services::{ServiceError, check_endable};
 use crate::types::{Code, Error, Op, Reply, SessionId, ZnodePath, Zxid};
 
-/// The shortest TTL, s. Clients that want less get this one.
+/// The minimum TTL in seconds. Shorter TTLs are raised to it.
 const TTL_S_MIN: i64 = 2;
-/// A renewal that follows the previous one on its connection after this pause, in µs, comes from a
-/// timer. A client that renews faster may be waiting for each response before it sends the next.
+/// A keep-alive counts as routine, that is timer-driven, if it arrives at least this many
+/// microseconds after the previous one on its connection. A client that renews more often may be
+/// waiting for each response before it sends the next request.
 const ROUTINE_PAUSE_US: u64 = 500_000;
 
 pub(super) fn add(methods: Methods) -> Methods {
-    let open = Open::ToClients;
+    let policy = Open::ToClients;
     methods
-        .unary(open, "/etcdserverpb.Lease/LeaseGrant", &["/v3/lease/grant"], grant)
+        .unary(policy, "/etcdserverpb.Lease/LeaseGrant", &["/v3/lease/grant"], grant)
         .unary(
-            open,
+            policy,
             "/etcdserverpb.Lease/LeaseRevoke",
             &["/v3/lease/revoke", "/v3/kv/lease/revoke"],
             revoke,
         )
         .unary(
-            open,
+            policy,
             "/etcdserverpb.Lease/LeaseTimeToLive",
             &["/v3/lease/timetolive", "/v3/kv/lease/timetolive"],
             time_to_live,
         )
         .unary(
-            open,
+            policy,
             "/etcdserverpb.Lease/LeaseLeases",
             &["/v3/lease/leases", "/v3/kv/lease/leases"],
             leases,
@@ -58,7 +60,8 @@ async fn grant(client: EtcdClient, request: LeaseGrantRequest) -> Result<LeaseRe
     Ok(LeaseResponse { header, ID: session.lease_number(), TTL: seconds(timeout_ms) })
 }
 
-/// Opens a lease with this id, or with the next one for [`SessionId::NONE`]. Returns its timeout in ms and the zxid, too.
+/// Grants a lease with the ID `lease`, or with the next free ID for [`SessionId::NONE`]. Returns
+/// its session, its timeout in milliseconds, and the zxid.
 pub(super) async fn open_lease(
     client: &EtcdClient,
     lease: SessionId,
@@ -67,22 +70,23 @@ pub(super) async fn open_lease(
     let timeout_ms = ttl_s.max(TTL_S_MIN).checked_mul(1_000);
     let timeout_ms = timeout_ms.and_then(|ms| u32::try_from(ms).ok());
     let timeout_ms = timeout_ms.ok_or(Refusal::TtlTooLarge)?;
+
     let password = client.node().sessions().new_password();
-    let refusal = match client.submit(Op::Grant { lease, timeout_ms, password }).await? {
+    let err = match client.submit(Op::Grant { lease, timeout_ms, password }).await? {
         (Ok(Reply::Session { session, timeout_ms }), zxid) => {
             return Ok((session, timeout_ms, zxid));
         }
         (Ok(_), _) => Refusal::TimedOut,
         (Err(Code::NodeExists), _) => Refusal::LeaseExists,
         (Err(Code::BadArguments), _) => {
-            let why = "etcdserver: the ID of a lease must not be negative";
-            return Err(Status::new(GrpcCode::InvalidArgument, why));
+            let message = "etcdserver: the ID of a lease must not be negative";
+            return Err(Status::new(GrpcCode::InvalidArgument, message));
         }
-        // Others end.
+        // The quota frees up as other sessions end, so let the client retry.
         (Err(Code::QuotaExceeded), _) => Refusal::NothingDone,
         (Err(code), _) => return Err(status(ServiceError::code(code))),
     };
-    Err(refusal.into())
+    Err(err.into())
 }
 
 async fn revoke(client: EtcdClient, request: LeaseRequest) -> Result<Done, Status> {
@@ -90,10 +94,13 @@ async fn revoke(client: EtcdClient, request: LeaseRequest) -> Result<Done, Statu
     if !session.is_lease() {
         return Err(Refusal::LeaseNotFound.into());
     }
-    // Its keys end with it, whoever has put them.
+
+    // Revoking deletes all attached keys, whoever put them, so check the caller's permissions
+    // first.
     let view = client.node().read(Consistency::Linearizable, Zxid(0)).await.map_err(failed)?;
     let caller = client.caller();
     check_endable(&view.tree, &caller, session).map_err(status)?;
+
     match client.submit(Op::CloseSession { session, unless_moved_from: None }).await? {
         (Ok(_), zxid) => Ok(Done { header: client.server.header(zxid) }),
         (Err(code), _) => Err(status(ServiceError::code(code))),
@@ -109,31 +116,37 @@ async fn time_to_live(
     let mut response = LeaseTimeToLiveResponse {
         header: client.server.header(tree.zxid()),
         ID: request.ID,
-        // Unless it exists.
+        // etcd reports -1 for a lease that does not exist.
         TTL: -1,
         ..LeaseTimeToLiveResponse::default()
     };
+
     let session = SessionId::of_lease(request.ID);
     if let Some(record) = tree.session(session).filter(|_| session.is_lease()) {
-        let left_ms = client.node().sessions().left_ms(session).await.map_err(failed)?;
+        let remaining_ms = client.node().sessions().left_ms(session).await.map_err(failed)?;
         response.grantedTTL = seconds(record.timeout_ms());
-        // The leader rounds deadlines up.
-        response.TTL = response.grantedTTL.min(i64::try_from(left_ms / 1_000).unwrap_or(i64::MAX));
+        // The leader rounds deadlines up, so cap the remaining time at the granted TTL.
+        response.TTL =
+            response.grantedTTL.min(i64::try_from(remaining_ms / 1_000).unwrap_or(i64::MAX));
         if request.keys {
-            let seen = record.ephemerals().filter(|path| tree.is_found(path, &client.authority));
-            response.keys = seen.filter_map(|path| path.key()).map(bytes).collect();
+            let visible = record.ephemerals().filter(|path| tree.is_found(path, &client.authority));
+            response.keys = visible.filter_map(|path| path.key()).map(bytes).collect();
         }
     }
     Ok(response)
 }
 
+/// Lists the leases that the caller may know about: all of them, or those with a key that the
+/// caller can see.
 async fn leases(client: EtcdClient, _: Anything) -> Result<LeaseLeasesResponse, Status> {
     let view = client.node().read(Consistency::Linearizable, Zxid(0)).await;
     let tree = view.map_err(failed)?.tree;
-    let sees_all = tree.may(&client.authority, "/", Right::Read);
-    let is_seen = |path: &ZnodePath| tree.is_found(path, &client.authority);
+
+    let may_read_all = tree.may(&client.authority, "/", Right::Read);
+    let is_visible = |path: &ZnodePath| tree.is_found(path, &client.authority);
     let leases = tree.sessions().filter(|(session, _)| session.is_lease());
-    let leases = leases.filter(|(_, lease)| sees_all || lease.ephemerals().any(is_seen));
+    let leases = leases.filter(|(_, lease)| may_read_all || lease.ephemerals().any(is_visible));
+
     Ok(LeaseLeasesResponse {
         header: client.server.header(tree.zxid()),
         leases: leases.map(|(session, _)| LeaseRequest { ID: session.lease_number() }).collect(),
@@ -200,13 +213,17 @@ async fn keep_alive(
     Ok(LeaseResponse { header, ..renewed })
 }
 
-/// Renews a lease. Returns the answer without its head.
+/// Renews a lease, and returns the response without its header. The TTL is 0 if the lease no longer
+/// exists.
 async fn renew(node: &Node, id: i64, is_routine: bool) -> Result<LeaseResponse, Error> {
     let session = SessionId::of_lease(id);
-    let ended = LeaseResponse { header: None, ID: id, TTL: 0 };
-    // After a restore, a client may have keys with this lease that are missing here, such as a lock, and it does not say what it has seen.
+    let expired = LeaseResponse { header: None, ID: id, TTL: 0 };
+
+    // A lease from before a restore is revoked. The client may believe that it holds keys, such as
+    // a lock, that are missing here, and a keep-alive does not say which revision the client has
+    // seen.
     if !session.is_lease() || node.sessions().end_unless_current(session, None).await? {
-        return Ok(ended);
+        return Ok(expired);
     }
 
     let is_alive = if is_routine {
@@ -215,13 +232,15 @@ async fn renew(node: &Node, id: i64, is_routine: bool) -> Result<LeaseResponse, 
         node.sessions().renew(session).await?
     };
     if !is_alive {
-        return Ok(ended);
+        return Ok(expired);
     }
 
-    let timeout_ms = |session: SessionId| node.local().session(session).map(|it| it.timeout_ms());
+    let timeout_ms =
+        |session: SessionId| node.local().session(session).map(|record| record.timeout_ms());
     if timeout_ms(session).is_none() {
-        // Another node has opened it a moment ago.
+        // Another node has just granted the lease, and this node has not applied that yet.
         node.read(Consistency::Linearizable, Zxid(0)).await?;
     }
-    Ok(timeout_ms(session).map_or(ended.clone(), |ms| LeaseResponse { TTL: seconds(ms), ..ended }))
+    Ok(timeout_ms(session)
+        .map_or(expired.clone(), |ms| LeaseResponse { TTL: seconds(ms), ..expired }))
 }

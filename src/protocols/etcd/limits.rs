@@ -1,25 +1,32 @@
-//! The limits of this interface. The manual lists the public ones.
+//! Limits of the etcd API. The public ones are listed in the manual.
 
 crate::limits! { LIMITS
-    /// Most connections of etcd clients to one node. Further ones are closed immediately.
+    /// Maximum number of etcd client connections per node. Further connections are closed
+    /// immediately.
     pub const ETCD_CONNECTIONS_MAX: usize = 65_536;
-    /// Requests, watches and other streams of etcd clients that one node serves at the same time. Further ones are refused, and the clients try
-    /// their next endpoint.
+    /// Maximum number of concurrent etcd requests, watch streams and other streams per node.
+    /// Further calls are rejected, and clients try their next endpoint.
     pub const ETCD_CALLS_MAX: usize = 131_072;
-    /// Calls that an etcd client can have at the same time on one connection. Its library keeps further ones until there is room.
+    /// Maximum number of concurrent calls on one etcd connection. The client library queues further
+    /// calls until one finishes.
     pub const ETCD_CALLS_PER_CONNECTION_MAX: u32 = 10_000;
 }
 
-/// Largest request with JSON, in bytes: the largest value as base64, with room for others. Larger ones are refused.
+/// Maximum size of a JSON request, in bytes: enough for the largest value in base64, plus other
+/// fields. Larger requests are rejected.
 pub(super) const ETCD_BODY_BYTES_MAX: usize = 4 << 20;
-/// Memory for the requests with JSON that one node receives, in bytes. If they need more, some are refused, and the clients repeat them.
+/// Total memory for JSON request bodies per node, in bytes. Requests that would exceed it are
+/// rejected, and clients retry them.
 pub(super) const ETCD_BODIES_BYTES_MAX: usize = 64 << 20;
-/// Auth tokens that one transaction extends. Further ones go into the next transaction.
+/// Maximum number of auth tokens that one transaction extends. The rest go into the next
+/// transaction.
 pub(super) const ETCD_TOKENS_PER_WRITE_MAX: usize = 1_000;
-/// Renewals of leases on one stream that wait for their answers. The node reads further requests when there is room.
+/// Maximum number of keep-alive requests in flight on one stream. The node stops reading the stream
+/// until one completes.
 pub(super) const ETCD_RENEWALS_MAX: usize = 1_024;
-/// Bytes of the changes in one answer to a watch, apart from those of the last transaction. Further ones are in the next answer.
+/// Maximum size of the events in one watch response, in bytes, not counting those of the last
+/// transaction. The rest go into the next response.
 pub(super) const ETCD_WATCH_BYTES_MAX: usize = 1 << 20;
-/// Retained transactions that a watch converts in one step after a gap in its history. It gets
-/// further ones from its subscription.
+/// Maximum number of retained transactions that a watch converts in one step after a gap in its
+/// history. It receives the rest through its subscription.
 pub(super) const ETCD_CATCH_UP_TXNS_MAX: usize = 4_096;

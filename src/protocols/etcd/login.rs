@@ -1,4 +1,4 @@
-//! Logins as etcd's clients do them: they send a name and a password once, and then a token with each call.
+//! The Auth service. A client sends its name and password once, and then a token with every call.
 
 use super::calls::{EtcdClient, Methods, Open};
 use super::error::{Refusal, status};
@@ -10,13 +10,10 @@ use crate::services::Caller;
 use crate::types::Code;
 
 pub(super) fn add(methods: Methods) -> Methods {
-    let (log_in, asked) = ("/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Auth/AuthStatus");
-    methods.unary(Open::ToAnyone, log_in, &["/v3/auth/authenticate"], authenticate).unary(
-        Open::ToAnyone,
-        asked,
-        &["/v3/auth/status"],
-        auth_status,
-    )
+    let policy = Open::ToAnyone;
+    methods
+        .unary(policy, "/etcdserverpb.Auth/Authenticate", &["/v3/auth/authenticate"], authenticate)
+        .unary(policy, "/etcdserverpb.Auth/AuthStatus", &["/v3/auth/status"], auth_status)
 }
 
 async fn auth_status(client: EtcdClient, _: Anything) -> Result<AuthStatusResponse, Status> {
@@ -32,19 +29,21 @@ async fn authenticate(
     let AuthenticateRequest { name, password } = request;
     let node = client.node();
     if !node.local().access().are_logins_required() {
-        // Clients then go on without a login.
+        // On this error, clients continue without a token.
         return Err(Refusal::LoginsNotRequired.into());
     }
+
     let credentials = Credentials::Password(format!("{name}:{password}"));
-    let logging_in = async {
+    let issue_token = async {
         let caller = Caller::log_in(node, client.peer.as_ref(), Some(credentials)).await?;
-        // The superuser is no user, and has no tokens.
+        // The superuser has no user record, so it gets no token.
         tokens::issue(node, &caller, &name, &password).await
     };
-    let token = logging_in.await.map_err(|failed| match failed.is(Code::AuthFailed) {
+    let token = issue_token.await.map_err(|err| match err.is(Code::AuthFailed) {
         true => Refusal::LoginFailed.into(),
-        false => status(failed),
+        false => status(err),
     })?;
+
     let token = token.ok_or(Refusal::LoginsNotRequired)?;
     Ok(AuthenticateResponse { header: client.server.header(node.local().zxid()), token })
 }

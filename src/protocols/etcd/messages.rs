@@ -1,19 +1,20 @@
-//! The messages of etcd, with the numbers and names of their fields. Clients ignore what is missing, and so does this node.
+//! etcd's protobuf messages, with their original field numbers and names. Only the fields that
+//! roost uses are declared; both sides ignore unknown fields.
 //!
-//! Each message has two forms: Protobuf, and JSON as `gateway` explains. Alternatives (`oneof`) are optional fields, because their bytes are the
-//! same.
+//! Each message has a protobuf and a JSON encoding (see `gateway`). A `oneof` is declared as a set
+//! of optional fields, which has the same wire format.
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::gateway::{FieldKind, MessageField};
 
-/// A message with what JSON needs of it.
+/// A protobuf message that also provides the schema for its JSON encoding.
 pub(super) trait EtcdMessage: Message + Default + 'static {
     fn fields() -> &'static [MessageField];
 }
 
-/// Declares messages: each field with its number, its name and its kind.
+/// Declares messages from a list of fields, each with its number, name and type.
 macro_rules! messages {
     ($($(#[$about:meta])* $Name:ident { $($fields:tt)* })*) => {
         $(messages!(@ [$(#[$about])*] $Name [] [] $($fields)*);)*
@@ -51,7 +52,7 @@ macro_rules! messages {
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: [string], $($rest:tt)*) => {
         messages!(@ $about $Name $done $known $tag $field (string, repeated) Vec<String>, FieldKind::Text, true; $($rest)*);
     };
-    // The number of a value, which has a name in this list.
+    // An enum, whose value names are listed in `$names`.
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: enum $names:ident, $($rest:tt)*) => {
         messages!(@ $about $Name $done $known $tag $field (int32) i32, FieldKind::Choice($names), false; $($rest)*);
     };
@@ -64,7 +65,7 @@ macro_rules! messages {
     (@ $about:tt $Name:ident $done:tt $known:tt $tag:tt $field:ident: $Other:ident, $($rest:tt)*) => {
         messages!(@ $about $Name $done $known $tag $field (message, optional) Option<$Other>, FieldKind::Message($Other::fields), false; $($rest)*);
     };
-    // With what Protobuf and JSON need.
+    // Appends a resolved field to both the struct and the JSON schema.
     (
         @ $about:tt $Name:ident [$($done:tt)*] [$($known:tt)*]
         $tag:tt $field:ident ($($proto:tt)*) $Type:ty, $kind:expr, $is_list:tt; $($rest:tt)*
@@ -86,7 +87,7 @@ const EVENT_TYPE: &[&str] = &["PUT", "DELETE"];
 const FILTER_TYPE: &[&str] = &["NOPUT", "NODELETE"];
 
 messages! {
-    /// Which state an answer is about.
+    /// Identifies the cluster, the member and the revision that a response refers to.
     ResponseHeader {
         1 cluster_id: uint64,
         2 member_id: uint64,
@@ -166,7 +167,8 @@ messages! {
         4 response_txn: TxnResponse,
     }
 
-    /// A condition. `target` says which of the fields `version` to `lease` it compares.
+    /// A comparison in a transaction. `target` selects which of the fields from `version` to
+    /// `lease` is compared.
     Compare {
         1 result: enum COMPARE_RESULT,
         2 target: enum COMPARE_TARGET,
@@ -195,10 +197,10 @@ messages! {
         1 revision: int64,
     }
 
-    /// A request without fields, or whose fields do not matter.
+    /// A request that has no fields, or whose fields are ignored.
     Anything {}
 
-    /// An answer that says only that the request was carried out.
+    /// A response that has only a header.
     Done {
         1 header: ResponseHeader,
     }
@@ -246,12 +248,12 @@ messages! {
         2 ID: int64,
     }
 
-    /// A request about a lease: `LeaseRevokeRequest` and `LeaseKeepAliveRequest`.
+    /// Stands for both `LeaseRevokeRequest` and `LeaseKeepAliveRequest`.
     LeaseRequest {
         1 ID: int64,
     }
 
-    /// `LeaseGrantResponse` and `LeaseKeepAliveResponse`
+    /// Stands for both `LeaseGrantResponse` and `LeaseKeepAliveResponse`.
     LeaseResponse {
         1 header: ResponseHeader,
         2 ID: int64,

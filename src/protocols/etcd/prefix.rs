@@ -40,10 +40,10 @@ fn narrow(access: &Access, authority: &[AclId], range: &KeyRange) -> Option<KeyR
     }
 
     let whole = KeyRange { key: Data::new(&prefix), end: range.end.clone() };
-    let beginnings = whole.beginnings()?;
+    let path_prefixes = whole.beginnings()?;
     let mut grants = access.grants_of(authority);
     if access.may_below(authority, directory.parent_str()?, Right::Read)
-        || grants.any(|(_, grant)| matches_sibling(grant, directory.as_str(), &beginnings))
+        || grants.any(|(_, grant)| matches_sibling(grant, directory.as_str(), &path_prefixes))
     {
         return None;
     }
@@ -52,9 +52,9 @@ fn narrow(access: &Access, authority: &[AclId], range: &KeyRange) -> Option<KeyR
     Some(KeyRange { key, end })
 }
 
-/// Returns whether `grant` can match a path outside `directory` that starts with one of
-/// `beginnings`, which have the same parent as the directory.
-fn matches_sibling(grant: &Grant, directory: &str, beginnings: &[String; 2]) -> bool {
+/// Returns whether `grant` can match a path outside `directory` that starts with one of `prefixes`,
+/// which have the same parent as the directory.
+fn matches_sibling(grant: &Grant, directory: &str, prefixes: &[String; 2]) -> bool {
     let Some((parent, _)) = directory.rsplit_once('/') else { return true };
     if !grant.pattern.is_below(parent) {
         return false;
@@ -65,7 +65,7 @@ fn matches_sibling(grant: &Grant, directory: &str, beginnings: &[String; 2]) -> 
         None | Some("*" | "**") => true,
         Some(name) => {
             let path = format!("{parent}/{name}");
-            path != directory && beginnings.iter().any(|beginning| path.starts_with(beginning))
+            path != directory && prefixes.iter().any(|prefix| path.starts_with(prefix))
         }
     }
 }
@@ -78,7 +78,7 @@ mod tests {
     use crate::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
     use crate::types::Zxid;
 
-    /// Narrows a range for a user who may read these patterns.
+    /// Narrows the range from `key` to `end` for a user who may read `patterns`.
     fn narrowed(patterns: &[&str], key: &str, end: &str) -> Option<[String; 2]> {
         let mut access = Access::default()
             .with(LOGINS, Some(br#"{"required":true}"#), Zxid(1))

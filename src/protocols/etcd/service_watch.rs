@@ -1,4 +1,4 @@
-//! A watch on the keys that show the instances of a service, such as `roost/shop/`.
+//! A watch on the keys that expose a service's instances, such as `roost/shop/`.
 //!
 //! These keys are derived from the current state, so events are the differences between two
 //! states. A watch that resumes does not know the earlier state. If the service has changed, it
@@ -33,11 +33,11 @@ pub(super) struct ServiceWatch {
     range: KeyRange,
     wants_prev_kv: bool,
     follower: ServiceFollower,
-    /// Whether the follower has reported a change that has not been read yet.
+    /// Whether the subscriber has reported a change that has not been read yet.
     has_unread_change: bool,
-    /// The keys that the client has. `None` until the service has been read once.
+    /// The keys as the client knows them, or `None` until the service has been read once.
     known: Option<Shown>,
-    /// The watch has reported everything up to this zxid.
+    /// The watch has reported all events up to this zxid.
     upto: Zxid,
 }
 
@@ -53,8 +53,8 @@ impl ServiceWatch {
     ) -> Result<ServiceWatch, Status> {
         let caller = client.caller();
         let selection = Selection::of("", service);
-        let mut follower = ServiceFollower::new(client.node(), caller.again(), BATCH_INTERVAL);
-        follower.add(selection.clone()).map_err(status)?;
+        let mut subscriber = ServiceFollower::new(client.node(), caller.again(), BATCH_INTERVAL);
+        subscriber.add(selection.clone()).map_err(status)?;
 
         Ok(ServiceWatch {
             server: client.server.clone(),
@@ -62,7 +62,7 @@ impl ServiceWatch {
             selection,
             range,
             wants_prev_kv: request.prev_kv,
-            follower,
+            follower: subscriber,
             has_unread_change: false,
             known: None,
             upto,
@@ -91,15 +91,16 @@ impl ServiceWatch {
             self.has_unread_change = true;
         }
 
-        let found = self.server.keys_of(&self.caller, &self.selection.service, &self.range).await;
+        let result = self.server.keys_of(&self.caller, &self.selection.service, &self.range).await;
         self.has_unread_change = false;
-        let keys = match found {
+        let keys = match result {
             Ok(keys) => keys,
             Err(status) if status.code == Code::Unavailable => return None,
             Err(_) => return Some(WatchNews::Denied),
         };
 
-        // Changes that have no revision of their own get that of the service, if it is new.
+        // A change without a revision of its own gets the service's revision if that is new to the
+        // client, and the current zxid otherwise.
         let fallback = if keys.changed > self.upto { keys.changed } else { keys.zxid };
         let events = match &self.known {
             Some(known) => Some(self.diff(known, &keys.shown, fallback)),
@@ -136,10 +137,10 @@ impl ServiceWatch {
         Some(Event { r#type: PUT, kv: Some(kv), prev_kv })
     }
 
-    /// Returns the events that turn the `known` keys into the `shown` ones.
-    fn diff(&self, known: &Shown, shown: &Shown, fallback: Zxid) -> Vec<Event> {
-        let deleted = known.keys().filter(|key| !shown.contains_key(*key)).cloned();
-        let written = shown.values().filter(|kv| known.get(&kv.key) != Some(kv));
+    /// Returns the events that turn the `known` keys into the `current` ones.
+    fn diff(&self, known: &Shown, current: &Shown, fallback: Zxid) -> Vec<Event> {
+        let deleted = known.keys().filter(|key| !current.contains_key(*key)).cloned();
+        let written = current.values().filter(|kv| known.get(&kv.key) != Some(kv));
         let mut events = self.make_events(deleted, written, fallback);
 
         if self.wants_prev_kv {
@@ -150,7 +151,8 @@ impl ServiceWatch {
         events
     }
 
-    /// Returns events in the order of their revisions, which all follow `self.upto`.
+    /// Builds delete and put events, sorted by revision. All revisions are greater than
+    /// `self.upto`.
     fn make_events<'a>(
         &self,
         deleted: impl Iterator<Item = Bytes>,
@@ -174,9 +176,9 @@ impl ServiceWatch {
         events
     }
 
-    /// Returns the first events of the watch, or `None` if they cannot be determined. `changed` is
-    /// the latest change of the lists that the service has now.
-    fn resume(&self, shown: &Shown, changed: Zxid, fallback: Zxid) -> Option<Vec<Event>> {
+    /// Returns the first events of a resumed watch, or `None` if they cannot be determined.
+    /// `changed` is the zxid of the latest change to the service's current instance lists.
+    fn resume(&self, current: &Shown, changed: Zxid, fallback: Zxid) -> Option<Vec<Event>> {
         let tree = self.server.0.node.local();
         let (mut paths, is_complete) = self.recorded_removals(&tree);
         if !is_complete {
@@ -194,14 +196,15 @@ impl ServiceWatch {
             return None;
         }
 
-        // Instances that still exist may have lost their traffic.
+        // An instance that still exists may no longer be routable, and then its key must be deleted
+        // too.
         paths.extend(self.older_instances(&tree, self.selection.clone()));
         let deleted = paths
             .iter()
             .filter(|path| tree.may(&self.caller.authority, path.as_str(), Right::Read))
             .map(|path| key_of(&self.selection.service, path.as_str()))
-            .filter(|key| self.range.contains(key) && !shown.contains_key(key));
-        Some(self.make_events(deleted, shown.values(), fallback))
+            .filter(|key| self.range.contains(key) && !current.contains_key(key));
+        Some(self.make_events(deleted, current.values(), fallback))
     }
 
     /// Returns the instances that the tree knows to have left the service, and whether that list
@@ -212,7 +215,7 @@ impl ServiceWatch {
         let mut paths = BTreeSet::from_iter(removals.instances);
         let mut is_complete = tree.knows_service_removals(service, self.upto);
 
-        // A Dubbo interface also has the instances of the applications that offer it.
+        // A Dubbo interface also includes the instances of the applications that provide it.
         let applications = self.selection.clone().resolved(tree).applications;
         for application in applications.iter().chain(&removals.applications) {
             paths.extend(tree.service_removals(application, self.upto).instances);
@@ -224,8 +227,8 @@ impl ServiceWatch {
         (paths, is_complete)
     }
 
-    /// Returns the instances that the retained transactions of this node have changed or deleted.
-    /// Returns `None` if these transactions do not tell which instances the service has had.
+    /// Returns the instances that were changed or deleted in this node's retained transactions.
+    /// Returns `None` if those transactions do not reveal which instances the service used to have.
     fn retained_removals(&self, tree: &Tree) -> Option<Vec<ZnodePath>> {
         let (start, changes) =
             self.server.0.node.watching().retained_changes(self.upto, tree.zxid());
@@ -246,8 +249,9 @@ impl ServiceWatch {
         Some(paths)
     }
 
-    /// Returns whether the service looks unchanged since a position from before the upgrade that
-    /// began to record removals. Canceling such watches would stop every resolver in that upgrade.
+    /// Returns whether the watch's position predates the upgrade that started recording removals,
+    /// and the service appears unchanged since. Cancelling such watches would stop every resolver
+    /// during that upgrade.
     fn predates_recording(&self, tree: &Tree, changed: Zxid) -> bool {
         let exists = changed != Zxid(0);
         exists

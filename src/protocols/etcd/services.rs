@@ -1,7 +1,9 @@
-//! Services of all protocols as keys, so that `etcd:///roost/shop` finds the instances of `shop`.
+//! Exposes the services of all protocols as keys, so that `etcd:///roost/shop` resolves to the
+//! instances of `shop`.
 //!
-//! `roost/NAME` is the beginning of their keys, and the path of the registration follows. Their values are those of Go's `endpoints`. They can only be
-//! read, and only by a range or a watch for one service or instance. A range over all keys returns only what clients have put.
+//! A key consists of `roost/NAME` followed by the path of the registration, and its value has the
+//! format of Go's `endpoints` package. These keys are read-only, and appear only in a range or
+//! watch on a single service or instance. A range over all keys returns only what clients have put.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,42 +24,47 @@ use crate::services::{Caller, Projection, Registered, Selection};
 use crate::tree::{ServiceRemovals, Tree};
 use crate::types::{KeyRange, ZnodePath, Zxid};
 
-/// The beginning of the keys.
+/// The prefix of all service keys.
 const ROOT: &[u8] = b"roost/";
 
-/// Returns the service for whose instances a range asks: for all of them, because it has all keys that begin with the name, or for one.
+/// Returns the name of the service that `range` refers to, if it is a service's whole prefix or the
+/// key of a single instance.
 pub(super) fn wanted<'a>(tree: &Tree, range: &'a KeyRange) -> Option<&'a str> {
     let name = str::from_utf8(range.key.strip_prefix(ROOT)?).ok()?;
     if range.end.is_empty() {
-        // Both the name and the path of the registration can have slashes.
-        let is_path = |(at, _): &(usize, &str)| {
-            let path = ZnodePath::parse(&name[*at..]);
+        // Both the name and the path can contain slashes, so split at the first slash that starts a
+        // valid registration path.
+        let is_path = |(index, _): &(usize, &str)| {
+            let path = ZnodePath::parse(&name[*index..]);
             path.is_ok_and(|path| tree.layouts().entry_at(&path).is_some())
         };
-        return name.match_indices('/').find(is_path).map(|(at, _)| &name[..at]);
+        return name.match_indices('/').find(is_path).map(|(index, _)| &name[..index]);
     }
-    let ((last, before), (end, before_end)) = range.key.split_last().zip(range.end.split_last())?;
-    let is_prefix = before == before_end && last.checked_add(1) == Some(*end);
+
+    // A prefix range ends at its key with the last byte incremented.
+    let ((last, key_stem), (end, end_stem)) = range.key.split_last().zip(range.end.split_last())?;
+    let is_prefix = key_stem == end_stem && last.checked_add(1) == Some(*end);
     Some(name.trim_end_matches('/')).filter(|name| is_prefix && !name.is_empty())
 }
 
-/// Refuses a request for a key that shows an instance. `instead` is what the client can do.
-pub(super) fn refuse_shown(key: &[u8], instead: &str) -> Result<(), Status> {
+/// Fails if `key` is under the reserved service prefix. `hint` tells the client what to do instead.
+pub(super) fn refuse_shown(key: &[u8], hint: &str) -> Result<(), Status> {
     if !key.starts_with(ROOT) {
         return Ok(());
     }
-    let why = "etcdserver: keys below roost/ show the services of all protocols";
-    Err(Status::new(Code::InvalidArgument, format!("{why}: {instead}")))
+    let message = "etcdserver: keys below roost/ show the services of all protocols";
+    Err(Status::new(Code::InvalidArgument, format!("{message}: {hint}")))
 }
 
 pub(super) fn key_of(service: &str, path: &str) -> Bytes {
     [ROOT, service.as_bytes(), path.as_bytes()].concat().into()
 }
 
+/// The projection of service instances to etcd keys.
 #[derive(Default)]
 pub(super) struct ServiceKeys;
 
-/// An instance as a key.
+/// An instance's key and value, with the state that decides whether it is listed.
 #[derive(PartialEq)]
 pub(super) struct InstanceKey {
     kv: KeyValue,
@@ -65,15 +72,15 @@ pub(super) struct InstanceKey {
     health: Health,
 }
 
-/// The instances of a service that get traffic, by key.
+/// The routable instances of a service, by key.
 pub(super) type Shown = Arc<BTreeMap<Bytes, KeyValue>>;
 
-/// The keys of a service in one state.
+/// A snapshot of a service's keys.
 pub(super) struct ShownKeys {
     pub(super) shown: Shown,
     /// The zxid of the state.
     pub(super) zxid: Zxid,
-    /// The latest change of the lists that the service has in this state, or 0 without any.
+    /// The zxid of the latest change to the service's instance lists, or 0 if it has none.
     pub(super) changed: Zxid,
 }
 
@@ -81,45 +88,53 @@ impl Projection for ServiceKeys {
     type Instance = InstanceKey;
     type Answer = Shown;
 
-    fn instance(service: &str, one: &Registered<'_>) -> InstanceKey {
-        // Kratos has a port for each protocol.
-        let grpc = one.instance.endpoints.iter().find(|endpoint| endpoint.protocol == "grpc");
-        let at = grpc.map_or_else(|| one.instance.addr(), |it| addr(&it.host, it.port));
-        // Without the labels: programs in Go compare these metadata, and panic if they are an object.
-        let value = format!(r#"{{"Op":0,"Addr":{},"Metadata":null}}"#, json!(at));
+    fn instance(service: &str, registered: &Registered<'_>) -> InstanceKey {
+        // Kratos registers one port per protocol. Prefer the gRPC one.
+        let grpc =
+            registered.instance.endpoints.iter().find(|endpoint| endpoint.protocol == "grpc");
+        let address =
+            grpc.map_or_else(|| registered.instance.addr(), |grpc| addr(&grpc.host, grpc.port));
+        // Omit the labels, because Go clients compare the metadata and panic if it is an object.
+        let value = format!(r#"{{"Op":0,"Addr":{},"Metadata":null}}"#, json!(address));
+
         let kv = KeyValue {
-            key: key_of(service, one.path.as_str()),
-            create_revision: revision(one.stat.czxid),
-            mod_revision: revision(one.stat.mzxid.max(one.health.1)),
-            version: i64::from(one.stat.version.cast_unsigned()) + 1,
+            key: key_of(service, registered.path.as_str()),
+            create_revision: revision(registered.stat.czxid),
+            mod_revision: revision(registered.stat.mzxid.max(registered.health.1)),
+            version: i64::from(registered.stat.version.cast_unsigned()) + 1,
             value: value.into(),
             lease: 0,
         };
-        let wants_traffic = one.instance.wants_traffic();
-        InstanceKey { kv, wants_traffic, health: one.health.0 }
+        let wants_traffic = registered.instance.wants_traffic();
+        InstanceKey { kv, wants_traffic, health: registered.health.0 }
     }
 }
 
 fn shown(instances: &[Arc<InstanceKey>]) -> Shown {
-    let mut all: Vec<&InstanceKey> = instances.iter().map(|one| &**one).collect();
-    callable(&mut all, |one| one.health);
-    all.retain(|one| one.wants_traffic);
-    Arc::new(all.into_iter().map(|one| (one.kv.key.clone(), one.kv.clone())).collect())
+    let mut routable: Vec<&InstanceKey> = instances.iter().map(|instance| &**instance).collect();
+    callable(&mut routable, |instance| instance.health);
+    routable.retain(|instance| instance.wants_traffic);
+    Arc::new(
+        routable
+            .into_iter()
+            .map(|instance| (instance.kv.key.clone(), instance.kv.clone()))
+            .collect(),
+    )
 }
 
 impl EtcdServer {
-    /// Returns the keys of a service that are in `range`, in this node's latest state.
+    /// Reads the keys of `service` that are in `range` from this node's current state.
     pub(super) async fn keys_of(
         &self,
         caller: &Caller,
         service: &str,
         range: &KeyRange,
     ) -> Result<ShownKeys, Status> {
-        let (tree, found) = loop {
+        let (tree, entry) = loop {
             let tree = self.0.node.local();
-            let found = self.0.services.service(&caller.authority, "", service).await;
-            if let Some(found) = found.map_err(status)? {
-                break (tree, found);
+            let entry = self.0.services.service(&caller.authority, "", service).await;
+            if let Some(entry) = entry.map_err(status)? {
+                break (tree, entry);
             }
 
             // The service may have disappeared after `tree`, whose zxid would then be too low.
@@ -133,15 +148,17 @@ impl EtcdServer {
             }
         };
 
-        let mut keys = found.answer(shown).await;
+        let mut keys = entry.answer(shown).await;
         if range.end.is_empty() {
-            let one = keys.get_key_value(&range.key[..]);
-            keys = Arc::new(one.map(|(key, kv)| (key.clone(), kv.clone())).into_iter().collect());
+            let single = keys.get_key_value(&range.key[..]);
+            keys =
+                Arc::new(single.map(|(key, kv)| (key.clone(), kv.clone())).into_iter().collect());
         }
-        Ok(ShownKeys { shown: keys, zxid: tree.zxid().max(found.zxid), changed: found.revision })
+        Ok(ShownKeys { shown: keys, zxid: tree.zxid().max(entry.zxid), changed: entry.revision })
     }
 }
 
+/// Serves a Range request for the keys of `service`.
 pub(super) async fn range(
     client: &EtcdClient,
     (service, range): (&str, &KeyRange),
@@ -152,9 +169,11 @@ pub(super) async fn range(
     client.state(consistency, at).await?;
     let caller = client.caller();
     caller.admit(client.node(), ("", service), Right::Read).map_err(status)?;
-    let ShownKeys { shown, zxid, changed } = client.server.keys_of(&caller, service, range).await?;
+    let ShownKeys { shown: keys, zxid, changed } =
+        client.server.keys_of(&caller, service, range).await?;
 
-    // Only the current keys are known, so an earlier revision can be read only if they are the same.
+    // Only the current keys are known, so a past revision can be read only if they have not changed
+    // since.
     if at != Zxid(0) {
         let removals = client.node().local().service_removals(service, at);
         if changed > at || removals != ServiceRemovals::default() {
@@ -164,14 +183,14 @@ pub(super) async fn range(
 
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     let limit = if request.count_only { 0 } else { limit.unwrap_or(usize::MAX) };
-    let kvs = shown.values().take(limit).cloned().map(|kv| match request.keys_only {
+    let kvs = keys.values().take(limit).cloned().map(|kv| match request.keys_only {
         true => KeyValue { value: Bytes::new(), ..kv },
         false => kv,
     });
     Ok(RangeResponse {
         header: client.server.header(zxid),
         kvs: kvs.collect(),
-        more: !request.count_only && shown.len() > limit,
-        count: i64::try_from(shown.len()).unwrap_or(i64::MAX),
+        more: !request.count_only && keys.len() > limit,
+        count: i64::try_from(keys.len()).unwrap_or(i64::MAX),
     })
 }

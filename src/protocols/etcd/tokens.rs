@@ -27,8 +27,9 @@ use crate::types::{Code, Data, Failure, Op, Reply, SessionId, ZnodePath};
 
 /// How long a token is valid after it was issued or extended.
 const TOKEN_TTL_MS: u64 = 10 * 60_000;
-/// A token that was used is extended if it has less time left. Together with [`SWEEP_INTERVAL`],
-/// this keeps it valid for at least five minutes after its last use, which is what etcd promises.
+/// A token that was used is extended once it has less than this time left. Together with
+/// [`SWEEP_INTERVAL`], this keeps it valid for at least five minutes after its last use, as etcd
+/// guarantees.
 const EXTEND_BELOW_MS: u64 = 6 * 60_000;
 /// A token with less time left is extended immediately when it is used.
 const URGENT_BELOW_MS: u64 = 60_000;
@@ -37,8 +38,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// The field of a token's record that marks it as extendable.
 const PASSWORD_FINGERPRINT: &str = "password_fingerprint";
 
-/// Issues a token to a client that has just logged in with this name and password. Returns `None`
-/// if the client needs no token.
+/// Issues a token to a client that has just authenticated with `name` and `password`. Returns
+/// `None` if the client needs no token.
 pub(super) async fn issue(
     node: &Node,
     caller: &Caller,
@@ -89,7 +90,7 @@ impl ActiveTokens {
         }
     }
 
-    /// Extends the tokens that are due, and forgets those that no longer need anything.
+    /// Extends the tokens that are due, and forgets those that are neither due nor in use.
     pub(super) async fn sweep(&self, node: &Node) {
         // Read the cluster clock even without tokens: on a follower, that keeps it running.
         let horizon_ms = node.cluster_ms() + EXTEND_BELOW_MS;

@@ -1,7 +1,7 @@
 //! The Watch service. A client multiplexes its watches on one stream.
 //!
-//! Each watch has a subscription of its own: `events` follows a range of keys, and `services`
-//! follows the instances of a service. This file turns what they report into responses.
+//! Each watch has its own subscription: `events` watches a range of keys, and `service_watch`
+//! watches the instances of a service. This file turns their updates into responses.
 //!
 //! A response without events goes only to a client that asked for one, with `progress_notify` or
 //! with a progress request. Applications commonly read the first event without checking.
@@ -29,13 +29,14 @@ use crate::http_server::grpc::{Code, Status};
 use crate::node::Consistency;
 use crate::types::Zxid;
 
-/// The watch id of a response that concerns no watch, or all of them.
+/// The watch ID of a response that applies to no watch, or to all of them.
 const NO_WATCH: i64 = -1;
 /// A watch with `progress_notify` gets a progress notification after this time without events.
 const IDLE_INTERVAL: Duration = Duration::from_secs(60);
 /// How often a watch that holds back the response to a progress request is checked again.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Where a watch gets its events from.
 enum WatchSource {
     Keys(Box<KeyWatch>),
     Service(Box<ServiceWatch>),
@@ -59,7 +60,7 @@ impl WatchSource {
     }
 }
 
-/// A watch that waits for changes.
+/// A watch that is waiting for changes. It is owned by its future while it waits.
 struct WaitingWatch {
     id: i64,
     source: WatchSource,
@@ -78,10 +79,10 @@ struct WaitingWatch {
 }
 
 impl WaitingWatch {
-    /// Waits for changes. The news is `None` if the watch was canceled or the node stops.
+    /// Waits for changes. The update is `None` if the watch was cancelled or the node is stopping.
     async fn next(mut self) -> (WaitingWatch, Option<WatchNews>) {
-        let WaitingWatch { source, progress_target, end, upto, idle_at, .. } = &mut self;
-        let news = async {
+        let WaitingWatch { source, progress_target, end: cancel, upto, idle_at, .. } = &mut self;
+        let update = async {
             if *progress_target.borrow_and_update() > *upto {
                 return source.next(PROGRESS_POLL_INTERVAL).await;
             }
@@ -89,14 +90,14 @@ impl WaitingWatch {
             let until_idle = idle_at.saturating_duration_since(Instant::now());
             tokio::select! {
                 biased;
-                news = source.next(until_idle) => return news,
+                update = source.next(until_idle) => return update,
                 _ = progress_target.changed() => {}
             }
             source.next(Duration::ZERO).await
         };
 
-        let news = end.run_until_cancelled(news).await.flatten();
-        (self, news)
+        let update = cancel.run_until_cancelled(update).await.flatten();
+        (self, update)
     }
 }
 
@@ -108,6 +109,7 @@ struct WatchHandle {
     end: CancellationToken,
 }
 
+/// A client's watch stream, with all the watches that it multiplexes.
 pub(super) struct WatchStream {
     client: EtcdClient,
     requests: CallRequests<WatchRequest>,
@@ -151,9 +153,9 @@ impl StreamingCall for WatchStream {
             let WatchStream { requests, waiting, .. } = self;
             tokio::select! {
                 biased;
-                // After the last request, the watches continue until the client leaves.
+                // After the last request, the watches continue until the client disconnects.
                 Some(request) = requests.next() => self.handle_request(request?).await?,
-                Some((watch, news)) = waiting.next() => self.handle_news(watch, news)?,
+                Some((watch, update)) = waiting.next() => self.handle_news(watch, update)?,
                 else => return Err(Status::new(Code::Ok, "")),
             }
         }
@@ -209,7 +211,7 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Ends a watch with a final response.
+    /// Cancels a watch with a final response.
     fn cancel(&mut self, watch_id: i64, zxid: Zxid, response: WatchResponse) {
         if let Some(watch) = self.watches.remove(&watch_id) {
             watch.end.cancel();
@@ -241,8 +243,8 @@ impl WatchStream {
         let start = request.start_revision.unsigned_abs();
         let mut now = node.local().zxid();
         if start > now.next().0 {
-            // This node may be behind the one that the client used before. If it is not, the watch
-            // starts in the future, which is allowed.
+            // This node may lag behind the one that the client used before. Otherwise the watch
+            // starts at a future revision, which is allowed.
             now = node.read(Consistency::Linearizable, Zxid(0)).await.map_err(failed)?.tree.zxid();
         }
         let mut upto = start.checked_sub(1).map_or(now, Zxid).min(now);
@@ -259,8 +261,9 @@ impl WatchStream {
         };
 
         let id = if request.watch_id == 0 { self.allocate_id() } else { request.watch_id };
-        let end = CancellationToken::new();
-        let handle = WatchHandle { start_revision: request.start_revision, upto, end: end.clone() };
+        let cancel = CancellationToken::new();
+        let handle =
+            WatchHandle { start_revision: request.start_revision, upto, end: cancel.clone() };
         self.watches.insert(id, handle);
 
         let position = start.checked_sub(1).map_or(now, Zxid);
@@ -278,7 +281,7 @@ impl WatchStream {
             header: now,
             idle_at: Instant::now() + IDLE_INTERVAL,
             progress_target: self.progress_target.subscribe(),
-            end,
+            end: cancel,
         };
         self.waiting.push(watch.next().boxed());
         self.respond(now, WatchResponse { watch_id: id, created: true, ..Default::default() });
@@ -293,17 +296,18 @@ impl WatchStream {
         self.next_id - 1
     }
 
-    /// Sends what a watch has reported, and lets it wait again. Fails if the stream must end.
+    /// Sends a watch's update to the client, and polls the watch again. Fails if the stream must
+    /// close.
     fn handle_news(
         &mut self,
         mut watch: WaitingWatch,
-        news: Option<WatchNews>,
+        update: Option<WatchNews>,
     ) -> Result<(), Status> {
         if watch.end.is_cancelled() {
             return Ok(());
         }
 
-        let (mut events, upto) = match news.ok_or(Refusal::Stopped)? {
+        let (mut events, upto) = match update.ok_or(Refusal::Stopped)? {
             WatchNews::Events(events, upto) => (events, upto),
             WatchNews::Idle(upto) => (Vec::new(), upto),
             WatchNews::Compacted(upto) => {
@@ -336,7 +340,7 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Ends a watch whose client has lost the permission for it.
+    /// Cancels a watch that the client is no longer permitted to have.
     fn revoke(&mut self, watch: &WaitingWatch) -> Result<(), Status> {
         self.client.check_reauthentication()?;
         if self.client.is_go {
@@ -402,7 +406,7 @@ impl WatchStream {
     }
 }
 
-/// Returns why a watch is rejected, in the form that clients compare.
+/// Formats the `cancel_reason` of a rejected watch exactly as clients expect it.
 fn cancel_reason(status: Status) -> String {
     match status.code {
         Code::PermissionDenied => {
