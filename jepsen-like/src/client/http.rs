@@ -1,4 +1,4 @@
-//! roost's HTTP API, which the AP registry speaks in part.
+//! A client for roost's HTTP API, which the AP registry partly implements too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,24 +19,25 @@ use super::{
 use crate::check::set::Added;
 use crate::history::kv::{KvAnswer, KvCall, Refusal, Seen};
 
-/// A client of one node over HTTP.
+/// An HTTP client for a single node.
 #[derive(Clone, Debug)]
 pub struct HttpClient {
     node: u8,
     client: Client,
-    /// Whether consumers can subscribe to services, as they do at roost, or only to znodes.
+    /// Whether the target supports service subscriptions, as roost does, or only znode watches.
     has_services: bool,
 }
 
 impl HttpClient {
-    /// Returns a client of the node at an endpoint, whose every call is one request.
+    /// Creates a client for the node at `endpoint`. It never retries, so every call is a single
+    /// request.
     pub fn new(node: u8, endpoint: &str, timeout: Duration) -> Result<HttpClient, String> {
         let client = Client::new(vec![endpoint.to_owned()]).map_err(|err| err.to_string())?;
         let client = client.with_timeout(timeout).impatient();
         Ok(HttpClient { node, client, has_services: false })
     }
 
-    /// Returns the same client, for a registry with subscriptions to services.
+    /// Makes the client use service subscriptions instead of znode watches.
     pub fn with_services(self) -> HttpClient {
         HttpClient { has_services: true, ..self }
     }
@@ -51,6 +52,7 @@ impl HttpClient {
             0 => ReadOptions::Stale,
             min_zxid => ReadOptions::Sequential { min_zxid },
         };
+
         match call {
             KvCall::Read { key } => read(client, key, ReadOptions::Linearizable).await,
             KvCall::ReadStale { key } => read(client, key, stale).await,
@@ -68,11 +70,12 @@ impl HttpClient {
             }
             KvCall::SetAll { writes } => set_all(client, writes).await,
             KvCall::ReadAll { keys } => {
-                // A list of the parent's children with their data is of one state.
+                // Listing the parent's children with their data reads all keys from the same state.
                 let first = keys.first().map_or("/", String::as_str);
                 let parent = &first[..first.len() - name(first).len() - 1];
                 let linearizable = ReadOptions::Linearizable;
                 let children = client.children(parent, true, true, linearizable).await?;
+
                 let seen = keys.iter().map(|key| {
                     let child = children.children.iter().find(|child| child.name == name(key))?;
                     seen(&child.payload, child.stat.as_ref()?)
@@ -87,9 +90,9 @@ fn token(session: &Session) -> String {
     String::from_utf8_lossy(&session.secret).into_owned()
 }
 
-/// Returns what is known of a request after its error.
+/// Classifies an error by whether the request may have taken effect.
 fn trouble(error: &Error, is_write: bool) -> Trouble {
-    let why = error.to_string();
+    let reason = error.to_string();
     match error.code() {
         "no_node" => return Trouble::Refused(Refusal::NoNode),
         "node_exists" => return Trouble::Refused(Refusal::NodeExists),
@@ -97,13 +100,14 @@ fn trouble(error: &Error, is_write: bool) -> Trouble {
         "session_expired" => return Trouble::Expired,
         _ => {}
     }
+
     match error {
-        // It was not accepted: nothing of it was done.
-        Error::Refused(refusal) if refusal.status == 429 => Trouble::Failed(why),
-        Error::Refused(refusal) if refusal.status < 500 => Trouble::Denied(why),
-        Error::Refused(refusal) if refusal.code == "no_leader" => Trouble::Failed(why),
-        Error::Unreachable(_) | Error::Invalid(_) => Trouble::Failed(why),
-        _ => Trouble::unanswered(is_write, why),
+        // The request was throttled before it had any effect.
+        Error::Refused(refusal) if refusal.status == 429 => Trouble::Failed(reason),
+        Error::Refused(refusal) if refusal.status < 500 => Trouble::Denied(reason),
+        Error::Refused(refusal) if refusal.code == "no_leader" => Trouble::Failed(reason),
+        Error::Unreachable(_) | Error::Invalid(_) => Trouble::Failed(reason),
+        _ => Trouble::unanswered(is_write, reason),
     }
 }
 
@@ -137,15 +141,17 @@ async fn set_all(client: &Client, writes: &[(String, u64)]) -> Result<KvAnswer, 
         payload: Payload(Some(value.to_string().into_bytes())),
         version: None,
     };
-    let done = client.multi(&writes.iter().map(op).collect::<Vec<_>>()).await?;
-    // Znodes that are always set together have the same version.
-    let mut versions = done.results.iter().map(|one| one.stat.as_ref().map(|stat| stat.version));
+    let response = client.multi(&writes.iter().map(op).collect::<Vec<_>>()).await?;
+
+    // Znodes that are always set together have the same version. Report it only if they agree.
+    let mut versions =
+        response.results.iter().map(|result| result.stat.as_ref().map(|stat| stat.version));
     let first = versions.next().flatten();
     let version = first.filter(|_| versions.all(|version| version == first));
-    Ok(KvAnswer::Done { zxid: done.zxid, version })
+    Ok(KvAnswer::Done { zxid: response.zxid, version })
 }
 
-/// Sends on what a stream says, until it breaks.
+/// Forwards the events of a znode watch to `sender` until the stream fails.
 async fn follow(
     client: Client,
     parent: String,
@@ -155,17 +161,17 @@ async fn follow(
     let filter = WatchFilter { kind: WatchKind::ChildrenData, path: parent.clone() };
     let mut watch = client.watch(&[filter], since);
     loop {
-        let news = match watch.next().await {
+        let update = match watch.next().await {
             Ok(event) => news(event, &parent),
             Err(error) => return trouble(&error, false),
         };
-        if sender.send(Ok(news)).await.is_err() {
+        if sender.send(Ok(update)).await.is_err() {
             return Trouble::Failed("nobody listens".into());
         }
     }
 }
 
-/// Sends on what a stream says of a service, until it breaks.
+/// Forwards the events of a service subscription to `sender` until the stream fails.
 async fn follow_service(
     client: Client,
     service: String,
@@ -173,11 +179,11 @@ async fn follow_service(
 ) -> Trouble {
     let mut watch = client.watch_services(&[WatchedService { name: service, since: None }]);
     loop {
-        let news = match watch.next().await {
+        let update = match watch.next().await {
             Ok(event) => service_news(event),
             Err(error) => return trouble(&error, false),
         };
-        if sender.send(Ok(news)).await.is_err() {
+        if sender.send(Ok(update)).await.is_err() {
             return Trouble::Failed("nobody listens".into());
         }
     }
@@ -188,15 +194,16 @@ fn service_news(event: ServiceEvent) -> News {
         let data = serde_json::json!({ "port": instance.port, "metadata": instance.metadata });
         (instance.id, data.to_string().into_bytes())
     };
+
     match event {
         ServiceEvent::Snapshot(list) => {
             let children = list.upsert.into_iter().map(data).collect();
             News::Snapshot(State { zxid: list.to, children })
         }
         ServiceEvent::Delta(delta) => {
-            let gone = delta.remove.iter().map(|path| (name(path).to_owned(), None));
-            let new = delta.upsert.into_iter().map(data).map(|(id, data)| (id, Some(data)));
-            News::Change { zxid: delta.to, changes: gone.chain(new).collect() }
+            let removed = delta.remove.iter().map(|path| (name(path).to_owned(), None));
+            let upserted = delta.upsert.into_iter().map(data).map(|(id, data)| (id, Some(data)));
+            News::Change { zxid: delta.to, changes: removed.chain(upserted).collect() }
         }
         ServiceEvent::Reset(_) | ServiceEvent::Refused(_) => News::Reset,
         ServiceEvent::Progress { zxid } => News::Progress(zxid),
@@ -212,11 +219,12 @@ fn news(event: WatchEvent, parent: &str) -> News {
             News::Snapshot(State { zxid: snapshot.zxid, children: children.collect() })
         }
         WatchEvent::Change(change) => {
-            // If the parent did not exist at first, there is also an event for its creation, which concerns no child.
+            // If the parent did not exist initially, its own creation is reported too. Skip that
+            // event.
             let children = change.changes.into_iter().filter(|change| change.path != parent);
             let changes = children.map(|change| {
-                let is_gone = change.kind == ChangeKind::Deleted;
-                let data = (!is_gone).then(|| change.payload.0.unwrap_or_default());
+                let is_deleted = change.kind == ChangeKind::Deleted;
+                let data = (!is_deleted).then(|| change.payload.0.unwrap_or_default());
                 (name(&change.path).to_owned(), data)
             });
             News::Change { zxid: change.zxid, changes: changes.collect() }
@@ -353,12 +361,12 @@ impl TargetClient for HttpClient {
     fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<State>> {
         async move {
             let options = if is_stale { ReadOptions::Stale } else { ReadOptions::Linearizable };
-            let found = self.client.children(parent, true, false, options).await;
-            let found = found.map_err(|error| trouble(&error, false))?;
-            let children = found.children.into_iter();
+            let response = self.client.children(parent, true, false, options).await;
+            let response = response.map_err(|error| trouble(&error, false))?;
+            let children = response.children.into_iter();
             let children =
                 children.map(|child| (child.name, child.payload.0.unwrap_or_default())).collect();
-            Ok(State { zxid: found.zxid, children })
+            Ok(State { zxid: response.zxid, children })
         }
         .boxed()
     }
@@ -396,23 +404,25 @@ impl TargetClient for HttpClient {
         id: &'a str,
     ) -> BoxFuture<'a, Reply<()>> {
         async move {
-            let gone = match session {
+            let response = match session {
                 Some(session) => self.within(session).deregister(service, id, false).await,
                 None => self.client.deregister(service, id, true).await,
             };
-            gone.map(|_| ()).map_err(|error| trouble(&error, true))
+            response.map(|_| ()).map_err(|error| trouble(&error, true))
         }
         .boxed()
     }
 
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>> {
         async move {
-            let found = self.client.service_with(service, ReadOptions::Stale).await;
-            let found = found.map_err(|error| trouble(&error, false))?;
-            let entry =
-                |one: roost::client::model::Provider| (one.id, (one.port, site(&one.metadata)));
-            let list: BTreeMap<String, Address> = found.providers.into_iter().map(entry).collect();
-            Ok(Providers { zxid: found.zxid, list })
+            let response = self.client.service_with(service, ReadOptions::Stale).await;
+            let response = response.map_err(|error| trouble(&error, false))?;
+            let entry = |provider: roost::client::model::Provider| {
+                (provider.id, (provider.port, site(&provider.metadata)))
+            };
+            let list: BTreeMap<String, Address> =
+                response.providers.into_iter().map(entry).collect();
+            Ok(Providers { zxid: response.zxid, list })
         }
         .boxed()
     }

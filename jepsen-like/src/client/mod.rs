@@ -1,28 +1,29 @@
-//! A client's way to one node: the same few words over whatever protocol the node speaks.
+//! Clients for a single node, with one common API over whichever protocol the node speaks.
 //!
-//! Workloads are written once, against [`TargetClient`]; so what they do to roost's HTTP client, to ZooKeeper's protocol and to
-//! etcd differs only by what these protocols are. A client tries everything once: whether to ask again, and where, is the
-//! workload's decision, in the open. What came of a request is an answer or a [`Trouble`], of which only two kinds say
-//! that certainly nothing was done.
+//! Workloads are written once, against [`TargetClient`], so their behaviour over roost's HTTP API,
+//! ZooKeeper's protocol and etcd's differs only as much as the protocols do. A client attempts each
+//! request exactly once. The workload decides explicitly whether and where to retry. A request ends
+//! with a response or a [`RequestError`], whose variant tells whether the request may have taken
+//! effect.
 //!
-//! | word | `http` | `zk` | `etcd` |
+//! | concept | `http` | `zk` | `etcd` |
 //! |---|---|---|---|
-//! | linearizable read | `consistency=linearizable` | `sync`, then the read, on one connection | a range |
-//! | stale read | `consistency=stale`, or `sequential` when a zxid must be reached | the read; the zxid is handed over when connecting | a serializable range; an answer that is too old is thrown away |
+//! | linearizable read | `consistency=linearizable` | `sync`, then a read on the same connection | a range request |
+//! | stale read | `consistency=stale`, or `sequential` if a minimum zxid is required | a plain read; the minimum zxid is sent when connecting | a serializable range request; a response that is too old is discarded |
 //! | zxid | zxid | zxid | revision |
-//! | znode's version | version | version | version less 1 |
-//! | session | a token, renewed by a request | a connection that is attached to it, kept by pings | a lease |
-//! | several at once | multi | multi, multiRead | a transaction |
-//! | sequential znodes | yes | yes | none |
-//! | watch | a stream, resumed by zxid | a recursive watch that stays; after each event the children are read again | a stream, resumed by revision |
-//! | a provider of a service | the registry API | an ephemeral with the same data | a key with a lease and the same data |
+//! | znode version | version | version | version minus 1 |
+//! | session | a token, renewed by requests | an attached connection, kept alive by pings | a lease |
+//! | transaction | multi | multi, multiRead | txn |
+//! | sequential znodes | yes | yes | no |
+//! | watch | a stream, resumed by zxid | a persistent recursive watch; the children are read again after each event | a stream, resumed by revision |
+//! | service provider | the registry API | an ephemeral znode with the same data | a leased key with the same data |
 //!
-//! What a renewal promises differs too, and [`TargetClient::renew`] says it: a ping of ZooKeeper's protocol is answered by the
-//! node alone, which may be cut off from who decides about sessions.
+//! The guarantee of a renewal also differs, and [`TargetClient::renew`] reports it. A ZooKeeper
+//! node responds to pings locally, even if it is partitioned from the leader that expires sessions.
 //!
-//! Nacos's protocol (`nacos`) has only providers of services.
+//! The Nacos protocol (`nacos`) supports only service providers.
 //!
-//! What it deliberately lacks: retries, caches, and histories.
+//! These clients deliberately do not retry, cache or record histories.
 
 mod etcd;
 mod http;
@@ -49,42 +50,43 @@ use crate::history::Outcome;
 use crate::history::kv::{KvAnswer, KvCall, Refusal};
 use crate::history::registry::Answered;
 
-/// News of a subscription that nobody has taken yet; beyond it the stream is not read on.
+/// How many updates a subscription buffers. When the buffer is full, it stops reading the stream.
 const NEWS_MAX: usize = 1_024;
 
-/// What came of a request.
+/// The result of a request.
 pub type Reply<T> = Result<T, Trouble>;
 
-/// Why a request has no answer.
+/// Why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The state did not allow it: an observation.
+    /// The current state did not allow the request. This reveals something about the state.
     Refused(Refusal),
-    /// The session that it was for has ended.
+    /// The request's session has expired.
     Expired,
-    /// It was refused for another reason, and nothing was done; the node works.
+    /// A working node rejected the request for another reason. The request had no effect.
     Denied(String),
-    /// It certainly had and will have no effect, and says nothing of the state.
+    /// The request definitely had no effect and never will. This reveals nothing about the state.
     Failed(String),
-    /// It may have taken effect, or may yet.
+    /// The request may have taken effect, or may still do so.
     Unknown(String),
 }
 
 impl Trouble {
-    /// Returns what is known of a request that was sent and not answered.
-    pub fn unanswered(is_write: bool, why: String) -> Trouble {
-        if is_write { Trouble::Unknown(why) } else { Trouble::Failed(why) }
+    /// Classifies a request that was sent but got no response. A write has an unknown outcome,
+    /// while a read has simply failed.
+    pub fn unanswered(is_write: bool, reason: String) -> Trouble {
+        if is_write { Trouble::Unknown(reason) } else { Trouble::Failed(reason) }
     }
 
-    /// Returns whether the node said anything at all.
+    /// Returns whether the node responded at all.
     pub fn is_answer(&self) -> bool {
         matches!(self, Trouble::Refused(_) | Trouble::Expired | Trouble::Denied(_))
     }
 
-    /// Returns it as the outcome of an op whose answers include no refusals.
+    /// Converts the error to the outcome of an operation whose responses do not include rejections.
     pub fn outcome<R>(&self) -> Outcome<R> {
         match self {
-            Trouble::Unknown(why) => Outcome::Unknown(why.clone()),
+            Trouble::Unknown(reason) => Outcome::Unknown(reason.clone()),
             other => Outcome::Failed(other.to_string()),
         }
     }
@@ -95,14 +97,16 @@ impl fmt::Display for Trouble {
         match self {
             Trouble::Refused(refusal) => write!(f, "{refusal:?}"),
             Trouble::Expired => f.write_str("the session has expired"),
-            Trouble::Denied(why) | Trouble::Failed(why) | Trouble::Unknown(why) => f.write_str(why),
+            Trouble::Denied(reason) | Trouble::Failed(reason) | Trouble::Unknown(reason) => {
+                f.write_str(reason)
+            }
         }
     }
 }
 
 impl std::error::Error for Trouble {}
 
-/// Returns a reply as the registry's history counts it.
+/// Classifies `reply` for the history of the registry workload.
 pub fn answered<T>(reply: &Reply<T>) -> Answered {
     match reply {
         Ok(_) => Answered::Ok,
@@ -112,43 +116,43 @@ pub fn answered<T>(reply: &Reply<T>) -> Answered {
     }
 }
 
-/// A session, good at every client of its target.
+/// A session, which can be used with any client of the same target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// Its name.
+    /// The session id.
     pub id: String,
-    /// What proves to be its holder, in the form of the protocol.
+    /// The protocol-specific secret that proves ownership of the session.
     pub secret: Vec<u8>,
-    /// Its timeout as the target has set it, ms.
+    /// The timeout that the target granted.
     pub timeout_ms: u64,
 }
 
-/// The children of a znode with their data, of one state.
+/// A consistent snapshot of a znode's children and their data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// Which state.
+    /// The zxid of the snapshot.
     pub zxid: u64,
-    /// The children by their names.
+    /// The data of each child, by name.
     pub children: BTreeMap<String, Vec<u8>>,
 }
 
-/// What a subscription says of the children of a znode.
+/// A message from a subscription to the children of a znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum News {
-    /// All of them.
+    /// All current children.
     Snapshot(State),
-    /// What one transaction did: names, and data or the absence of it.
+    /// The changes made by one transaction.
     Change {
-        /// The transaction.
+        /// The zxid of the transaction.
         zxid: u64,
-        /// What it did.
+        /// The name and new data of each changed child. `None` means that it was deleted.
         changes: Vec<(String, Option<Vec<u8>>)>,
     },
-    /// Changes were skipped; a snapshot follows.
+    /// Changes were skipped, and a snapshot follows.
     Reset,
-    /// Everything up to this zxid has been told.
+    /// All changes up to this zxid have been delivered.
     Progress(u64),
-    /// The following changes up to this zxid may leave out values that were replaced by then.
+    /// The following changes up to this zxid may omit values that were replaced by then.
     CatchUp(u64),
 }
 
@@ -163,7 +167,7 @@ pub enum Claiming {
     Campaign,
 }
 
-/// A stream of news. It ends with a trouble; dropping it ends it too.
+/// A stream of updates, which ends with an error. Dropping it cancels the subscription.
 #[derive(Debug)]
 pub struct Subscription {
     news: mpsc::Receiver<Reply<News>>,
@@ -171,22 +175,23 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Starts a task that sends news until it returns why it cannot go on.
-    fn start<F>(follow: impl FnOnce(mpsc::Sender<Reply<News>>) -> F) -> Subscription
+    /// Spawns the future that `stream` returns. The future sends updates until it fails, and then
+    /// returns the error.
+    fn start<F>(stream: impl FnOnce(mpsc::Sender<Reply<News>>) -> F) -> Subscription
     where
         F: Future<Output = Trouble> + Send + 'static,
     {
         let (sender, news) = mpsc::channel(NEWS_MAX);
-        let following = follow(sender.clone());
+        let streaming = stream(sender.clone());
         let task = tokio::spawn(async move {
-            let trouble = following.await;
-            // Nobody needs to hear it who is not there any more.
-            let _ = sender.send(Err(trouble)).await;
+            let err = streaming.await;
+            // Sending fails only if the subscription has been dropped.
+            let _ = sender.send(Err(err)).await;
         });
         Subscription { news, task }
     }
 
-    /// Returns the next notification. Cancel safe.
+    /// Returns the next update. This method is cancel safe.
     pub async fn next(&mut self) -> Reply<News> {
         let ended = || Err(Trouble::Failed("the subscription has ended".into()));
         self.news.recv().await.unwrap_or_else(ended)
@@ -199,39 +204,41 @@ impl Drop for Subscription {
     }
 }
 
-/// A client's way to one node. Paths are absolute; values are numbers, written as text.
+/// A client for a single node. Paths are absolute, and values are numbers stored as decimal text.
 pub trait TargetClient: Send + Sync {
-    /// Returns the node, from 1.
+    /// Returns the node's number, starting at 1.
     fn node(&self) -> u8;
 
-    /// Creates a persistent znode with all above it, if it is not there.
+    /// Creates a persistent znode and its ancestors, unless it already exists.
     fn ensure<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Reply<()>>;
 
-    /// Sends a request on registers. A stale read must not answer from a state before `seen_zxid`.
+    /// Executes a register operation. A stale read must not return a state older than `seen_zxid`.
     fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvAnswer>>;
 
     /// Opens a session.
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>>;
 
-    /// Keeps a session alive. Returns whether that promises it for a whole timeout from when this was sent: else it
-    /// only says that the node is there.
+    /// Renews a session. Returns `true` if the session is now guaranteed a full timeout from the
+    /// time of sending, and `false` if the response only shows that the node is up.
     fn renew<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<bool>>;
 
-    /// Returns whether a renewal that is sent now would promise nothing, and only say that the node is there.
+    /// Returns whether a renewal sent now would be a mere ping, which shows that the node is up but
+    /// guarantees nothing.
     fn only_pings<'a>(&'a self, _session: &'a Session) -> BoxFuture<'a, bool> {
         async { false }.boxed()
     }
 
-    /// Ends a session.
+    /// Closes a session.
     fn close<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<()>>;
 
-    /// Creates an ephemeral of a session and returns its czxid.
+    /// Creates an ephemeral znode in `session` and returns its czxid.
     fn hold<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>>;
 
-    /// Deletes what [`hold`](TargetClient::hold) created and returns the zxid.
+    /// Deletes a znode that [`hold`](TargetClient::hold) created, and returns the zxid of the
+    /// deletion.
     fn release<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>>;
 
-    /// Creates an entry for a lock that belongs to a session, and returns its name and czxid.
+    /// Creates a lock entry that belongs to the session, and returns its name and czxid.
     fn claim<'a>(
         &'a self,
         _session: &'a Session,
@@ -264,14 +271,14 @@ pub trait TargetClient: Send + Sync {
         unsupported("delete_prefix")
     }
 
-    /// Creates a sequential znode below a path.
+    /// Creates a sequential znode under `parent`.
     fn add<'a>(&'a self, parent: &'a str, value: u64) -> BoxFuture<'a, Reply<Added>>;
 
-    /// Returns the children of a znode, linearizably or of whatever state the node has.
+    /// Lists the children of `parent`. The read is linearizable unless `is_stale` is set.
     fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<State>>;
 
-    /// Subscribes to the children of a znode and their data: from a snapshot, or from after a zxid if the protocol
-    /// can.
+    /// Subscribes to the children of `parent` and their data. Resumes after the zxid `since` if the
+    /// protocol supports that, and otherwise starts with a snapshot.
     fn watch(&self, parent: &str, since: Option<u64>) -> Subscription;
 
     /// Subscribes to the providers of a service.
@@ -279,7 +286,7 @@ pub trait TargetClient: Send + Sync {
         self.watch(&providers_path(service), None)
     }
 
-    /// Registers a provider of a service with a session.
+    /// Registers a provider of `service` in `session`.
     fn register<'a>(
         &'a self,
         session: &'a Session,
@@ -287,7 +294,8 @@ pub trait TargetClient: Send + Sync {
         provider: &'a Registration,
     ) -> BoxFuture<'a, Reply<()>>;
 
-    /// Deregisters a provider: the session's own, or without a session anybody's.
+    /// Deregisters a provider. With a session, the provider must belong to it. Without one, any
+    /// provider can be removed.
     fn deregister<'a>(
         &'a self,
         session: Option<&'a Session>,
@@ -295,7 +303,7 @@ pub trait TargetClient: Send + Sync {
         id: &'a str,
     ) -> BoxFuture<'a, Reply<()>>;
 
-    /// Returns the providers of a service from whatever state the node has.
+    /// Lists the providers of `service` with a stale read.
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>>;
 }
 
@@ -303,17 +311,17 @@ fn unsupported<'a, T>(request: &'static str) -> BoxFuture<'a, Reply<T>> {
     async move { Err(Trouble::Denied(format!("this protocol does not support {request}"))) }.boxed()
 }
 
-/// A service's list.
+/// The providers of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Providers {
-    /// The state that it is from.
+    /// The zxid of the state that was read.
     pub zxid: u64,
-    /// Where each is, by id.
+    /// The address of each provider, by id.
     pub list: BTreeMap<String, Address>,
 }
 
 impl From<State> for Providers {
-    /// Reads the znodes of a service's providers. Ignores other znodes.
+    /// Parses the znodes of a service's providers, skipping any other znodes.
     fn from(state: State) -> Providers {
         let entries = state.children.into_iter();
         let list = entries.filter_map(|(id, data)| Some((id, address(&data)?))).collect();
@@ -321,10 +329,10 @@ impl From<State> for Providers {
     }
 }
 
-/// Where a provider is: its port and its site.
+/// A provider's port and site.
 pub type Address = (u16, u8);
 
-/// Returns where the providers of a service have their znodes.
+/// Returns the parent path of the provider znodes of `service`.
 pub fn providers_path(service: &str) -> String {
     format!("/services/{service}/providers")
 }
@@ -337,7 +345,8 @@ struct ProviderData {
     metadata: BTreeMap<String, String>,
 }
 
-/// Returns where a provider is, from the data of its znode; `None` if that is no provider's.
+/// Parses a provider's address from the data of its znode. Returns `None` if the data does not
+/// describe a provider.
 pub fn address(data: &[u8]) -> Option<Address> {
     let data: ProviderData = serde_json::from_slice(data).ok()?;
     Some((data.port, site(&data.metadata)))
@@ -347,12 +356,13 @@ fn site(metadata: &BTreeMap<String, String>) -> u8 {
     metadata.get("site").and_then(|site| site.parse().ok()).unwrap_or(1)
 }
 
-/// Returns the last element of a path.
+/// Returns the last segment of `path`.
 fn name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
-/// Reads a value. What is no number was written by nobody: 0 is no value of a workload.
+/// Parses a stored value. Invalid data becomes 0, which no workload writes, so the checkers notice
+/// it.
 pub fn number(data: &[u8]) -> u64 {
     std::str::from_utf8(data).ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }

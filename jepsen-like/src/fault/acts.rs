@@ -1,4 +1,4 @@
-//! What each fault is beyond links that are cut and processes that are down: made, observed, and undone.
+//! Injects and reverts the faults that need more than cutting links and stopping processes.
 
 use super::evidence::Evidence;
 use super::freeze::until_stopped;
@@ -7,7 +7,8 @@ use super::{member, store};
 use crate::schedule::{Family, Fault};
 
 impl Torment<'_> {
-    /// Does what a fault is, beyond what [`Torment::reconcile`] does, and begins to observe it.
+    /// Injects the parts of `fault` that [`Nemesis::reconcile`] does not handle, and starts
+    /// collecting evidence of its effect.
     pub(super) fn act(&mut self, fault: &Fault) -> Result<Evidence, String> {
         let node = one(fault);
         Ok(match fault {
@@ -41,49 +42,60 @@ impl Torment<'_> {
                 Family::Network | Family::Slow | Family::Packet => {
                     Evidence::of_links(fault, self.cluster, self.rig)
                 }
-                // Seen at their ends.
+                // The evidence for these faults is collected when they end.
                 _ => Evidence::Known(false),
             },
         })
     }
 
-    /// Does to the syncs of a node what the newest fault of them that is in force wants.
+    /// Applies the most recent active fsync fault of `node`, if there is one.
     pub(super) fn trace(&mut self, node: u8) {
         let injection = |fault: &Fault| match fault {
             Fault::FsyncSlow { ms, .. } => Some(format!("delay_enter={}", ms * 1_000)),
             Fault::FsyncFail(_) => Some("error=EIO".to_owned()),
             _ => None,
         };
-        let ones = self.active.values().filter(|active| one(&active.fault) == node);
-        let injection = ones.rev().find_map(|active| injection(&active.fault));
-        // A node that is down, or ends at this moment, cannot be traced.
+
+        let on_node = self.active.values().filter(|active| one(&active.fault) == node);
+        let injection = on_node.rev().find_map(|active| injection(&active.fault));
+
+        // Attaching fails if the node is just exiting, which is harmless.
         if let (Some(injection), Some(pid)) = (injection, self.cluster.pid(node)) {
             let _ = self.rig.trace(node, pid, &injection);
         }
     }
 
-    /// Kills a node, if it runs, which nobody traces then.
+    /// Detaches strace from `node` and kills it, if it is running.
     pub(super) fn kill(&mut self, node: u8) {
         self.rig.untrace(node);
         self.cluster.kill(node);
     }
 
+    /// Returns what a membership command about `node` needs: clients for the other nodes, and its
+    /// member id.
     fn command_of(&self, node: u8) -> Result<(Vec<roost::client::Client>, u64), String> {
         Ok((member::others(self.cluster.places(), node)?, self.cluster.place(node)?.id))
     }
 
-    /// Freezes the nodes whose power is cut, all of them before the first is cut.
+    /// If `fault` is a power cut, cuts the power of its nodes. All of them are frozen before the
+    /// first one is cut.
     pub(super) fn cut_power(&mut self, fault: &Fault) -> Result<(), String> {
         if !matches!(fault, Fault::PowerCut(_) | Fault::PowerCutAll) {
             return Ok(());
         }
+
         let nodes = fault.nodes(self.schedule.nodes);
-        nodes.iter().for_each(|node| self.rig.untrace(*node));
-        nodes.iter().for_each(|node| self.cluster.pause(*node, true));
+        for node in &nodes {
+            self.rig.untrace(*node);
+        }
+        for node in &nodes {
+            self.cluster.pause(*node, true);
+        }
         let pids: Vec<u32> = nodes.iter().filter_map(|node| self.cluster.pid(*node)).collect();
         until_stopped(&pids);
+
         for node in nodes {
-            // One whose power is off already has none to be cut.
+            // An overlapping fault may already have cut the power.
             if !self.has_no_power(node) {
                 self.rig.volume(node)?.cut()?;
             }
@@ -98,7 +110,8 @@ impl Torment<'_> {
         })
     }
 
-    /// Ends the fault of a step, as far as [`Torment::reconcile`] does not; returns whether that showed that it had acted.
+    /// Reverts the parts of the fault of `step` that [`Nemesis::reconcile`] does not handle.
+    /// Returns whether doing so produced evidence that the fault took effect.
     pub(super) fn undo(&mut self, step: usize, fault: &Fault) -> Result<bool, String> {
         let node = one(fault);
         match fault {
@@ -109,13 +122,13 @@ impl Torment<'_> {
             Fault::DiskFull(_) => self.rig.volume(node)?.free(),
             Fault::Copy(_) => self.cluster.end_copy(),
             Fault::PowerCut(_) | Fault::PowerCutAll => {
-                let mut all = true;
+                let mut all_lost_data = true;
                 for node in fault.nodes(self.schedule.nodes) {
                     if !self.has_no_power(node) {
-                        all &= self.rig.volume(node)?.restart()?;
+                        all_lost_data &= self.rig.volume(node)?.restart()?;
                     }
                 }
-                return Ok(all);
+                return Ok(all_lost_data);
             }
             Fault::Wipe(_) => {
                 self.kill(node);
@@ -135,36 +148,41 @@ impl Torment<'_> {
         Ok(false)
     }
 
-    /// Changes the store of a node, which is down.
+    /// Corrupts the store of `node` while it is down.
     fn damage(&mut self, step: usize, fault: &Fault, node: u8) -> Result<bool, String> {
         self.kill(node);
         let place = self.cluster.place(node)?;
         let file = self.cluster.system().store_file(place).ok_or("there is no store to damage")?;
-        let done = match fault {
+
+        let result = match fault {
             Fault::Flip { bits, .. } => {
-                // The same places in every run of the schedule, other ones for every step.
+                // Flip the same bits in every run of the schedule, but different ones in each step.
                 let seed = self.schedule.seed ^ (step as u64 + 1) << 32;
                 store::flip(&file, *bits, seed).map(drop)
             }
             Fault::Tear { bytes, .. } => store::tear(&file, *bytes),
             _ => Ok(()),
         };
-        done.map_err(|err| format!("{}: {err}", file.display()))?;
+        result.map_err(|err| format!("{}: {err}", file.display()))?;
+
         self.standing.insert(node, Standing::Damaged);
         Ok(true)
     }
 
-    /// When a fault of clocks begins or ends, makes its node's clocks what the faults that are in force want.
+    /// If `fault` is a clock fault, updates its node's clock to reflect all active faults. Called
+    /// when a fault starts and when it ends.
     pub(super) fn set_clocks(&mut self, fault: &Fault) -> Result<(), String> {
         let is_rate = matches!(fault, Fault::Rate { .. });
         if !is_rate && !matches!(fault, Fault::Clock { .. }) {
             return Ok(());
         }
+
         let node = one(fault);
         if is_rate {
-            // A monotonic clock never jumps, so a process has one rate from its start on.
+            // Changing the rate would make the monotonic clock jump, so the process must restart.
             self.kill(node);
         }
+
         let (mut ahead_ms, mut rate) = (0, 100);
         for active in self.active.values().filter(|active| one(&active.fault) == node) {
             match active.fault {
@@ -177,7 +195,8 @@ impl Torment<'_> {
     }
 }
 
-/// The node of a resolved fault that has one; 0 otherwise, which is no node.
+/// Returns the node that a resolved single-node fault targets. Returns 0, which is not a valid
+/// node, if the fault has no node.
 fn one(fault: &Fault) -> u8 {
     fault.nodes(0).first().copied().unwrap_or(0)
 }

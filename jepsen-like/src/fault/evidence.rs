@@ -1,4 +1,4 @@
-//! How a fault is seen to have acted.
+//! Collects evidence that a fault actually took effect.
 
 use tokio::task::JoinHandle;
 
@@ -9,94 +9,100 @@ use crate::net::Tally;
 use crate::schedule::{End, Fault, Network};
 use crate::target::Cluster;
 
-/// Links on which chance was to act on fewer segments need not have shown it.
+/// If a random fault was expected to hit fewer segments than this, it may plausibly have hit none.
 const STROKES_EXPECTED_MIN: u64 = 5;
 
-/// What was found out at the beginning of a fault, to be compared with its end.
+/// What was recorded when a fault started, to be evaluated just before it ends.
 #[derive(Debug)]
 pub(super) enum Evidence {
-    /// It is known already.
+    /// It is already known whether the fault took effect.
     Known(bool),
-    /// Links that are cut: how much they had held up before, and a request over one of them that must get no answer.
-    /// In namespaces also a connection from one node to another, which must not come about.
+    /// Links were cut. `held` is how much they had held back before. `probe` is a request over one
+    /// of them, which must get no response. With namespaces, `dial` is a connection attempt between
+    /// two nodes, which must fail.
     Cut {
         links: Vec<(End, End)>,
         held: u64,
         probe: Option<JoinHandle<Option<String>>>,
         dial: Option<JoinHandle<bool>>,
     },
-    /// A link that is slow: how long a request over it took, ms, which must not be less than this. On a switch also a
-    /// connection from one node to another: none may have come about within that time.
+    /// A link was delayed. `probe` returns the duration of a request over it, which must be at
+    /// least `ms_min`. With a switch, `dial` does the same for a connection between two nodes.
     Slow { probe: JoinHandle<u64>, ms_min: u64, dial: Option<JoinHandle<u64>> },
-    /// Links on which chance acts: segments on which it did and on which it might have, before.
-    Chance { links: Vec<(End, End)>, strokes: fn(Tally) -> u64, before: (u64, u64), percent: u64 },
-    /// The node will have looked at the clock that it was given.
+    /// Links are hit at random. `hits` selects the relevant counter, and `before` has the initial
+    /// number of segments that were hit and that could have been hit.
+    Chance { links: Vec<(End, End)>, hits: fn(Tally) -> u64, before: (u64, u64), percent: u64 },
+    /// The node must have read its fake clock.
     Clock(u8),
-    /// Strace will have written it down.
+    /// strace must have logged an intercepted sync of the node.
     Traced(u8),
-    /// A command to the cluster.
+    /// A membership command, which must have completed.
     Command(JoinHandle<()>),
 }
 
-/// What came of it.
+/// The conclusion from a fault's evidence.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// The fault acted.
+    /// The fault took effect.
     Seen,
-    /// It was not seen to act.
+    /// There is no evidence that the fault took effect.
     Unseen,
-    /// It cannot have acted as it should.
+    /// The fault demonstrably did not work as intended.
     Broken(String),
 }
 
 impl Evidence {
-    /// Begins to observe a resolved fault of links, which is in force by now.
+    /// Starts collecting evidence for a link fault, which must be resolved and already in effect.
     pub(super) fn of_links(fault: &Fault, cluster: &Cluster, rig: &Rig) -> Evidence {
         let network = Network::under([fault], cluster.nodes());
-        let ill: Vec<_> = network.ill().collect();
-        let links: Vec<_> = ill.iter().map(|(from, to, _)| (*from, *to)).collect();
-        let clients = ill.iter().filter_map(|(from, to, link)| match (from, to) {
+        let faulty: Vec<_> = network.ill().collect();
+        let links: Vec<_> = faulty.iter().map(|(from, to, _)| (*from, *to)).collect();
+
+        // Pick one affected client link and one affected link between nodes to probe.
+        let clients = faulty.iter().filter_map(|(from, to, link)| match (from, to) {
             (End::Site(site), End::Node(node)) => Some((cluster.client(*site, *node), *link)),
             _ => None,
         });
         let client = clients.into_iter().next();
-        let between = ill.iter().find_map(|(from, to, _)| match (from, to) {
+        let between = faulty.iter().find_map(|(from, to, _)| match (from, to) {
             (End::Node(from), End::Node(to)) => Some((*from, cluster.place(*to).ok()?)),
             _ => None,
         });
         let dial = between.and_then(|(from, to)| rig.dial(from, &to.host, to.peer));
-        let chance = |percent: &u8, strokes: fn(Tally) -> u64| {
-            let before = strokes_on(&links, strokes, cluster);
+
+        let random = |percent: &u8, hits: fn(Tally) -> u64| {
+            let before = strokes_on(&links, hits, cluster);
             let (links, percent) = (links.clone(), u64::from(*percent));
-            Evidence::Chance { links, strokes, before, percent }
+            Evidence::Chance { links, hits, before, percent }
         };
+
         match fault {
             Fault::Delay { ms, .. } => {
                 let addr = client.map(|(addr, _)| addr).unwrap_or_default();
                 let probe = tokio::spawn(async move {
                     let clock = Clock::start();
-                    let answer = ask(&addr).await;
-                    answer.map_or(0, |_| clock.now_ms())
+                    let response = ask(&addr).await;
+                    response.map_or(0, |_| clock.now_ms())
                 });
                 let dial = dial.filter(|_| rig.has_switch()).map(|mut dial| {
                     tokio::task::spawn_blocking(move || {
                         let clock = Clock::start();
-                        let is_there = dial.status().is_ok_and(|end| end.success());
-                        if is_there { clock.now_ms() } else { 0 }
+                        let is_connected = dial.status().is_ok_and(|status| status.success());
+                        if is_connected { clock.now_ms() } else { 0 }
                     })
                 });
                 Evidence::Slow { probe, ms_min: *ms, dial }
             }
-            Fault::Loss { percent, .. } => chance(percent, |tally| tally.lost),
-            Fault::Slow { .. } => chance(&100, |tally| tally.queued),
-            Fault::Duplicate { percent, .. } => chance(percent, |tally| tally.doubled),
-            Fault::Reorder { percent, .. } => chance(percent, |tally| tally.overtaken),
+            Fault::Loss { percent, .. } => random(percent, |tally| tally.lost),
+            Fault::Slow { .. } => random(&100, |tally| tally.queued),
+            Fault::Duplicate { percent, .. } => random(percent, |tally| tally.doubled),
+            Fault::Reorder { percent, .. } => random(percent, |tally| tally.overtaken),
             _ => {
                 let held = held(&links, cluster);
                 let probe = client.map(|(addr, _)| tokio::spawn(async move { ask(&addr).await }));
                 let dial = dial.map(|mut dial| {
                     tokio::task::spawn_blocking(move || {
-                        dial.status().is_ok_and(|end| end.success())
+                        dial.status().is_ok_and(|status| status.success())
                     })
                 });
                 Evidence::Cut { links, held, probe, dial }
@@ -104,19 +110,20 @@ impl Evidence {
         }
     }
 
-    /// Judges while the fault is still in force.
+    /// Evaluates the evidence. The fault must still be in effect.
     pub(super) async fn judge(self, fault: &Fault, cluster: &Cluster, rig: &mut Rig) -> Finding {
         let seen = match self {
             Evidence::Known(seen) => seen,
             Evidence::Cut { links, held: before, probe, dial } => {
                 if let Some(probe) = probe
                     && probe.is_finished()
-                    && let Ok(Some(answer)) = probe.await
-                    && !answer.is_empty()
+                    && let Ok(Some(response)) = probe.await
+                    && !response.is_empty()
                 {
-                    return Finding::Broken(format!("`{fault}` let an answer pass: {answer:?}"));
+                    return Finding::Broken(format!("`{fault}` let an answer pass: {response:?}"));
                 }
-                // One that still waits has not come about.
+
+                // A connection attempt that is still pending has not got through.
                 match dial {
                     Some(dial) => {
                         if dial.is_finished() && matches!(dial.await, Ok(true)) {
@@ -130,19 +137,19 @@ impl Evidence {
             Evidence::Slow { probe, ms_min, dial } => {
                 let mut is_late = false;
                 for probe in [Some(probe), dial].into_iter().flatten() {
-                    // What still waits proves nothing, nor does what failed.
-                    let took = if probe.is_finished() { probe.await.unwrap_or(0) } else { 0 };
-                    if (1..ms_min).contains(&took) {
-                        return Finding::Broken(format!("`{fault}`: an answer took {took} ms"));
+                    // A probe that is still pending or has failed proves nothing.
+                    let took_ms = if probe.is_finished() { probe.await.unwrap_or(0) } else { 0 };
+                    if (1..ms_min).contains(&took_ms) {
+                        return Finding::Broken(format!("`{fault}`: an answer took {took_ms} ms"));
                     }
-                    is_late |= took >= ms_min && took > 0;
+                    is_late |= took_ms >= ms_min && took_ms > 0;
                 }
                 is_late
             }
-            Evidence::Chance { links, strokes, before, percent } => {
-                let (struck, exposed) = strokes_on(&links, strokes, cluster);
+            Evidence::Chance { links, hits, before, percent } => {
+                let (hit_count, exposed) = strokes_on(&links, hits, cluster);
                 let expected = (exposed - before.1) * percent / 100;
-                struck > before.0 || expected < STROKES_EXPECTED_MIN
+                hit_count > before.0 || expected < STROKES_EXPECTED_MIN
             }
             Evidence::Clock(node) => rig.has_read_clock(node),
             Evidence::Traced(node) => rig.has_traced(node),
@@ -152,16 +159,21 @@ impl Evidence {
                 is_done
             }
         };
+
         if seen { Finding::Seen } else { Finding::Unseen }
     }
 }
 
+/// Returns how much `links` have held back so far, in total.
 fn held(links: &[(End, End)], cluster: &Cluster) -> u64 {
     links.iter().map(|(from, to)| cluster.links().tally(*from, *to).held).sum()
 }
 
-/// On how many segments chance has acted so, and on how many it might have.
-fn strokes_on(links: &[(End, End)], of: fn(Tally) -> u64, cluster: &Cluster) -> (u64, u64) {
+/// Returns the number of segments on `links` that were hit, according to `hits`, and the number
+/// that could have been.
+fn strokes_on(links: &[(End, End)], hits: fn(Tally) -> u64, cluster: &Cluster) -> (u64, u64) {
     let tallies = links.iter().map(|(from, to)| cluster.links().tally(*from, *to));
-    tallies.fold((0, 0), |(struck, all), tally| (struck + of(tally), all + tally.exposed))
+    tallies.fold((0, 0), |(hit_count, exposed_count), tally| {
+        (hit_count + hits(tally), exposed_count + tally.exposed)
+    })
 }

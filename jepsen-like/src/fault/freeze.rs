@@ -1,27 +1,28 @@
-//! Processes that stand still as a whole.
+//! Waits for processes to stop completely after SIGSTOP.
 
 use std::fs;
 use std::time::Duration;
 
-/// A process stops as a whole within this many attempts.
+/// How many times to poll, at 1 ms intervals, for processes to stop.
 const STOP_ATTEMPTS: u32 = 2_000;
 
-/// Waits until all threads of these processes have stopped; returns whether they have.
+/// Waits until all threads of the processes `pids` have stopped. Returns `false` on timeout.
 pub(super) fn until_stopped(pids: &[u32]) -> bool {
-    let is_running = |pid: &u32| {
-        let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
-        tasks.into_iter().any(|task| {
-            let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-            // The state follows the name, which is in parentheses; a thread that is gone has none.
-            let state = stat.rsplit(") ").next().unwrap_or_default();
-            !state.is_empty() && !state.starts_with(['T', 't', 'Z'])
-        })
-    };
     for _ in 0..STOP_ATTEMPTS {
-        if !pids.iter().any(is_running) {
+        if !pids.iter().any(|pid| has_running_thread(*pid)) {
             return true;
         }
         std::thread::sleep(Duration::from_millis(1));
     }
     false
+}
+
+fn has_running_thread(pid: u32) -> bool {
+    let mut tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    tasks.any(|task| {
+        let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        // The state follows the parenthesized name. It is empty if the thread has exited.
+        let state = stat.rsplit(") ").next().unwrap_or_default();
+        !state.is_empty() && !state.starts_with(['T', 't', 'Z'])
+    })
 }

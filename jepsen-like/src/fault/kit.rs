@@ -1,22 +1,26 @@
+//! Detects which fault families this machine supports.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Net, clock, trace, volume};
 use crate::schedule::{Family, Fault, Schedule, Step};
 use crate::target::{Place, System};
 
-/// What can be made on this machine.
+/// The fault families that this machine can and cannot inject.
 #[derive(Clone, Debug)]
 pub struct Kit {
     lacking: BTreeMap<Family, String>,
 }
 
 impl Kit {
-    /// Finds out about these families, with such a network between nodes, by trying. Cost: about a second for file systems.
+    /// Tests which of `families` work on this machine with the network `net`. Testing file systems
+    /// takes about a second.
     pub fn find(families: &BTreeSet<Family>, net: Net) -> Kit {
         let mut lacking = BTreeMap::new();
         let mut file_systems = None;
+
         for family in families {
-            let why = match family {
+            let reason = match family {
                 Family::Network
                 | Family::Slow
                 | Family::Process
@@ -36,17 +40,21 @@ impl Kit {
                     file_systems.get_or_insert_with(volume::lacking).clone()
                 }
             };
-            lacking.extend(why.map(|why| (*family, why)));
+            if let Some(reason) = reason {
+                lacking.insert(*family, reason);
+            }
         }
+
         Kit { lacking }
     }
 
-    /// Returns what cannot be made, each with the reason.
+    /// Returns the unsupported families, each with the reason.
     pub fn lacking(&self) -> &BTreeMap<Family, String> {
         &self.lacking
     }
 
-    /// Error: why the schedule cannot be carried out here on a system, whose nodes are at such places.
+    /// Checks that `schedule` can run against `system` on this machine. `place` is the location of
+    /// any of its nodes.
     pub fn check(
         &self,
         schedule: &Schedule,
@@ -54,13 +62,16 @@ impl Kit {
         place: &Place,
     ) -> Result<(), String> {
         let needed = schedule.needed();
-        if let Some((family, why)) = self.lacking.iter().find(|(family, _)| needed.contains(family))
+        if let Some((family, reason)) =
+            self.lacking.iter().find(|(family, _)| needed.contains(family))
         {
-            return Err(format!("faults of the family {family} cannot be made: {why}"));
+            return Err(format!("faults of the family {family} cannot be made: {reason}"));
         }
+
         if needed.contains(&Family::Clock) && needed.contains(&Family::Rate) {
             return Err("a run has clocks that jump or clocks that run wrongly, not both".into());
         }
+
         for Step { fault, .. } in &schedule.steps {
             let is_possible = match fault {
                 Fault::Wipe(_) => system.survives_wipe() || system.has_members(),
@@ -74,6 +85,7 @@ impl Kit {
                 return Err(format!("{} does not come back from `{fault}`", system.name()));
             }
         }
+
         Ok(())
     }
 }

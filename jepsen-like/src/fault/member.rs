@@ -1,4 +1,5 @@
-//! Commands to a cluster while it is in trouble: each is repeated until the cluster shows that it was done.
+//! Membership commands for a cluster that is under faults. Each command is retried until the
+//! cluster shows that it took effect.
 
 use std::time::Duration;
 
@@ -9,39 +10,42 @@ use tokio::time::sleep;
 
 use crate::target::Place;
 
-/// How long one command may take: a learner has to receive everything first.
+/// The timeout of one command. It must allow a learner to catch up.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Returns a client of each node but one.
-pub(super) fn others(places: &[Place], but: u8) -> Result<Vec<Client>, String> {
-    let others = places.iter().filter(|place| place.node != but);
+/// Returns clients for all nodes other than `except`.
+pub(super) fn others(places: &[Place], except: u8) -> Result<Vec<Client>, String> {
+    let others = places.iter().filter(|place| place.node != except);
     others.map(|place| Ok(place.observer()?.with_timeout(COMMAND_TIMEOUT))).collect()
 }
 
-/// Removes a member, and returns when it is none any more. It may lead: then the others learn of it by its absence.
+/// Removes the member `id`, and returns once the leader no longer lists it. If the member is the
+/// leader itself, this waits for its successor.
 pub(super) async fn remove(clients: Vec<Client>, id: u64) {
     for client in clients.iter().cycle() {
         if seen(client).await.is_some_and(|cluster| role(&cluster, id).is_none()) {
             return;
         }
-        // Whether it worked is seen in the next round.
+        // The next iteration checks whether this worked.
         let _ = client.remove_member(id).await;
         sleep(PAUSE).await;
     }
 }
 
-/// Puts a new member into the place of an old one, and returns when it is a voter. The clients are of the other members.
+/// Replaces the member `old` with `new`, and returns once `new` is a voter. `clients` connect to
+/// the other members.
 pub(super) async fn replace(clients: Vec<Client>, old: u64, new: Member) {
     for client in clients.iter().cycle() {
-        // None of the others leads then.
+        // If the new member already leads, `leader_view` fails for all of `clients`.
         let leader = client.cluster().await.ok().and_then(|cluster| cluster.leader);
         if leader == Some(new.node) && is_heard(client).await {
             return;
         }
+
         if let Some(cluster) = seen(client).await {
             let _ = match (role(&cluster, old), role(&cluster, new.node)) {
-                // That the leader still has a majority, with the new one counted, is what a read like this proves.
+                // A linearizable read proves that the leader has a quorum in the new configuration.
                 (None, Some("voter")) if is_heard(client).await => return,
                 (None, Some("voter")) => Ok(Value::Null),
                 (Some(_), _) => client.remove_member(old).await,
@@ -53,7 +57,7 @@ pub(super) async fn replace(clients: Vec<Client>, old: u64, new: Member) {
     }
 }
 
-/// Hands leadership to a member, and returns when it leads.
+/// Transfers leadership to the member `id`, and returns once it is the leader.
 pub(super) async fn transfer(clients: Vec<Client>, id: u64) {
     for client in clients.iter().cycle() {
         if client.cluster().await.is_ok_and(|cluster| cluster.leader == Some(id)) {
@@ -64,11 +68,11 @@ pub(super) async fn transfer(clients: Vec<Client>, id: u64) {
     }
 }
 
-/// Returns the cluster with its members, if this client's node leads.
+/// Returns the cluster's membership if the node behind `client` is the leader.
 async fn seen(client: &Client) -> Option<Cluster> {
     let cluster = client.cluster().await.ok()?;
-    let leads = cluster.leader == Some(cluster.node) && !cluster.members.is_empty();
-    leads.then_some(cluster)
+    let is_leader = cluster.leader == Some(cluster.node) && !cluster.members.is_empty();
+    is_leader.then_some(cluster)
 }
 
 async fn is_heard(client: &Client) -> bool {

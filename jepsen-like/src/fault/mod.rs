@@ -1,37 +1,42 @@
-//! Faults made real: what a schedule says happens to processes, links, disks, clocks and members of a cluster.
+//! The nemesis: injects the faults of a schedule into a cluster's processes, links, disks, clocks
+//! and membership.
 //!
 //! ```text
-//! Kit (what can be made here?) ─▶ Rig (file systems, clocks; before the nodes start) ─▶ torment (one step after another)
+//! Kit (what this machine supports) ─▶ Rig (setup before the nodes start) ─▶ Nemesis (the steps)
 //! ```
 //!
-//! | family | made by | needs |
+//! | family | injected with | requires |
 //! |---|---|---|
-//! | network, slow | the proxies of `net`; or, between nodes, namespaces and packet filters, or a switch | nothing; or root, nft |
-//! | packet | the switch of `net`, between nodes that are in namespaces | root |
+//! | network, slow | the proxies in `net`; between nodes also namespaces with packet filters or a switch | nothing; or root and nft |
+//! | packet | the switch in `net`, between nodes in namespaces | root |
 //! | process | SIGKILL, SIGSTOP, SIGCONT | nothing |
-//! | clock, rate | libfaketime, preloaded into every node, and a file per node that says what time it is | libfaketime |
-//! | fsync | strace, attached to the node, which answers its syncs with EIO or holds them up | strace, and to be allowed to trace |
-//! | full, power | an ext4 file system in a file for each node's data, filled up or shut down under the frozen process | root, loop devices |
-//! | damage | the node's store, changed while it is down | a target that names its store |
-//! | copy | `cp`, and another process | a target that tells copies from its nodes |
-//! | member | the calls `remove`, `learners`, `promote` and `transfer` | a target that has them |
+//! | clock, rate | libfaketime, preloaded into every node, and one time file per node | libfaketime |
+//! | fsync | strace, which attaches to the node and fails its syncs with EIO or delays them | strace, and permission to trace |
+//! | full, power | an ext4 image per node, which is filled, or shut down while the process is frozen | root, loop devices |
+//! | damage | modifying the node's store while it is down | a target that exposes its store |
+//! | copy | `cp` and a second process | a target that can tell a copy from the original |
+//! | member | the `remove`, `learners`, `promote` and `transfer` API calls | a target that has these calls |
 //!
-//! Rules of honesty. A fault must be *seen* to have acted: bytes were held up, a sync was answered by strace, a node has
-//! looked at the clock that it was given, an unsynced file is gone after the power. A run is inconclusive if a fault that was
-//! alone was not seen, or if no fault of the schedule was seen. This module also decides what a node may do under its faults:
-//! it may end when its disk is full or fails, and it may refuse a damaged store. Then it comes back with an empty one, as a new
-//! member. A node that ends for another reason, or that does not come back, is a finding.
+//! Every fault needs *evidence* that it took effect: bytes were held back, strace intercepted a
+//! sync, the node read its fake clock, or an unsynced file is gone after a power cut. A run is
+//! inconclusive if there is no evidence for a fault that ran on its own, or for any fault at all.
 //!
-//! A cluster survives the loss of one disk of three, not of two: while a node that lost its disk is not a voter again,
-//! the disks of the other nodes get no faults. The suite skips such a fault, and its band says so. It does not damage a store
-//! while its power is cut, either: the loss by the power cut would hide the damage.
+//! This module also decides how a node may react to its faults. It may exit if its disk is full or
+//! fails, and it may reject a damaged store, in which case it rejoins as a new member with an empty
+//! store. A node that exits for any other reason, or that does not come back, is a violation.
 //!
-//! Between nodes there are three networks, and the same schedule for all ([`Net`]). Proxies need no root, and nothing is
-//! lost in them. In namespaces packets are dropped, so what TCP does about that is in the game: by the kernel's filters on
-//! a bridge, where a link is neither late nor narrow, or by a switch of our own, which can do all that a link can do and is seeded.
-//! Clients are reached through proxies in all three, since they are all in this process.
+//! A three-node cluster survives the loss of one disk, but not of two. So until a node that lost
+//! its disk is a voter again, disk faults on other nodes are skipped, and are marked as such in the
+//! report. A store is not damaged during a power cut either, because the data loss from the power
+//! cut would mask the damage.
 //!
-//! What this deliberately lacks: the kernel's netem, which many machines have not.
+//! The same schedule can run on three kinds of network between the nodes ([`Net`]). Proxies do not
+//! need root, but never actually lose data. Namespaces drop real packets, which exercises TCP's
+//! recovery. They are connected either by a bridge with kernel packet filters, which cannot add
+//! latency or limit bandwidth, or by the suite's own seeded switch, which supports every link
+//! fault. Clients always connect through proxies, because they all run in this process.
+//!
+//! The kernel's netem is deliberately not used, because many machines lack it.
 
 mod acts;
 mod clock;
@@ -52,13 +57,13 @@ pub use torment::{Tormented, torment};
 
 use serde::{Deserialize, Serialize};
 
-/// A fault as it happened.
+/// A fault that was injected, with its actual time span.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Band {
-    /// From the start of the workload, ms.
+    /// When the fault started, relative to the start of the workload.
     pub from_ms: u64,
-    /// Likewise.
+    /// When the fault ended, relative to the start of the workload.
     pub until_ms: u64,
-    /// The fault, with numbers in the place of roles.
+    /// A description of the fault, with roles resolved to node numbers.
     pub fault: String,
 }

@@ -1,6 +1,8 @@
-//! A network of its own for the nodes: each in a namespace, this program as one more host. Either all are on a bridge, and
-//! links between nodes are cut and made lossy by a packet filter in the namespace of who receives; or their cables end in a
-//! [`Switch`], which does all that a link can do.
+//! A private network in which each node has its own namespace, and this process is one more host.
+//!
+//! The nodes are connected in one of two ways. On a bridge, a packet filter in the receiver's
+//! namespace cuts links and drops packets. Alternatively, their veth pairs end in a [`Switch`],
+//! which supports every link fault.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,71 +14,82 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use crate::net::{HOST, Links, Switch};
 use crate::schedule::{End, Link, Network};
 
-/// Networks that this process has made so far, so that two at a time have different names.
+/// The number of networks that this process has created, which keeps their names unique.
 static MADE: AtomicU32 = AtomicU32::new(0);
 
-/// The namespaces of a cluster's nodes. Dropping it removes them; who runs in them must have ended.
+/// The network namespaces of a cluster's nodes. Dropping this deletes them, so their processes must
+/// have exited by then.
 #[derive(Debug)]
 pub(super) struct Namespaces {
     name: String,
     subnet: (u8, u8),
     nodes: u8,
-    /// What the filters of each node were last told.
+    /// The filter rules that were last installed for each node.
     rules: BTreeMap<u8, String>,
-    /// Without it there is a bridge.
+    /// The switch, or `None` if the nodes are on a bridge.
     switch: Option<Switch>,
 }
 
 impl Namespaces {
-    /// Makes so many, on a bridge; or on a switch, whose links are these. Error: what is missing for it.
+    /// Creates namespaces for `nodes` nodes. If `switched` is given, they are connected by a switch
+    /// that follows those links, and otherwise by a bridge. Fails if a privilege or a tool is
+    /// missing.
     pub(super) fn create(nodes: u8, switched: Option<&Links>) -> Result<Namespaces, String> {
         let number = std::process::id() ^ (MADE.fetch_add(1, Ordering::Relaxed) << 20);
-        // Names of interfaces have at most 15 characters.
+        // Interface names are limited to 15 characters.
         let name = format!("rj{:x}", number);
         let subnet = (128 + (number / 250 % 100) as u8, (number % 250) as u8);
         let (rules, switch) = (BTreeMap::new(), None);
-        let mut made = Namespaces { name, subnet, nodes, rules, switch };
-        let (own, (high, low), mac) = (&made.name, subnet, mac(HOST));
+        let mut namespaces = Namespaces { name, subnet, nodes, rules, switch };
+
+        // Connect this process.
+        let (host_link, (high, low), mac) = (&namespaces.name, subnet, mac(HOST));
         match switched {
-            None => run(&format!("ip link add {own} type bridge"))?,
+            None => run(&format!("ip link add {host_link} type bridge"))?,
             Some(_) => {
-                let port = made.link(HOST);
-                run(&format!("ip link add {own} address {mac} type veth peer name {port}"))?;
-                run(&format!("ip link set {own} {ONE_SEGMENT}"))?;
+                let port = namespaces.link(HOST);
+                run(&format!("ip link add {host_link} address {mac} type veth peer name {port}"))?;
+                run(&format!("ip link set {host_link} {ONE_SEGMENT}"))?;
                 run(&format!("ip link set {port} {SILENT} up"))?;
             }
         }
-        run(&format!("ip addr add 10.{high}.{low}.254/24 dev {own}"))?;
-        run(&format!("ip link set {own} up"))?;
+        run(&format!("ip addr add 10.{high}.{low}.254/24 dev {host_link}"))?;
+        run(&format!("ip link set {host_link} up"))?;
+
+        // Create and connect each node's namespace.
         for node in 1..=nodes {
-            let (space, link, host) = (made.space(node), made.link(node), made.host(node));
-            run(&format!("ip netns add {space}"))?;
+            let (namespace, link, host) =
+                (namespaces.space(node), namespaces.link(node), namespaces.host(node));
+            run(&format!("ip netns add {namespace}"))?;
             let mac = self::mac(node);
             run(&format!(
-                "ip link add {link} type veth peer name eth0 address {mac} netns {space}"
+                "ip link add {link} type veth peer name eth0 address {mac} netns {namespace}"
             ))?;
+
             match switched {
                 None => {
-                    run(&format!("ip link set {link} master {own} up"))?;
-                    filter(&space, "")?;
+                    run(&format!("ip link set {link} master {host_link} up"))?;
+                    filter(&namespace, "")?;
                 }
                 Some(_) => {
                     run(&format!("ip link set {link} {SILENT} up"))?;
-                    run(&format!("ip -n {space} link set eth0 {ONE_SEGMENT}"))?;
+                    run(&format!("ip -n {namespace} link set eth0 {ONE_SEGMENT}"))?;
                 }
             }
-            run(&format!("ip -n {space} addr add {host}/24 dev eth0"))?;
-            run(&format!("ip -n {space} link set eth0 up"))?;
-            run(&format!("ip -n {space} link set lo up"))?;
+
+            run(&format!("ip -n {namespace} addr add {host}/24 dev eth0"))?;
+            run(&format!("ip -n {namespace} link set eth0 up"))?;
+            run(&format!("ip -n {namespace} link set lo up"))?;
         }
+
         if let Some(links) = switched {
-            let ports: Vec<_> = (HOST..=nodes).map(|port| (port, made.link(port))).collect();
-            made.switch = Some(Switch::start(&ports, links)?);
+            let ports: Vec<_> = (HOST..=nodes).map(|port| (port, namespaces.link(port))).collect();
+            namespaces.switch = Some(Switch::start(&ports, links)?);
         }
-        Ok(made)
+        Ok(namespaces)
     }
 
-    /// Returns whether all that a link can do is done here.
+    /// Returns whether the nodes are on a switch, which supports every link fault.
     pub(super) fn has_switch(&self) -> bool {
         self.switch.is_some()
     }
@@ -89,29 +102,33 @@ impl Namespaces {
         format!("{}n{node}", self.name)
     }
 
-    /// Returns the address of a node.
+    /// Returns the IP address of `node`.
     pub(super) fn host(&self, node: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, self.subnet.0, self.subnet.1, node)
     }
 
-    /// Returns the words before a command that has to run where a node is.
+    /// Returns the command prefix that runs a command in the namespace of `node`.
     pub(super) fn prefix(&self, node: u8) -> Vec<String> {
         vec!["nsenter".into(), format!("--net=/run/netns/{}", self.space(node))]
     }
 
-    /// Makes the links between nodes what they are in this network; a switch knows by itself. On a bridge a link that is
-    /// slow is not made so.
+    /// Applies `network` to the links between nodes. A bridge ignores delays and bandwidth limits.
+    /// With a switch this does nothing, because the switch reads the link state itself.
     pub(super) fn set(&mut self, network: &Network) -> Result<(), String> {
         if self.has_switch() {
             return Ok(());
         }
+
         for node in 1..=self.nodes {
             let mut rules = String::new();
             for (from, to, link) in network.ill() {
-                if let (End::Node(from), true) = (from, to == End::Node(node)) {
+                if let End::Node(from) = from
+                    && to == End::Node(node)
+                {
                     let _ = writeln!(rules, "{}", self.rule(from, link));
                 }
             }
+
             if self.rules.get(&node) != Some(&rules) {
                 filter(&self.space(node), &rules)?;
                 self.rules.insert(node, rules);
@@ -136,45 +153,48 @@ impl Drop for Namespaces {
     fn drop(&mut self) {
         drop(self.switch.take());
         for node in 1..=self.nodes {
-            // Its end of the cable goes with it.
+            // Deleting the namespace also deletes its veth pair.
             let _ = run(&format!("ip netns del {}", self.space(node)));
         }
         let _ = run(&format!("ip link del {}", self.name));
     }
 }
 
-/// The near end of a cable to a switch does not answer for this host, which has an end of its own.
+/// Keeps the switch's end of a veth pair from responding to ARP for this host, which has its own
+/// port.
 const SILENT: &str = "arp off";
-/// What sends to a switch divides what it sends into packets by itself.
+/// Disables segmentation offload, so that the switch sees individual packets.
 const ONE_SEGMENT: &str = "gso_max_segs 1";
 
-/// Returns the address of a port's far end: its last byte is the port.
+/// Returns the MAC address of the host on a switch port. Its last byte is the port number.
 fn mac(port: u8) -> String {
     format!("02:00:00:00:00:{port:02x}")
 }
 
-/// Replaces all rules of a namespace at once.
-fn filter(space: &str, rules: &str) -> Result<(), String> {
+/// Atomically replaces all filter rules in `namespace`.
+fn filter(namespace: &str, rules: &str) -> Result<(), String> {
     let text = format!(
         "table ip chaos {{}}\ndelete table ip chaos\ntable ip chaos {{\nchain in {{\n\
          type filter hook input priority 0; policy accept;\n{rules}}}\n}}\n"
     );
+
     let mut command = Command::new("nsenter");
-    command.args([&format!("--net=/run/netns/{space}"), "nft", "-f", "-"]);
-    let failed = |err: std::io::Error| format!("nft: {err}");
+    command.args([&format!("--net=/run/netns/{namespace}"), "nft", "-f", "-"]);
+    let nft_error = |err: std::io::Error| format!("nft: {err}");
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut child = pipes.spawn().map_err(failed)?;
+    let mut child = pipes.spawn().map_err(nft_error)?;
     if let Some(mut stdin) = child.stdin.take() {
-        stdin.write_all(text.as_bytes()).map_err(failed)?;
+        stdin.write_all(text.as_bytes()).map_err(nft_error)?;
     }
-    let output = child.wait_with_output().map_err(failed)?;
+
+    let output = child.wait_with_output().map_err(nft_error)?;
     match output.status.success() {
         true => Ok(()),
         false => Err(format!("nft: {}", String::from_utf8_lossy(&output.stderr).trim())),
     }
 }
 
-/// Runs a command whose words have no spaces in them.
+/// Runs a command line, split at spaces and without a shell.
 fn run(line: &str) -> Result<(), String> {
     let mut words = line.split(' ');
     let output = Command::new(words.next().unwrap_or_default()).args(words).output();
@@ -200,24 +220,28 @@ mod tests {
     use crate::net::Links;
     use crate::schedule::{End, Fault, Network};
 
-    /// Returns nothing, and says so past the test harness, which would swallow it, where there are no namespaces.
+    /// Creates three namespaces. If that is not possible, returns `None` and prints a notice
+    /// directly to stderr, bypassing the test harness's output capture.
     fn create(switched: Option<&Links>) -> Option<Namespaces> {
-        let made = Namespaces::create(3, switched);
-        made.inspect_err(|why| {
-            let _ = writeln!(std::io::stderr(), "SKIPPED: no namespaces ({why})");
-        })
-        .ok()
+        let result = Namespaces::create(3, switched);
+        result
+            .inspect_err(|reason| {
+                let _ = writeln!(std::io::stderr(), "SKIPPED: no namespaces ({reason})");
+            })
+            .ok()
     }
 
-    /// Whether a node reaches another, which refuses it. Who is cut off is given a second. Who should reach it is given several: who
-    /// asked for its address while it was cut off asks again a second later.
-    fn reaches(spaces: &Namespaces, from: u8, to: u8, is_cut: bool) -> bool {
-        let prefix = spaces.prefix(from);
+    /// Returns whether `from` can reach `to`, by connecting to a closed port. Waits one second if
+    /// the link is expected to be cut. Otherwise it waits longer, because an ARP request that was
+    /// lost during a cut is only retried after a second.
+    fn reaches(namespaces: &Namespaces, from: u8, to: u8, is_cut: bool) -> bool {
+        let prefix = namespaces.prefix(from);
         let mut ping = Command::new(&prefix[0]);
-        let patience_s = if is_cut { "1" } else { "10" };
-        ping.arg(&prefix[1]).args(["timeout", patience_s, "bash", "-c"]);
-        // Refused is an answer, too: only who is cut off gets none.
-        let script = format!("exec 3<>/dev/tcp/{}/9", spaces.host(to));
+        let timeout_s = if is_cut { "1" } else { "10" };
+        ping.arg(&prefix[1]).args(["timeout", timeout_s, "bash", "-c"]);
+
+        // "Connection refused" proves that packets pass. A cut link gives no response at all.
+        let script = format!("exec 3<>/dev/tcp/{}/9", namespaces.host(to));
         let output = ping.arg(script).output().unwrap();
         String::from_utf8_lossy(&output.stderr).contains("refused")
     }
@@ -228,77 +252,87 @@ mod tests {
     }
 
     #[test]
-    fn packets_pass_between_nodes_as_the_network_says() {
+    fn partitions_block_packets_until_they_heal() {
         for is_switched in [false, true] {
             let links = Links::default();
-            let Some(mut spaces) = create(is_switched.then_some(&links)) else { return };
-            assert!(reaches(&spaces, 1, 2, false));
+            let Some(mut namespaces) = create(is_switched.then_some(&links)) else { return };
+            assert!(reaches(&namespaces, 1, 2, false));
+
             for (faults, is_cut) in [(&["partition n1 | rest"][..], true), (&[], false)] {
                 links.set(under(faults));
-                spaces.set(&under(faults)).unwrap();
+                namespaces.set(&under(faults)).unwrap();
                 for (from, to) in [(1, 2), (3, 1)] {
                     assert!(
-                        reaches(&spaces, from, to, is_cut) != is_cut,
+                        reaches(&namespaces, from, to, is_cut) != is_cut,
                         "{from} to {to}: {is_cut}"
                     );
                 }
-                assert!(reaches(&spaces, 3, 2, false));
+                assert!(reaches(&namespaces, 3, 2, false));
             }
         }
     }
 
-    /// Does something where a node is. Sockets that are made there stay there.
+    /// Runs `f` on a thread in the namespace of `node`. Sockets that it creates stay in that
+    /// namespace.
     fn at<T: Send + 'static>(
-        spaces: &Namespaces,
+        namespaces: &Namespaces,
         node: u8,
-        what: impl FnOnce() -> T + Send + 'static,
+        f: impl FnOnce() -> T + Send + 'static,
     ) -> thread::JoinHandle<T> {
-        let space = File::open(format!("/run/netns/{}", spaces.space(node))).unwrap();
+        let namespace = File::open(format!("/run/netns/{}", namespaces.space(node))).unwrap();
         thread::spawn(move || {
-            setns(space, CloneFlags::CLONE_NEWNET).unwrap();
-            what()
+            setns(namespace, CloneFlags::CLONE_NEWNET).unwrap();
+            f()
         })
     }
 
-    /// Sends bytes from node 1 to node 2, which sends back what it heard; returns that, and how long a connection took, ms.
-    fn send(spaces: &Namespaces, bytes: Vec<u8>) -> (Vec<u8>, u64) {
-        let host = spaces.host(2);
-        let listener = at(spaces, 2, move || TcpListener::bind((host, 0)).unwrap()).join().unwrap();
+    /// Sends `bytes` from node 1 to an echo server on node 2. Returns the echo, and the time to
+    /// connect in milliseconds.
+    fn send(namespaces: &Namespaces, bytes: Vec<u8>) -> (Vec<u8>, u64) {
+        let host = namespaces.host(2);
+        let listener =
+            at(namespaces, 2, move || TcpListener::bind((host, 0)).unwrap()).join().unwrap();
         let addr = listener.local_addr().unwrap();
-        let hearing = thread::spawn(move || {
+
+        let server = thread::spawn(move || {
             let mut stream = listener.accept().unwrap().0;
-            let mut heard = Vec::new();
-            stream.read_to_end(&mut heard).unwrap();
-            stream.write_all(&heard).unwrap();
+            let mut received = Vec::new();
+            stream.read_to_end(&mut received).unwrap();
+            stream.write_all(&received).unwrap();
         });
-        let sending = at(spaces, 1, move || {
+
+        let client = at(namespaces, 1, move || {
             let clock = Clock::start();
             let mut stream = TcpStream::connect(addr).unwrap();
             let took_ms = clock.now_ms();
             stream.write_all(&bytes).unwrap();
             stream.shutdown(Shutdown::Write).unwrap();
-            let mut back = Vec::new();
-            stream.read_to_end(&mut back).unwrap();
-            (back, took_ms)
+            let mut echoed = Vec::new();
+            stream.read_to_end(&mut echoed).unwrap();
+            (echoed, took_ms)
         });
-        hearing.join().unwrap();
-        sending.join().unwrap()
+
+        server.join().unwrap();
+        client.join().unwrap()
     }
 
     #[test]
-    fn a_switch_makes_links_slow_loses_doubles_and_disorders_and_tcp_puts_it_right() {
+    fn tcp_recovers_when_the_switch_delays_drops_duplicates_and_reorders_packets() {
         let links = Links::seeded(7);
-        let Some(spaces) = create(Some(&links)) else { return };
+        let Some(namespaces) = create(Some(&links)) else { return };
         let bytes: Vec<u8> = (0..400_000_u32).map(|n| (n % 251) as u8).collect();
+
         links.set(under(&[
             "delay n1 5ms jitter 2ms",
             "loss n1 1%",
             "duplicate n2 10%",
             "reorder n1 20% 4ms",
         ]));
-        let (back, took_ms) = send(&spaces, bytes.clone());
-        assert!(back == bytes, "{} bytes of {}", back.len(), bytes.len());
+
+        let (echoed, took_ms) = send(&namespaces, bytes.clone());
+        assert!(echoed == bytes, "{} bytes of {}", echoed.len(), bytes.len());
         assert!(took_ms >= 10, "there and back in {took_ms} ms");
+
         let tally = links.tally(End::Node(1), End::Node(2));
         assert!(tally.lost > 0 && tally.doubled > 0 && tally.overtaken > 0, "{tally:?}");
     }

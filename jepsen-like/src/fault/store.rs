@@ -1,4 +1,4 @@
-//! Damage to the store of a node that does not run.
+//! Corrupts the store file of a stopped node.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -14,10 +14,12 @@ fn open(file: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).open(file)
 }
 
-/// Returns how many bytes there are up to the last that is not zero: files are made longer before they are written.
+/// Returns the length of `file` without trailing zeros. Stores preallocate their files, so the file
+/// size overstates what was written.
 fn written(file: &File) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     let mut block = [0; BLOCK];
+
     while end > 0 {
         let start = end.saturating_sub(BLOCK as u64);
         let bytes = &mut block[..(end - start) as usize];
@@ -27,46 +29,52 @@ fn written(file: &File) -> io::Result<u64> {
         }
         end = start;
     }
+
     Ok(0)
 }
 
-/// Takes the last bytes of what was written away. Error: the file cannot be changed, or has nothing in it.
+/// Truncates the last `bytes` bytes of the written data. Fails if the file cannot be modified or is
+/// empty.
 pub(super) fn tear(path: &Path, bytes: u32) -> io::Result<()> {
     let file = open(path)?;
     let end = written(&file)?;
     if end == 0 {
         return Err(io::Error::other("nothing was written to it"));
     }
+
     file.set_len(end.saturating_sub(u64::from(bytes)))?;
     file.sync_all()
 }
 
-/// Turns so many bits of what was written, at places that the seed chooses, and returns the bytes that they are in.
-/// Error: likewise.
+/// Flips `bits` bits of the written data, at positions derived from `seed`, and returns their byte
+/// offsets. Fails if the file cannot be modified or is empty.
 pub(super) fn flip(path: &Path, bits: u8, seed: u64) -> io::Result<Vec<u64>> {
     let file = open(path)?;
     let end = written(&file)?;
     if end == 0 {
         return Err(io::Error::other("nothing was written to it"));
     }
+
     let mut random = StdRng::seed_from_u64(seed);
-    let mut places = Vec::new();
+    let mut offsets = Vec::new();
     for _ in 0..bits {
-        let (mut at, mut byte) = (random.random_range(0..end), [0]);
-        // Gaps are zero and mean nothing; the last byte is not.
+        let (mut offset, mut byte) = (random.random_range(0..end), [0]);
+        // Skip gaps of zeros, which carry no data. The last byte is non-zero, so this terminates.
         loop {
-            file.read_exact_at(&mut byte, at)?;
+            file.read_exact_at(&mut byte, offset)?;
             if byte[0] != 0 {
                 break;
             }
-            at += 1;
+            offset += 1;
         }
+
         byte[0] ^= 1 << random.random_range(0..8);
-        file.write_all_at(&byte, at)?;
-        places.push(at);
+        file.write_all_at(&byte, offset)?;
+        offsets.push(offset);
     }
+
     file.sync_all()?;
-    Ok(places)
+    Ok(offsets)
 }
 
 #[cfg(test)]
@@ -75,7 +83,7 @@ mod tests {
 
     use super::{BLOCK, flip, tear};
 
-    /// A file with something at its beginning, and much that is zero behind it.
+    /// Creates a file with 100 bytes of data followed by many zeros.
     fn file(dir: &tempfile::TempDir) -> std::path::PathBuf {
         let path = dir.path().join("store");
         let mut bytes = vec![0; 3 * BLOCK];
@@ -85,25 +93,30 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_file_lacks_the_last_bytes_of_what_was_written() {
+    fn tearing_truncates_the_written_data() {
         let dir = tempfile::tempdir().unwrap();
         let path = file(&dir);
+
         tear(&path, 30).unwrap();
         assert_eq!(fs::read(&path).unwrap(), [7; 70]);
+
         tear(&path, 1_000).unwrap();
         assert!(fs::read(&path).unwrap().is_empty());
         assert!(tear(&path, 1).is_err());
     }
 
     #[test]
-    fn bits_are_flipped_where_something_was_written_and_by_the_seed() {
+    fn flipped_bits_are_in_the_written_data_and_depend_only_on_the_seed() {
         let dir = tempfile::tempdir().unwrap();
         let path = file(&dir);
-        let places = flip(&path, 3, 5).unwrap();
-        assert!(places.iter().all(|at| *at < 100), "{places:?}");
+
+        let offsets = flip(&path, 3, 5).unwrap();
+        assert!(offsets.iter().all(|offset| *offset < 100), "{offsets:?}");
+
         let bytes = fs::read(&path).unwrap();
         let changed = bytes[..100].iter().filter(|byte| **byte != 7).count();
         assert!(changed > 0 && changed <= 3 && bytes[100..].iter().all(|byte| *byte == 0));
-        assert_eq!(flip(&file(&dir), 3, 5).unwrap(), places);
+
+        assert_eq!(flip(&file(&dir), 3, 5).unwrap(), offsets);
     }
 }

@@ -1,4 +1,4 @@
-//! The steps of a schedule, one after another, and what nodes do about them.
+//! The nemesis: executes the steps of a schedule in order, and supervises how the nodes react.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,61 +13,68 @@ use crate::clock::Clock;
 use crate::schedule::{Fault, Network, Schedule, resolve};
 use crate::target::Cluster;
 
-/// So long before a fault of a role it is looked for who has it, so that the fault is in time.
+/// How early to look up the leader before a fault that targets a role, so that the fault starts on
+/// time.
 const LOOK_FOR_LEADER_MS: u64 = 500;
-/// How often it is looked what nodes do, ms.
+/// How often to check on the nodes.
 const TEND_MS: u64 = 100;
-/// How long nodes may take after the last fault until they are all back, ms.
+/// How long the nodes may take to recover after the last fault.
 const RETURN_MS_MAX: u64 = 60_000;
-/// How long a node may take to end after a fault that it cannot survive, ms.
+/// How long after the end of a fatal fault a node may still exit because of it.
 const EXIT_MS_MAX: u64 = 5_000;
-/// What a node says that does not open its store.
+/// Phrases in the error message of a node that refuses to open its store.
 const REFUSALS: [&str; 3] = ["lost its disk", "is damaged", "does not open"];
 
-/// What happened.
+/// What the nemesis did and observed.
 #[derive(Debug, Default)]
 pub struct Tormented {
-    /// The faults, as they were, in the order of their beginnings.
+    /// The injected faults, ordered by start time.
     pub bands: Vec<Band>,
-    /// What nodes did that they must not do under these faults.
+    /// Node behaviour that the faults do not justify.
     pub breaches: Vec<String>,
-    /// Faults that were in force alone and not seen to act.
+    /// Faults that ran on their own without an observable effect, or that demonstrably did not
+    /// work.
     pub unseen: Vec<String>,
-    /// How many were seen to act.
+    /// The number of faults with an observed effect.
     pub seen: usize,
 }
 
+/// A fault that is currently in effect.
 pub(super) struct Active {
     pub(super) fault: Fault,
     from_ms: u64,
-    /// No other fault was in force meanwhile.
+    /// Whether no other fault has overlapped with this one.
     is_alone: bool,
     evidence: Evidence,
 }
 
-/// What a node without its disk, or without its trust in it, is about.
+/// The recovery state of a node whose store was lost or damaged.
 pub(super) enum Standing {
-    /// Its store was changed: it may refuse it.
+    /// The store was corrupted, so the node may refuse to open it.
     Damaged,
-    /// It is coming back as a new member.
+    /// The node is rejoining as a new member, driven by the given task.
     Returning(JoinHandle<()>),
 }
 
-/// Makes the faults of a schedule happen. All are over, and all nodes back, when it returns, or that they are not is
-/// among the breaches. It waits for file systems and processes on the thread that it runs on.
-/// Error: a fault cannot be made.
+/// Injects the faults of `schedule`. Returns once all of them have ended and every node has
+/// recovered or has been reported as a violation.
+///
+/// This blocks the current thread while it waits for file systems and processes. Fails if a fault
+/// cannot be injected.
 pub async fn torment(
     cluster: &mut Cluster,
     rig: &mut Rig,
     schedule: &Schedule,
     clock: Clock,
 ) -> Result<Tormented, String> {
-    let begins = schedule.steps.iter().enumerate().map(|(at, step)| (step.at_ms, true, at));
-    let ends = schedule.steps.iter().enumerate().map(|(at, step)| (step.until_ms(), false, at));
+    let begins = schedule.steps.iter().enumerate().map(|(index, step)| (step.at_ms, true, index));
+    let ends =
+        schedule.steps.iter().enumerate().map(|(index, step)| (step.until_ms(), false, index));
     let mut changes: Vec<(u64, bool, usize)> = begins.chain(ends).collect();
-    // What ends at a moment makes room for what begins then.
+    // At equal times, ends sort before starts.
     changes.sort_unstable();
-    let mut torment = Torment {
+
+    let mut nemesis = Torment {
         cluster,
         rig,
         schedule,
@@ -79,39 +86,42 @@ pub async fn torment(
         standing: BTreeMap::new(),
         result: Tormented::default(),
     };
-    for (at_ms, is_begin, at) in changes {
-        let step = &schedule.steps[at];
+
+    for (at_ms, is_begin, index) in changes {
+        let step = &schedule.steps[index];
         let has_role = step.fault != resolve(&step.fault, 0, schedule.nodes);
         if is_begin && has_role {
-            torment.tend_until(at_ms.saturating_sub(LOOK_FOR_LEADER_MS)).await?;
-            let leader = torment.cluster.leader().await;
-            torment.tend_until(at_ms).await?;
-            torment.begin(at, resolve(&step.fault, leader, schedule.nodes))?;
+            nemesis.tend_until(at_ms.saturating_sub(LOOK_FOR_LEADER_MS)).await?;
+            let leader = nemesis.cluster.leader().await;
+            nemesis.tend_until(at_ms).await?;
+            nemesis.begin(index, resolve(&step.fault, leader, schedule.nodes))?;
         } else {
-            torment.tend_until(at_ms).await?;
+            nemesis.tend_until(at_ms).await?;
             match is_begin {
-                true => torment.begin(at, step.fault.clone())?,
-                false => torment.end(at).await?,
+                true => nemesis.begin(index, step.fault.clone())?,
+                false => nemesis.end(index).await?,
             }
         }
     }
-    torment.wait_for_all().await?;
-    let mut result = std::mem::take(&mut torment.result);
+
+    nemesis.wait_for_all().await?;
+    let mut result = std::mem::take(&mut nemesis.result);
     result.bands.sort_by_key(|band| band.from_ms);
     Ok(result)
 }
 
+/// The state of the nemesis during a run.
 pub(super) struct Torment<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) rig: &'a mut Rig,
     pub(super) schedule: &'a Schedule,
     pub(super) clock: Clock,
-    /// By the numbers of their steps.
+    /// The faults in effect, by step index.
     pub(super) active: BTreeMap<usize, Active>,
     paused: BTreeSet<u8>,
-    /// Nodes that ended because of a fault which is still in force.
+    /// Nodes that exited because of a fault that is still in effect.
     pub(super) felled: BTreeSet<u8>,
-    /// When the last fault that can end a node was over, ms, by node.
+    /// When each node's last fatal fault ended.
     fatal_until_ms: BTreeMap<u8, u64>,
     pub(super) standing: BTreeMap<u8, Standing>,
     result: Tormented,
@@ -119,13 +129,13 @@ pub(super) struct Torment<'a> {
 
 impl Drop for Torment<'_> {
     fn drop(&mut self) {
-        // Whatever the reason: what is traced cannot be killed in order.
+        // Detach however the run ended, because a traced process cannot be killed cleanly.
         self.rig.untrace_all();
     }
 }
 
 impl Torment<'_> {
-    /// Looks after the nodes until that time, ms of the run's clock.
+    /// Supervises the nodes until `at_ms` on the run's clock.
     async fn tend_until(&mut self, at_ms: u64) -> Result<(), String> {
         loop {
             self.tend()?;
@@ -137,36 +147,40 @@ impl Torment<'_> {
         }
     }
 
-    /// Waits until no node is on its way back, or may still end because of a fault.
+    /// Waits until no node is recovering or may still exit because of a fault.
     async fn wait_for_all(&mut self) -> Result<(), String> {
         let until_ms = self.clock.now_ms() + RETURN_MS_MAX;
         loop {
             self.tend()?;
             self.trust().await?;
+
             let now_ms = self.clock.now_ms();
-            let may_end = self.fatal_until_ms.values().any(|at_ms| now_ms < at_ms + EXIT_MS_MAX);
-            if self.standing.is_empty() && !may_end {
+            let may_exit = self.fatal_until_ms.values().any(|at_ms| now_ms < at_ms + EXIT_MS_MAX);
+            if self.standing.is_empty() && !may_exit {
                 return Ok(());
             }
+
             if now_ms >= until_ms {
-                for (node, standing) in &self.standing {
-                    let why = match standing {
+                for (node, state) in &self.standing {
+                    let problem = match state {
                         Standing::Returning(task) => {
                             task.abort();
                             "was no voter again"
                         }
                         Standing::Damaged => "neither refused its store nor served",
                     };
-                    let why = format!("node {node} {why} within {RETURN_MS_MAX} ms");
-                    self.result.breaches.push(why);
+                    let problem = format!("node {node} {problem} within {RETURN_MS_MAX} ms");
+                    self.result.breaches.push(problem);
                 }
                 return Ok(());
             }
+
             sleep(Duration::from_millis(TEND_MS)).await;
         }
     }
 
-    /// Has done with nodes that serve although their store was damaged: they found that nothing is missing.
+    /// Marks nodes as recovered if they serve despite a damaged store, which means that they found
+    /// nothing missing.
     async fn trust(&mut self) -> Result<(), String> {
         let is_damaged = |node: &u8| matches!(self.standing.get(node), Some(Standing::Damaged));
         for node in (1..=self.schedule.nodes).filter(is_damaged).collect::<Vec<_>>() {
@@ -177,30 +191,37 @@ impl Torment<'_> {
         Ok(())
     }
 
-    /// Checks the nodes that have ended by themselves, and the nodes that should be back.
+    /// Handles nodes that have exited on their own, and forgets those that have finished rejoining.
     fn tend(&mut self) -> Result<(), String> {
-        self.standing.retain(|_, standing| match standing {
+        self.standing.retain(|_, state| match state {
             Standing::Damaged => true,
             Standing::Returning(task) => !task.is_finished(),
         });
-        for (node, why) in self.cluster.ended() {
+
+        for (node, reason) in self.cluster.ended() {
             self.kill(node);
-            let fells = |active: &Active| {
+
+            let is_fatal_for_node = |active: &Active| {
                 is_fatal(&active.fault) && active.fault.nodes(self.schedule.nodes).contains(&node)
             };
-            let over_ms = self.fatal_until_ms.get(&node);
-            let is_late = over_ms.is_some_and(|at_ms| self.clock.now_ms() < at_ms + EXIT_MS_MAX);
-            let is_refusal = REFUSALS.iter().any(|words| why.contains(words));
-            if self.active.values().any(fells) {
+            let fault_end_ms = self.fatal_until_ms.get(&node);
+            let is_recent =
+                fault_end_ms.is_some_and(|at_ms| self.clock.now_ms() < at_ms + EXIT_MS_MAX);
+            let is_store_error = REFUSALS.iter().any(|phrase| reason.contains(phrase));
+
+            // An exit is legitimate during or just after a fatal fault, or if the node rejects a
+            // damaged store.
+            if self.active.values().any(is_fatal_for_node) {
                 self.felled.insert(node);
-            } else if is_late && !is_refusal {
+            } else if is_recent && !is_store_error {
                 self.cluster.start_node(node)?;
-            } else if is_refusal && matches!(self.standing.get(&node), Some(Standing::Damaged)) {
+            } else if is_store_error && matches!(self.standing.get(&node), Some(Standing::Damaged))
+            {
                 self.bring_back(node)?;
             } else {
-                self.result.breaches.push(format!("node {node} ended by itself: {why}"));
-                // What refuses its store once does so for ever.
-                match is_refusal {
+                self.result.breaches.push(format!("node {node} ended by itself: {reason}"));
+                // A node that rejected its store would do so again, so it needs a new one.
+                match is_store_error {
                     true => self.bring_back(node)?,
                     false => self.cluster.start_node(node)?,
                 }
@@ -209,12 +230,13 @@ impl Torment<'_> {
         Ok(())
     }
 
-    /// Gives a node an empty disk and a new name, and has it invited in the place of the old one.
+    /// Restarts `node` with an empty disk and a new id, and starts replacing its old membership.
     pub(super) fn bring_back(&mut self, node: u8) -> Result<(), String> {
         self.kill(node);
         let old = self.cluster.place(node)?.id;
         self.cluster.renew(node)?;
         self.cluster.start_node(node)?;
+
         let new = self.cluster.place(node)?.member();
         let others = member::others(self.cluster.places(), node)?;
         let task = tokio::spawn(member::replace(others, old, new));
@@ -222,66 +244,78 @@ impl Torment<'_> {
         Ok(())
     }
 
-    /// Returns why a fault of disks must not be made now.
+    /// Returns why `fault` must be skipped, if it conflicts with an active fault or an ongoing
+    /// recovery.
     fn objection(&self, fault: &Fault) -> Option<String> {
-        let is_loss = |fault: &Fault| {
+        let loses_data = |fault: &Fault| {
             matches!(
                 fault,
                 Fault::Wipe(_) | Fault::Tear { .. } | Fault::Flip { .. } | Fault::Leave(_)
             )
         };
-        let is_cut = |fault: &Fault| matches!(fault, Fault::PowerCut(_) | Fault::PowerCutAll);
+        let is_power_cut = |fault: &Fault| matches!(fault, Fault::PowerCut(_) | Fault::PowerCutAll);
         let nodes = fault.nodes(self.schedule.nodes);
-        if is_loss(fault)
+
+        if loses_data(fault)
             && let Some((node, _)) =
-                self.standing.iter().find(|(_, now)| matches!(now, Standing::Returning(_)))
+                self.standing.iter().find(|(_, state)| matches!(state, Standing::Returning(_)))
         {
             return Some(format!("node {node} is not back yet"));
         }
+
         for Active { fault: other, .. } in self.active.values() {
-            let is_same = !other.nodes(self.schedule.nodes).is_disjoint(&nodes);
-            let is_hidden = is_loss(fault) && is_cut(other) || is_cut(fault) && is_loss(other);
+            let shares_node = !other.nodes(self.schedule.nodes).is_disjoint(&nodes);
+            let is_masked = loses_data(fault) && is_power_cut(other)
+                || is_power_cut(fault) && loses_data(other);
             // A disk without power cannot be filled.
-            let is_dark = matches!(fault, Fault::DiskFull(_)) && is_cut(other);
+            let is_unpowered = matches!(fault, Fault::DiskFull(_)) && is_power_cut(other);
             let is_second_copy = matches!((fault, other), (Fault::Copy(_), Fault::Copy(_)));
-            if is_loss(fault) && is_loss(other)
-                || is_same && (is_hidden || is_dark)
+            if loses_data(fault) && loses_data(other)
+                || shares_node && (is_masked || is_unpowered)
                 || is_second_copy
             {
                 return Some(format!("`{other}` is in force"));
             }
         }
+
         None
     }
 
-    fn begin(&mut self, at: usize, fault: Fault) -> Result<(), String> {
+    fn begin(&mut self, index: usize, fault: Fault) -> Result<(), String> {
         let from_ms = self.clock.now_ms();
-        if let Some(why) = self.objection(&fault) {
-            let fault = format!("{fault} (passed over: {why})");
+        if let Some(reason) = self.objection(&fault) {
+            let fault = format!("{fault} (passed over: {reason})");
             self.result.bands.push(Band { from_ms, until_ms: from_ms, fault });
             return Ok(());
         }
+
         let is_alone = self.active.is_empty();
-        self.active.values_mut().for_each(|active| active.is_alone = false);
+        for active in self.active.values_mut() {
+            active.is_alone = false;
+        }
+
         self.cut_power(&fault)?;
         let evidence = Evidence::Known(false);
-        self.active.insert(at, Active { fault: fault.clone(), from_ms, is_alone, evidence });
+        self.active.insert(index, Active { fault: fault.clone(), from_ms, is_alone, evidence });
         self.set_clocks(&fault)?;
         self.reconcile()?;
+
+        // Evidence can only be collected once the fault is in effect.
         let evidence = self.act(&fault)?;
-        if let Some(active) = self.active.get_mut(&at) {
+        if let Some(active) = self.active.get_mut(&index) {
             active.evidence = evidence;
         }
         Ok(())
     }
 
-    async fn end(&mut self, at: usize) -> Result<(), String> {
-        // A fault that was passed over never began.
-        let Some(Active { fault, from_ms, is_alone, evidence }) = self.active.remove(&at) else {
+    async fn end(&mut self, index: usize) -> Result<(), String> {
+        // A skipped fault never started.
+        let Some(Active { fault, from_ms, is_alone, evidence }) = self.active.remove(&index) else {
             return Ok(());
         };
+
         let mut finding = evidence.judge(&fault, self.cluster, self.rig).await;
-        if self.undo(at, &fault)? {
+        if self.undo(index, &fault)? {
             finding = Finding::Seen;
         }
         match finding {
@@ -290,32 +324,36 @@ impl Torment<'_> {
                 self.result.unseen.push(format!("`{fault}` at {from_ms} ms"));
             }
             Finding::Unseen => {}
-            Finding::Broken(why) => self.result.unseen.push(why),
+            Finding::Broken(reason) => self.result.unseen.push(reason),
         }
+
         let until_ms = self.clock.now_ms();
         if is_fatal(&fault) {
             let nodes = fault.nodes(self.schedule.nodes).into_iter();
             self.fatal_until_ms.extend(nodes.map(|node| (node, until_ms)));
         }
         self.result.bands.push(Band { from_ms, until_ms, fault: fault.to_string() });
+
         self.set_clocks(&fault)?;
         self.reconcile()
     }
 
-    /// Makes links and processes what the faults that are in force want.
+    /// Brings the links and processes into the state that the active faults require.
     fn reconcile(&mut self) -> Result<(), String> {
         let nodes = self.schedule.nodes;
         let faults = || self.active.values().map(|active| &active.fault);
         let network = Network::under(faults(), nodes);
         self.rig.set_links(&network)?;
         self.cluster.links().set(network);
-        let wanted = |is_so: fn(&Fault) -> bool| {
-            faults().filter(|fault| is_so(fault)).flat_map(|fault| fault.nodes(nodes)).collect()
+
+        let affected_by = |predicate: fn(&Fault) -> bool| {
+            faults().filter(|fault| predicate(fault)).flat_map(|fault| fault.nodes(nodes)).collect()
         };
-        let down: BTreeSet<u8> = wanted(is_down);
-        let paused: BTreeSet<u8> = wanted(|fault| matches!(fault, Fault::Pause(_)));
-        let fells: BTreeSet<u8> = wanted(is_fatal);
-        self.felled.retain(|node| fells.contains(node));
+        let down: BTreeSet<u8> = affected_by(is_down);
+        let paused: BTreeSet<u8> = affected_by(|fault| matches!(fault, Fault::Pause(_)));
+        let fatal: BTreeSet<u8> = affected_by(is_fatal);
+        self.felled.retain(|node| fatal.contains(node));
+
         for node in 1..=nodes {
             let should_run = !down.contains(&node) && !self.felled.contains(&node);
             match (should_run, self.cluster.pid(node).is_some()) {
@@ -331,17 +369,18 @@ impl Torment<'_> {
                 _ => {}
             }
         }
+
         self.paused = paused;
         Ok(())
     }
 }
 
-/// Returns whether nodes may end by themselves because of a fault.
+/// Returns whether `fault` may cause its nodes to exit.
 fn is_fatal(fault: &Fault) -> bool {
     matches!(fault, Fault::FsyncFail(_) | Fault::DiskFull(_) | Fault::Leave(_))
 }
 
-/// Whether a fault wants its nodes down as long as it is in force.
+/// Returns whether `fault` keeps its nodes down while it is in effect.
 fn is_down(fault: &Fault) -> bool {
     matches!(
         fault,

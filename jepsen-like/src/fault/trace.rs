@@ -1,4 +1,4 @@
-//! Syncs that fail or are slow: strace, attached to a node.
+//! Fails or delays a node's syncs by attaching strace to it.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -11,16 +11,17 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// All calls by which files become durable.
+/// The system calls that make files durable.
 const SYNCS: &str = "fsync,fdatasync,sync_file_range";
 
-/// How long strace may take to say that it is attached.
+/// How long strace may take to report that it has attached.
 const ATTACH_PATIENCE: Duration = Duration::from_secs(10);
-/// How long it may take to let go of a process when it is asked to, in so many steps; then it is killed, which lets go too.
+/// How many times to poll for strace to detach after SIGTERM. After that it is killed, which also
+/// releases the process.
 const DETACH_ATTEMPTS: u32 = 200;
 const DETACH_PAUSE: Duration = Duration::from_millis(10);
 
-/// A running strace. Dropping it lets the process go on as before.
+/// A running strace. Dropping it detaches from the process, which then continues normally.
 #[derive(Debug)]
 pub(super) struct Trace {
     child: Child,
@@ -28,8 +29,8 @@ pub(super) struct Trace {
 }
 
 impl Trace {
-    /// Attaches to a process and returns when it is traced. `injection` is what strace does to each sync, in its own
-    /// words; `None` nothing.
+    /// Attaches to the process `pid` and returns once it is being traced. `injection` is the fault
+    /// to apply to each sync, in strace's syntax, or `None` to only trace.
     pub(super) fn attach(
         pid: u32,
         injection: Option<&str>,
@@ -41,10 +42,12 @@ impl Trace {
         if let Some(injection) = injection {
             command.args(["-e", &format!("inject={SYNCS}:{injection}")]);
         }
+
         let child = command.spawn().map_err(|err| format!("strace: {err}"))?;
         let mut trace = Trace { child, output };
         let stderr = trace.child.stderr.take().ok_or("strace has no stderr")?;
-        // The first line says that it is attached, or why not.
+
+        // The first line reports either that strace has attached or why it could not.
         let line = first_line(stderr).recv_timeout(ATTACH_PATIENCE).unwrap_or_default();
         match line.contains("attached") {
             true => Ok(trace),
@@ -52,55 +55,60 @@ impl Trace {
         }
     }
 
-    /// Returns whether something was done to a sync.
+    /// Returns whether strace has failed or delayed a sync.
     pub(super) fn has_acted(&self) -> bool {
         let text = fs::read_to_string(&self.output).unwrap_or_default();
         text.contains("(INJECTED)") || text.contains("(DELAYED)")
     }
 }
 
-/// Returns the first line of what strace says, and reads the rest too: it says something of every new thread, and a pipe
-/// that nobody reads would end it, and the fault with it.
+/// Returns a channel that yields the first line of `stderr`, and keeps draining the rest. strace
+/// logs every new thread, and would die from a closed pipe, which would end the fault.
 fn first_line(stderr: ChildStderr) -> mpsc::Receiver<String> {
-    let (said, first) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     thread::spawn(move || {
         for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-            // Only the first one is waited for.
-            let _ = said.send(line);
+            // The receiver is dropped after the first line.
+            let _ = sender.send(line);
         }
     });
-    first
+    receiver
 }
 
 impl Drop for Trace {
     fn drop(&mut self) {
         if let Ok(pid) = i32::try_from(self.child.id()) {
-            // It detaches when asked to end, which SIGKILL would not let it do in order.
+            // SIGTERM lets strace detach cleanly, which SIGKILL would not.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }
+
         for _ in 0..DETACH_ATTEMPTS {
             if !matches!(self.child.try_wait(), Ok(None)) {
                 return;
             }
             thread::sleep(DETACH_PAUSE);
         }
-        // It waits for a process that does not stop for it. The kernel detaches what a dead tracer had.
+
+        // strace is stuck waiting for the process to stop. Killing it makes the kernel detach the
+        // process.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Returns why nothing can be traced here, if so: it tries.
+/// Tries to trace a test process, and returns the reason if that does not work on this machine.
 pub(super) fn lacking(dir: &Path) -> Option<String> {
     let sleep = Command::new("sleep").arg("60").spawn();
     let mut sleep = match sleep {
         Ok(sleep) => sleep,
         Err(err) => return Some(format!("sleep: {err}")),
     };
+
     let attached = Trace::attach(sleep.id(), None, dir.join("trace"));
-    let why = attached.err();
-    let _ = (sleep.kill(), sleep.wait());
-    why
+    let reason = attached.err();
+    let _ = sleep.kill();
+    let _ = sleep.wait();
+    reason
 }
 
 #[cfg(test)]
@@ -114,7 +122,8 @@ mod tests {
 
     use super::{Trace, lacking};
 
-    /// A process that syncs a file for every line it reads, and says how that ended; for `fork` it first has a child.
+    /// A process that syncs a file for each line of input and prints the result. For the line
+    /// `fork`, it forks a child first.
     struct Syncing {
         process: Child,
         ask: ChildStdin,
@@ -122,22 +131,25 @@ mod tests {
     }
 
     impl Syncing {
-        /// Returns one, or says why nothing can be traced here.
+        /// Starts the process. If tracing does not work on this machine, prints why and returns
+        /// `None`.
         fn start(dir: &Path) -> Option<Syncing> {
-            if let Some(why) = lacking(dir) {
-                // Past the test harness, which would swallow it.
-                let _ = writeln!(std::io::stderr(), "SKIPPED: nothing can be traced ({why})");
+            if let Some(reason) = lacking(dir) {
+                // Write directly to stderr, bypassing the test harness's output capture.
+                let _ = writeln!(std::io::stderr(), "SKIPPED: nothing can be traced ({reason})");
                 return None;
             }
+
             let fork = "if (/fork/) { my $p = fork; exit if !$p; waitpid($p, 0) }";
             let sync = "print defined($f->sync) ? qq(ok\n) : qq(failed\n)";
             let open = "use IO::File; $| = 1; $f = IO::File->new($ARGV[0], q(w));";
+
             let mut perl = Command::new("perl");
             perl.args(["-e", &format!("{open} while (<STDIN>) {{ {fork} {sync} }}")]);
             perl.arg(dir.join("file")).stdin(Stdio::piped()).stdout(Stdio::piped());
             let mut process = perl.spawn().unwrap();
-            let (ask, answers) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
-            Some(Syncing { process, ask, answers: BufReader::new(answers).lines() })
+            let (stdin, stdout) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+            Some(Syncing { process, ask: stdin, answers: BufReader::new(stdout).lines() })
         }
 
         fn sync(&mut self, word: &str) -> String {
@@ -150,36 +162,40 @@ mod tests {
         }
 
         fn end(self) {
-            let Syncing { mut process, ask, .. } = self;
-            drop(ask);
+            let Syncing { mut process, ask: stdin, .. } = self;
+            drop(stdin);
             assert!(process.wait().unwrap().success());
         }
     }
 
     #[test]
-    fn the_syncs_of_a_traced_process_fail_and_those_after_it_do_not() {
+    fn syncs_fail_only_while_the_process_is_traced() {
         let dir = tempfile::tempdir().unwrap();
         let Some(mut syncing) = Syncing::start(dir.path()) else { return };
         assert_eq!(syncing.sync("sync"), "ok");
+
         let trace = syncing.fails(dir.path());
         assert!(!trace.has_acted());
-        // Of each child strace says something, which somebody has to read.
+        // strace logs a line for each child, so this also checks that its stderr is drained.
         for _ in 0..5 {
             assert_eq!(syncing.sync("fork"), "failed");
         }
         assert!(trace.has_acted());
+
         drop(trace);
         assert_eq!(syncing.sync("sync"), "ok");
         syncing.end();
     }
 
     #[test]
-    fn a_tracer_that_does_not_let_go_is_killed_and_the_process_goes_on() {
+    fn a_stuck_tracer_is_killed_and_the_process_continues() {
         let dir = tempfile::tempdir().unwrap();
         let Some(mut syncing) = Syncing::start(dir.path()) else { return };
+
         let trace = syncing.fails(dir.path());
         kill(Pid::from_raw(trace.child.id().try_into().unwrap()), Signal::SIGSTOP).unwrap();
         drop(trace);
+
         assert_eq!(syncing.sync("sync"), "ok");
         syncing.end();
     }

@@ -1,4 +1,4 @@
-//! A file system of its own, in a file: its power can be cut, and it can be full.
+//! A file system in an image file, for simulating power cuts and full disks.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -10,14 +10,14 @@ use std::time::Duration;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::sys::statvfs::statvfs;
 
-/// Bytes of an image, sparse.
+/// The size of an image, which is a sparse file.
 const IMAGE_BYTES: u64 = 1 << 30;
-/// A process that was killed a moment ago may still be closing its files.
+/// Unmounting is retried, because a process that was just killed may still have open files.
 const UNMOUNT_ATTEMPTS: u32 = 100;
 const UNMOUNT_PAUSE: Duration = Duration::from_millis(20);
-/// What takes all room.
+/// The file that takes up all free space.
 const FILLER: &str = "filler";
-/// What is written without being synced, so that a cut takes it away.
+/// A marker file that is written without a sync, so that a power cut loses it.
 const UNSYNCED: &str = "unsynced";
 
 /// A mounted image. Dropping it unmounts it.
@@ -26,75 +26,92 @@ pub(super) struct Volume {
     image: PathBuf,
     at: PathBuf,
     is_mounted: bool,
-    /// There is something whose loss shows that the power was cut.
+    /// Whether the unsynced marker was written before the last power cut.
     is_marked: bool,
-    /// There is to be no room.
+    /// Whether the disk is supposed to be full.
     is_filled: bool,
 }
 
 impl Volume {
-    /// Makes a file system in a new file and mounts it at a directory, which exists.
-    pub(super) fn create(image: PathBuf, at: PathBuf) -> Result<Volume, String> {
-        let made = File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES));
-        made.map_err(|err| format!("{}: {err}", image.display()))?;
-        // No blocks are kept for root, who fills it.
+    /// Creates a file system in the new file `image` and mounts it at `mount_point`, which must
+    /// exist.
+    pub(super) fn create(image: PathBuf, mount_point: PathBuf) -> Result<Volume, String> {
+        let created = File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES));
+        created.map_err(|err| format!("{}: {err}", image.display()))?;
+
+        // Reserve no blocks for root, so that the disk is full for every user.
         run(Command::new("mkfs.ext4").args(["-q", "-m", "0"]).arg(&image))?;
-        let mut volume =
-            Volume { image, at, is_mounted: false, is_marked: false, is_filled: false };
+
+        let mut volume = Volume {
+            image,
+            at: mount_point,
+            is_mounted: false,
+            is_marked: false,
+            is_filled: false,
+        };
         volume.mount()?;
         Ok(volume)
     }
 
-    /// Cuts the power: what is not on the disk yet never will be.
+    /// Cuts the power, discarding everything that has not reached the disk.
     pub(super) fn cut(&mut self) -> Result<(), String> {
-        // A full disk has no room for a mark.
+        // Writing the marker fails if the disk is full.
         self.is_marked = fs::write(self.at.join(UNSYNCED), "not on the disk yet").is_ok();
         run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.at))
     }
 
-    /// Restores the power, and returns whether something was seen to be lost by the cut. Who used the volume must have
-    /// ended.
+    /// Restores the power, and returns whether the cut demonstrably lost data. All users of the
+    /// volume must have exited.
     pub(super) fn restart(&mut self) -> Result<bool, String> {
         self.unmount()?;
         self.mount()?;
+
         let unsynced = self.at.join(UNSYNCED);
         let is_lost = fs::read(&unsynced).map_or(true, |bytes| bytes.is_empty());
-        // It may not be there at all.
+        // The marker may not exist at all.
         let _ = fs::remove_file(unsynced);
+
         if !self.is_filled {
-            // Room that was given back without power was not.
+            // If the filler was removed while the power was off, that removal was lost.
             self.free();
         }
         Ok(is_lost && self.is_marked)
     }
 
-    /// Takes all room, and returns whether a write then fails for the lack of it.
+    /// Takes up all free space. Returns `true` once a write fails because the disk is full.
     pub(super) fn fill(&mut self) -> Result<bool, String> {
         self.is_filled = true;
-        let failed = |err: io::Error| format!("{}: {err}", self.at.display());
-        let mut filler = File::create(self.at.join(FILLER)).map_err(failed)?;
-        let room = statvfs(&self.at).map_err(|err| failed(err.into()))?;
-        let bytes = room.blocks_available() * room.fragment_size();
-        // The file's own map takes some blocks too, so the last ones are taken one by one.
-        let most = bytes.saturating_sub(bytes / 64);
-        let taken =
-            fallocate(&filler, FallocateFlags::empty(), 0, i64::try_from(most).unwrap_or(i64::MAX));
-        taken.map_err(|err| failed(err.into()))?;
-        io::Seek::seek(&mut filler, io::SeekFrom::End(0)).map_err(failed)?;
+        let with_path = |err: io::Error| format!("{}: {err}", self.at.display());
+        let mut filler = File::create(self.at.join(FILLER)).map_err(with_path)?;
+        let stats = statvfs(&self.at).map_err(|err| with_path(err.into()))?;
+        let bytes = stats.blocks_available() * stats.fragment_size();
+
+        // The file's extent map also needs blocks, so allocate most of the space at once and then
+        // write the rest block by block.
+        let bulk_bytes = bytes.saturating_sub(bytes / 64);
+        let allocated = fallocate(
+            &filler,
+            FallocateFlags::empty(),
+            0,
+            i64::try_from(bulk_bytes).unwrap_or(i64::MAX),
+        );
+        allocated.map_err(|err| with_path(err.into()))?;
+
+        io::Seek::seek(&mut filler, io::SeekFrom::End(0)).map_err(with_path)?;
         let block = [1; 4096];
         loop {
             match filler.write_all(&block) {
                 Ok(()) => {}
                 Err(err) if err.kind() == io::ErrorKind::StorageFull => return Ok(true),
-                Err(err) => return Err(failed(err)),
+                Err(err) => return Err(with_path(err)),
             }
         }
     }
 
-    /// Gives the room back.
+    /// Releases the space that `fill` took.
     pub(super) fn free(&mut self) {
         self.is_filled = false;
-        // It is gone when the node's directory was emptied.
+        // The filler is already gone if the node's directory was wiped.
         let _ = fs::remove_file(self.at.join(FILLER));
     }
 
@@ -126,24 +143,27 @@ impl Drop for Volume {
     }
 }
 
-/// Returns why no volumes can be made here, if so: it makes one, and cuts its power.
+/// Creates a test volume and cuts its power. Returns the reason if that does not work on this
+/// machine.
 pub(super) fn lacking() -> Option<String> {
-    let attempt = || -> Result<(), String> {
-        let dir = tempfile::tempdir().map_err(|err| err.to_string())?;
-        let at = dir.path().join("at");
-        fs::create_dir(&at).map_err(|err| err.to_string())?;
-        let mut volume = Volume::create(dir.path().join("image"), at)?;
-        volume.cut()?;
-        match volume.restart()? {
-            true => Ok(()),
-            false => Err("a cut loses nothing".into()),
-        }
-    };
-    let why = attempt().err()?;
-    Some(format!("{why} (it needs root, loop devices, e2fsprogs and xfsprogs)"))
+    let reason = test_power_cut().err()?;
+    Some(format!("{reason} (it needs root, loop devices, e2fsprogs and xfsprogs)"))
 }
 
-/// Runs a command to its end. Error: what it said.
+fn test_power_cut() -> Result<(), String> {
+    let dir = tempfile::tempdir().map_err(|err| err.to_string())?;
+    let mount_point = dir.path().join("at");
+    fs::create_dir(&mount_point).map_err(|err| err.to_string())?;
+    let mut volume = Volume::create(dir.path().join("image"), mount_point)?;
+
+    volume.cut()?;
+    if !volume.restart()? {
+        return Err("a cut loses nothing".into());
+    }
+    Ok(())
+}
+
+/// Runs `command` to completion. If it fails, the error contains its stderr.
 fn run(command: &mut Command) -> Result<(), String> {
     let name = Path::new(command.get_program()).display().to_string();
     match command.output() {
@@ -161,28 +181,31 @@ mod tests {
     use super::{Volume, lacking};
 
     #[test]
-    fn a_cut_takes_what_was_not_synced_and_a_full_disk_takes_nothing_more() {
-        if let Some(why) = lacking() {
-            // Past the test harness, which would swallow it.
-            let _ = writeln!(std::io::stderr(), "SKIPPED: no file systems in files ({why})");
+    fn a_power_cut_loses_unsynced_data_and_a_full_disk_rejects_writes() {
+        if let Some(reason) = lacking() {
+            // Write directly to stderr, bypassing the test harness's output capture.
+            let _ = writeln!(std::io::stderr(), "SKIPPED: no file systems in files ({reason})");
             return;
         }
+
         let dir = tempfile::tempdir().unwrap();
-        let at = dir.path().join("at");
-        fs::create_dir(&at).unwrap();
-        let mut volume = Volume::create(dir.path().join("image"), at.clone()).unwrap();
-        let mut synced = fs::File::create(at.join("synced")).unwrap();
+        let mount_point = dir.path().join("at");
+        fs::create_dir(&mount_point).unwrap();
+        let mut volume = Volume::create(dir.path().join("image"), mount_point.clone()).unwrap();
+
+        let mut synced = fs::File::create(mount_point.join("synced")).unwrap();
         synced.write_all(b"here").unwrap();
         synced.sync_all().unwrap();
         drop(synced);
+
         volume.cut().unwrap();
-        assert!(fs::write(at.join("late"), "x").is_err());
+        assert!(fs::write(mount_point.join("late"), "x").is_err());
         assert!(volume.restart().unwrap());
-        assert_eq!(fs::read(at.join("synced")).unwrap(), b"here");
+        assert_eq!(fs::read(mount_point.join("synced")).unwrap(), b"here");
 
         assert!(volume.fill().unwrap());
-        assert!(fs::write(at.join("more"), [1; 8192]).is_err());
+        assert!(fs::write(mount_point.join("more"), [1; 8192]).is_err());
         volume.free();
-        fs::write(at.join("more"), [1; 8192]).unwrap();
+        fs::write(mount_point.join("more"), [1; 8192]).unwrap();
     }
 }

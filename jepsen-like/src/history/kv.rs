@@ -1,120 +1,121 @@
-//! Requests on znodes as registers: each value is a number that is written once in a run, so that a read names the
-//! write that it saw.
+//! Operations on znodes that are used as registers. Each value is a number that is written only
+//! once per run, so a read identifies the write that it observed.
 
 use serde::{Deserialize, Serialize};
 
 use super::Op;
 
-/// A request and its answer.
+/// A register operation and its response.
 pub type KvOp = Op<KvCall, KvAnswer>;
 
-/// What was asked. Keys are paths.
+/// A register request. Keys are znode paths.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KvCall {
-    /// Reads a znode, linearizably.
+    /// Reads a znode linearizably.
     Read {
-        /// Which.
+        /// The path to read.
         key: String,
     },
-    /// Reads a znode from whatever state the node has.
+    /// Reads a znode from the node's local state, which may be stale.
     ReadStale {
-        /// Which.
+        /// The path to read.
         key: String,
     },
     /// Creates a znode.
     Create {
-        /// Which.
+        /// The path to create.
         key: String,
-        /// Its first value.
+        /// The initial value.
         value: u64,
     },
-    /// Sets a znode's data whatever it is.
+    /// Sets a znode's data unconditionally.
     Set {
-        /// Which.
+        /// The path to set.
         key: String,
-        /// Its new value.
+        /// The new value.
         value: u64,
     },
-    /// Sets a znode's data if it has this version, which the client saw together with this value. Keys of such
-    /// requests are not deleted, so that a version stands for a value.
+    /// Sets a znode's data if it is at `version`, which the client read together with the value
+    /// `from`. Keys that get such requests are never deleted, so a version identifies a value.
     Cas {
-        /// Which.
+        /// The path to set.
         key: String,
-        /// The version demanded.
+        /// The expected version.
         version: i32,
-        /// The value that had this version.
+        /// The value at the expected version.
         from: u64,
         /// The new value.
         to: u64,
     },
     /// Deletes a znode.
     Delete {
-        /// Which.
+        /// The path to delete.
         key: String,
     },
     /// Sets several znodes in one transaction.
     SetAll {
-        /// Which, and to what.
+        /// The paths and their new values.
         writes: Vec<(String, u64)>,
     },
-    /// Reads several znodes from one state.
+    /// Reads several znodes from a single state.
     ReadAll {
-        /// Which.
+        /// The paths to read.
         keys: Vec<String>,
     },
 }
 
-/// What a znode was when it was read.
+/// The state of a znode as a read observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
-    /// Its value.
+    /// The znode's value.
     pub value: u64,
-    /// How often it was set.
+    /// How many times the znode has been set.
     pub version: i32,
-    /// The zxid that created it.
+    /// The zxid that created the znode.
     pub czxid: u64,
-    /// The zxid of its last change.
+    /// The zxid that last modified the znode.
     pub mzxid: u64,
 }
 
-/// What was answered.
+/// The response to a [`KvCall`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KvAnswer {
-    /// To a read: what was there, in the state of this zxid.
+    /// The result of reading one znode.
     Read {
-        /// The state read.
+        /// The zxid of the state that was read.
         zxid: u64,
-        /// The znode; `None` when there was none.
+        /// The znode, or `None` if it did not exist.
         seen: Option<Seen>,
     },
-    /// To a read of several, in the order asked.
+    /// The result of reading several znodes.
     ReadAll {
-        /// The state read.
+        /// The zxid of the state that was read.
         zxid: u64,
-        /// The znodes.
+        /// The znodes, in request order.
         seen: Vec<Option<Seen>>,
     },
-    /// To a write: done, with the version after it where there is one.
+    /// A write succeeded.
     Done {
-        /// Its place in the order.
+        /// The zxid of the write.
         zxid: u64,
-        /// The version after it; of a transaction, that of each of its znodes, if it is the same.
+        /// The znode's new version, if it still exists. For a transaction, this is set only if all
+        /// its znodes have the same version.
         version: Option<i32>,
     },
-    /// To a write: the state did not allow it. This is an observation like a read.
+    /// The current state did not allow the write. Like a read, this is an observation.
     Refused(Refusal),
 }
 
-/// Why a state did not allow a write.
+/// Why the current state did not allow a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Refusal {
-    /// There is no such znode.
+    /// The znode does not exist.
     NoNode,
-    /// There is one already.
+    /// The znode already exists.
     NodeExists,
-    /// It has another version.
+    /// The znode has a different version.
     BadVersion,
 }

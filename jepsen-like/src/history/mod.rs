@@ -1,15 +1,18 @@
-//! What clients did and saw, as values: the only thing that a checker knows of a run.
+//! Histories: what the clients did and observed. This is all that a checker knows about a run.
 //!
-//! An [`Op`] is one request of one client: when it began, when it ended, what was asked, and one of three outcomes.
-//! The third, *unknown*, is the point of it: a request that was sent and not answered may take effect at any later
-//! time, or never. If it counted as failed, checkers would find false violations. If it counted as done, they would
-//! miss real ones. Whatever cannot be proved to have had no effect is unknown, also at the end of a run.
+//! An [`Op`] is one request by one client, with its start and end times, the call, and one of three
+//! outcomes. The third outcome, *unknown*, is essential: a request that was sent but got no
+//! response may take effect at any later time, or never. Treating it as failed would make checkers
+//! report false violations, and treating it as successful would hide real ones. So every request
+//! that cannot be proven to have had no effect is unknown, including those still in flight when the
+//! run ends.
 //!
-//! Times are monotonic µs of one clock, see [`Clock`]. A client ("process") has one request at a time; one whose
-//! request was unknown goes on, since the checkers let the old request take effect later.
+//! Times are monotonic microseconds on a single [`Clock`]. A client (a "process") has one request
+//! in flight at a time. It continues after an unknown outcome, since the checkers allow the old
+//! request to take effect later.
 //!
-//! On disk a history is a file of JSON lines, one op each, in the order in which they began. What it lacks on
-//! purpose: anything that a server says of itself and that no client has seen.
+//! On disk, a history is a JSON Lines file with one operation per line, ordered by start time. It
+//! deliberately contains nothing that only the server knows.
 
 pub mod kv;
 pub mod registry;
@@ -25,46 +28,46 @@ use serde::{Deserialize, Serialize};
 use self::registry::Answered;
 use crate::clock::Clock;
 
-/// One request of one client.
+/// One request by one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op<C, R> {
-    /// The client.
+    /// The client that made the request.
     pub process: u32,
-    /// The node that it spoke to, from 1; 0 when it matters to nobody.
+    /// The node that it was sent to, starting at 1, or 0 if that is irrelevant.
     pub node: u8,
-    /// When it was about to be sent, µs.
+    /// The time just before the request was sent.
     pub start_us: u64,
-    /// When the client had its answer or gave up, µs.
+    /// When the client got the response or gave up.
     pub end_us: u64,
-    /// What was asked.
+    /// The request.
     pub call: C,
-    /// What came of it.
+    /// The outcome of the request.
     pub outcome: Outcome<R>,
 }
 
-/// What is known of a request afterwards.
+/// What the client knows about the effect of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome<R> {
-    /// It was answered, possibly by a refusal that says something about the state.
+    /// The client got a response, which may be a rejection that reveals something about the state.
     Ok(R),
-    /// It certainly had and will have no effect, and says nothing about the state.
+    /// The request definitely had no effect and never will. This reveals nothing about the state.
     Failed(String),
-    /// It may have taken effect, or may yet.
+    /// The request may have taken effect, or may still do so.
     Unknown(String),
 }
 
-/// A request as far as it matters to whether enough happened.
+/// A summary of a request, for checking that a run had enough activity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// When it was about to be sent, µs.
+    /// The time just before the request was sent.
     pub start_us: u64,
-    /// What came of it.
+    /// The outcome of the request.
     pub result: Answered,
 }
 
 impl<C, R> Op<C, R> {
-    /// Returns what counts of it.
+    /// Summarizes the operation for the activity check.
     pub fn request(&self) -> Request {
         let result = match &self.outcome {
             Outcome::Ok(_) => Answered::Ok,
@@ -74,10 +77,10 @@ impl<C, R> Op<C, R> {
         Request { start_us: self.start_us, result }
     }
 
-    /// Returns the answer, if there was one.
+    /// Returns the response, if there was one.
     pub fn answer(&self) -> Option<&R> {
         match &self.outcome {
-            Outcome::Ok(answer) => Some(answer),
+            Outcome::Ok(response) => Some(response),
             Outcome::Failed(_) | Outcome::Unknown(_) => None,
         }
     }
@@ -88,7 +91,7 @@ impl<C, R> Op<C, R> {
     }
 }
 
-/// Collects the ops of all clients of a run. Clones share the collection.
+/// Records the operations of all clients in a run. Clones share the same history.
 #[derive(Debug)]
 pub struct Recorder<C, R> {
     clock: Clock,
@@ -101,22 +104,23 @@ impl<C, R> Clone for Recorder<C, R> {
     }
 }
 
-/// An op that has begun.
+/// A handle to an operation that has started but not yet ended.
 #[derive(Debug)]
 pub struct Begun(usize);
 
 impl<C: Clone, R: Clone> Recorder<C, R> {
-    /// Returns an empty collection.
+    /// Creates a recorder with an empty history.
     pub fn new(clock: Clock) -> Recorder<C, R> {
         Recorder { clock, ops: Arc::default() }
     }
 
     fn ops(&self) -> MutexGuard<'_, Vec<Op<C, R>>> {
-        // A client that panicked has left a list that is whole.
+        // Ignore poisoning: the list stays consistent even if a client panics.
         self.ops.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that a request is about to be sent. Until [`end`](Recorder::end) its outcome is unknown.
+    /// Records that a request is about to be sent. Its outcome is unknown until
+    /// [`end`](Recorder::end) is called.
     pub fn begin(&self, process: u32, node: u8, call: C) -> Begun {
         let mut ops = self.ops();
         let start_us = self.clock.now_us();
@@ -125,21 +129,21 @@ impl<C: Clone, R: Clone> Recorder<C, R> {
         Begun(ops.len() - 1)
     }
 
-    /// Notes what came of it.
-    pub fn end(&self, begun: Begun, outcome: Outcome<R>) {
+    /// Records the outcome of a request.
+    pub fn end(&self, pending: Begun, outcome: Outcome<R>) {
         let mut ops = self.ops();
-        let op = &mut ops[begun.0];
+        let op = &mut ops[pending.0];
         op.end_us = self.clock.now_us();
         op.outcome = outcome;
     }
 
-    /// Returns all ops so far, in the order in which they began.
+    /// Returns all operations so far, ordered by start time.
     pub fn history(&self) -> Vec<Op<C, R>> {
         self.ops().clone()
     }
 }
 
-/// Writes values as JSON lines.
+/// Writes `values` to `path` as JSON Lines.
 pub fn save<T: Serialize>(path: &Path, values: &[T]) -> io::Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
     for value in values {
@@ -149,13 +153,13 @@ pub fn save<T: Serialize>(path: &Path, values: &[T]) -> io::Result<()> {
     file.flush()
 }
 
-/// Reads what [`save`] wrote. Error: names the file and the line that does not parse.
+/// Reads a file that [`save`] wrote. A parse error includes the path and the line number.
 pub fn load<T: DeserializeOwned>(path: &Path) -> io::Result<Vec<T>> {
     let mut values = Vec::new();
-    for (at, line) in BufReader::new(File::open(path)?).lines().enumerate() {
+    for (index, line) in BufReader::new(File::open(path)?).lines().enumerate() {
         let value = serde_json::from_str(&line?).map_err(|err| {
-            let place = format!("{}, line {}: {err}", path.display(), at + 1);
-            io::Error::new(io::ErrorKind::InvalidData, place)
+            let message = format!("{}, line {}: {err}", path.display(), index + 1);
+            io::Error::new(io::ErrorKind::InvalidData, message)
         })?;
         values.push(value);
     }
@@ -168,7 +172,7 @@ mod tests {
     use super::{Clock, Op, Outcome, Recorder, load, save};
 
     #[test]
-    fn what_was_not_ended_is_unknown_and_a_history_survives_the_disk() {
+    fn unfinished_ops_are_unknown_and_a_history_round_trips_through_a_file() {
         let recorder: Recorder<KvCall, KvAnswer> = Recorder::new(Clock::start());
         let first = recorder.begin(1, 2, KvCall::Read { key: "/a".into() });
         recorder.begin(2, 1, KvCall::Create { key: "/a".into(), value: 7 });

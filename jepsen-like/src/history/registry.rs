@@ -1,77 +1,78 @@
-//! What happened in a run of the registry workload: the truth (which providers worked, known because the suite runs
-//! them), what registries answered, what consumers held, and what came of their calls.
+//! The history of the registry workload: the ground truth of which providers were serving (known
+//! because the suite runs them), the registry's responses, the consumers' lists, and the results of
+//! their calls.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// An event and when it was noted, µs. A request is noted when it ended.
+/// An event with its timestamp. A request is recorded when it ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Noted {
-    /// When.
+    /// When the event was recorded.
     pub at_us: u64,
-    /// What.
+    /// The event.
     pub what: Event,
 }
 
-/// An event.
+/// Something that happened in the registry workload.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// A provider began to answer calls.
+    /// A provider started serving calls.
     Up {
-        /// Its id.
+        /// The provider's id.
         provider: String,
     },
-    /// A provider stopped to answer calls.
+    /// A provider stopped serving calls.
     Down {
-        /// Its id.
+        /// The provider's id.
         provider: String,
-        /// Why.
+        /// Why it stopped.
         end: End,
     },
-    /// A request to a registry's node ended.
+    /// A request to a registry node ended.
     Asked {
-        /// From 1.
+        /// The node, starting at 1.
         node: u8,
-        /// The site of the client that asked, from 1.
+        /// The client's site, starting at 1.
         site: u8,
-        /// What was asked.
+        /// The kind of request.
         what: Asked,
-        /// For which provider, or empty.
+        /// The provider that the request was for, or empty.
         provider: String,
-        /// When it was sent, µs.
+        /// When the request was sent.
         start_us: u64,
-        /// What came of it.
+        /// The outcome of the request.
         result: Answered,
     },
-    /// A node answered a consumer's or an observer's question for the list.
+    /// A node returned its provider list to a consumer or the observer.
     Listed {
-        /// From 1.
+        /// The node, starting at 1.
         node: u8,
-        /// `None` for the observer, who asks past all faults of the network.
+        /// The consumer, or `None` for the observer, whose requests bypass all network faults.
         consumer: Option<u32>,
-        /// When it was asked, µs.
+        /// When the request was sent.
         start_us: u64,
-        /// The ids in the answer.
+        /// The provider ids in the response.
         providers: BTreeSet<String>,
     },
-    /// The list that a consumer holds changed.
+    /// A consumer's cached list changed.
     Held {
-        /// Who.
+        /// The consumer.
         consumer: u32,
-        /// The ids that it holds now.
+        /// The provider ids that it now has.
         providers: BTreeSet<String>,
     },
-    /// A consumer called a provider of its list, and others if that failed.
+    /// A consumer called a provider from its list, retrying with others on failure.
     Called {
-        /// Who.
+        /// The consumer.
         consumer: u32,
-        /// When the first attempt began, µs.
+        /// When the first attempt started.
         start_us: u64,
         /// Whether the first attempt succeeded.
         first: bool,
-        /// Whether any attempt did.
+        /// Whether any attempt succeeded.
         any: bool,
         /// The provider that the first attempt called. Empty if the list was empty.
         #[serde(default)]
@@ -79,42 +80,42 @@ pub enum Event {
     },
 }
 
-/// Why a provider stopped to answer.
+/// Why a provider stopped serving.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
-    /// It deregistered, waited a little, and stopped.
+    /// It deregistered, waited briefly, and shut down.
     Left,
-    /// It was gone from one moment to the next.
+    /// It disappeared abruptly.
     Crashed,
-    /// It accepts connections and says nothing.
+    /// It still accepts connections, but never responds.
     Hung,
 }
 
-/// What can be asked of a registry's node.
+/// The kind of a request to a registry node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Asked {
-    /// To open a session.
+    /// Opens a session.
     Open,
-    /// To register a provider.
+    /// Registers a provider.
     Register,
-    /// To renew a session, which a whole timeout is promised by the answer to.
+    /// Renews a session. A successful response guarantees it a full timeout.
     Renew,
-    /// For a sign of life, by which a session is kept as long as the node is heard by who decides about it.
+    /// Pings a node. This keeps the session alive only as long as the node can reach the leader.
     Ping,
-    /// To deregister a provider.
+    /// Deregisters a provider.
     Deregister,
-    /// To free a provider's id of an earlier attempt of its own at registering.
+    /// Frees a provider's id from one of its own earlier registration attempts.
     Free,
-    /// For the list.
+    /// Lists the providers.
     List,
-    /// For a stream of changes.
+    /// Subscribes to changes.
     Subscribe,
 }
 
 impl Asked {
-    /// Returns whether it changes something.
+    /// Returns whether the request changes the registry's state.
     pub fn is_write(self) -> bool {
         match self {
             Asked::Open | Asked::Register | Asked::Renew | Asked::Deregister | Asked::Free => true,
@@ -123,16 +124,16 @@ impl Asked {
     }
 }
 
-/// What came of a question.
+/// The outcome of a request, without its details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answered {
-    /// Done.
+    /// The request succeeded.
     Ok,
-    /// Refused for a reason in the state, as "your session has expired": the node works.
+    /// A working node rejected the request because of its state, for example an expired session.
     Refused,
-    /// Certainly not done.
+    /// The request definitely had no effect.
     Failed,
-    /// Perhaps done.
+    /// The request may have taken effect.
     Unknown,
 }

@@ -1,24 +1,31 @@
-//! The network between nodes and clients, with faults: a TCP proxy per node and per site of clients, in this process.
-//! It needs no root and no help from the programs under test.
+//! Injects network faults between nodes and clients, using in-process TCP proxies. This needs
+//! neither root nor help from the system under test.
 //!
-//! All nodes know each other node by one address, which belongs to a proxy. The proxy asks the kernel which node has connected
-//! (`owner`): the local port of the connection leads to the inode of a socket, and the inode to the process that has it open. So the
-//! proxy knows both ends of every link. This works for any program with configurable addresses, even if the nodes replicate them.
-//! Clients have a proxy per site and node.
+//! All nodes reach a given node through the same address, which belongs to a proxy. The proxy asks
+//! the kernel which node has connected (`owner`): the connection's source port leads to a socket
+//! inode, and the inode to the process that has it open. The proxy therefore knows both ends of
+//! every link. This works for any system with configurable addresses, even if the nodes replicate
+//! them. Clients use one proxy per site and node.
 //!
-//! What a [`Link`](crate::schedule::Link) does to bytes (`proxy`), in each direction by itself:
-//! - *cut*: what was read waits and is delivered when the link is well again, as TCP does by sending again; the ends
-//!   see silence, not an error. A connection that is made meanwhile is accepted and, if the link is not well within a
-//!   second, reset, which is how a client's connect ends in a real network.
-//! - *delay, jitter*: bytes wait so much longer; order is kept, and the link holds as much as a window.
-//! - *little bandwidth*: bytes of all its connections wait for each other.
-//! - *loss*: a segment that is lost comes 200 ms later, and all behind it wait.
+//! A [`Link`](crate::schedule::Link) affects each direction independently (`proxy`):
 //!
-//! Differences from a real network: a connect to a port without listener succeeds and is then reset, so a client cannot
-//! tell that its request was not read and must record it as unknown; acknowledgements are not lost in a one-way cut, so
-//! the sender of the good direction never has to stop; nothing comes twice or in another order, which TCP hides from a
-//! proxy. Where nodes have networks of their own, the links between them are those of a [`Switch`] instead, which has none of
-//! these differences.
+//! - *Cut*: data is held back and delivered when the link heals, as TCP retransmission would do.
+//!   The endpoints see silence, not an error. A new connection is accepted, but reset unless the
+//!   link heals within a second, which mimics a connect timeout.
+//! - *Delay, jitter*: data is delayed but stays in order. The link buffers about one TCP window.
+//! - *Low bandwidth*: all connections on the link share one queue.
+//! - *Loss*: a lost segment arrives 200 ms late and holds up everything behind it.
+//!
+//! This differs from a real network in three ways:
+//!
+//! - Connecting to a port without a listener succeeds and is then reset. The client cannot tell
+//!   that its request was never read, and must record it as unknown.
+//! - A one-way cut does not drop acknowledgements, so the sender in the working direction never
+//!   stalls.
+//! - Nothing is duplicated or reordered, because TCP hides that from a proxy.
+//!
+//! If the nodes run in their own network namespaces, a [`Switch`] can connect them instead. It has
+//! none of these limitations.
 
 mod owner;
 mod ports;
@@ -41,39 +48,43 @@ use tokio::sync::watch;
 use crate::clock::Clock;
 use crate::schedule::{End, Network};
 
-/// Spreads numbers that are near each other.
+/// An odd multiplier that spreads nearby numbers across the whole range.
 const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The present state of the network, shared by all proxies and by clients that call each other directly.
+/// The current state of the network, shared by all proxies and by clients that call each other
+/// directly.
 #[derive(Clone, Debug)]
 pub struct Links {
     state: Arc<watch::Sender<Network>>,
     dice: Arc<Mutex<Dice>>,
     tallies: Arc<Mutex<BTreeMap<(End, End), Tally>>>,
-    /// Until when links that carry little are busy with what they have, µs.
+    /// For each bandwidth-limited link, when it will have sent everything that is queued, in µs.
     busy: Arc<Mutex<BTreeMap<(End, End), u64>>>,
     clock: Clock,
 }
 
-/// What faults did to the bytes of one link, since the run began. A segment is what a proxy read at once, or a frame.
+/// Counters of how faults have affected one link since the run started. A segment is the data from
+/// one read by a proxy, or one frame on the switch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Connections and segments that had to wait because the link was cut, and frames that were dropped because of it.
+    /// Connections and segments that were held back, and frames that were dropped, because the link
+    /// was cut.
     pub held: u64,
     /// Segments that were lost.
     pub lost: u64,
-    /// Segments that waited for those before them, since the link carries little.
+    /// Segments that were queued because of a bandwidth limit.
     pub queued: u64,
-    /// Frames that were handed on twice.
+    /// Frames that were duplicated.
     pub doubled: u64,
-    /// Frames that left behind one that had come after them.
+    /// Frames that were delivered after a later frame.
     pub overtaken: u64,
-    /// Segments that came while chance decided what happens to them, or the link carried little.
+    /// Segments that arrived during a random fault or a bandwidth limit.
     pub exposed: u64,
 }
 
-/// Where chance on links comes from: the seed, how many states of the network there were, and the link. So what happens to
-/// the n-th segment on a link after a change is the same in every run of a schedule.
+/// The random number generators of the links. Each is seeded from the run's seed, the number of
+/// network changes so far, and the link. So the n-th segment on a link after a change has the same
+/// fate in every run of a schedule.
 #[derive(Debug)]
 struct Dice {
     seed: u64,
@@ -87,8 +98,8 @@ impl Dice {
             End::Node(node) => u64::from(node),
             End::Site(site) => 128 | u64::from(site),
         };
-        let place = self.changes << 16 | number(from) << 8 | number(to);
-        let seed = self.seed ^ place.wrapping_mul(ODD);
+        let stream_id = self.changes << 16 | number(from) << 8 | number(to);
+        let seed = self.seed ^ stream_id.wrapping_mul(ODD);
         self.links.entry((from, to)).or_insert_with(|| StdRng::seed_from_u64(seed))
     }
 }
@@ -100,30 +111,31 @@ impl Default for Links {
 }
 
 impl Links {
-    /// Returns links that are well; what happens by chance when they are not is decided by this seed.
+    /// Creates healthy links. `seed` determines the random effects of later faults.
     pub fn seeded(seed: u64) -> Links {
-        let dice = Dice { seed, changes: 0, links: BTreeMap::new() };
+        let rngs = Dice { seed, changes: 0, links: BTreeMap::new() };
         let state = Arc::new(watch::Sender::new(Network::default()));
         let (tallies, busy, clock) = (Arc::default(), Arc::default(), Clock::start());
-        Links { state, dice: Arc::new(Mutex::new(dice)), tallies, busy, clock }
+        Links { state, dice: Arc::new(Mutex::new(rngs)), tallies, busy, clock }
     }
 
-    /// Puts another state in force.
+    /// Switches to a new network state, resetting the random number generators and the bandwidth
+    /// queues.
     pub fn set(&self, network: Network) {
-        let mut dice = self.dice.lock().unwrap_or_else(PoisonError::into_inner);
-        dice.changes += 1;
-        dice.links.clear();
+        let mut rngs = self.dice.lock().unwrap_or_else(PoisonError::into_inner);
+        rngs.changes += 1;
+        rngs.links.clear();
         self.busy.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.state.send_replace(network);
     }
 
-    /// Draws a number for the next segment on a link.
-    fn draw(&self, ends: (End, End), from: RangeInclusive<u64>) -> u64 {
-        self.dice.lock().unwrap_or_else(PoisonError::into_inner).of(ends).random_range(from)
+    /// Draws a random number from `range` for the next segment on a link.
+    fn draw(&self, ends: (End, End), range: RangeInclusive<u64>) -> u64 {
+        self.dice.lock().unwrap_or_else(PoisonError::into_inner).of(ends).random_range(range)
     }
 
-    /// Appends bytes to the queue of a link. Returns the time until the link has carried them, µs. `None` if that is longer than they may
-    /// wait; then they are dropped. The caller gives the present time.
+    /// Queues `bytes` on a bandwidth-limited link, and returns how long it takes until they are
+    /// sent. Returns `None` and drops them if that is longer than `wait_us_max`.
     fn queue_us(
         &self,
         ends: (End, End),
@@ -133,21 +145,24 @@ impl Links {
     ) -> Option<u64> {
         let mut busy = self.busy.lock().unwrap_or_else(PoisonError::into_inner);
         let busy_until_us = busy.entry(ends).or_default();
+
         let takes_us = bytes as u64 * 1_000 / u64::from(kb_per_second.max(1));
         let until_us = now_us.max(*busy_until_us) + takes_us;
         let wait_us = until_us - now_us;
-        (wait_us <= wait_us_max).then(|| {
-            *busy_until_us = until_us;
-            wait_us
-        })
+        if wait_us > wait_us_max {
+            return None;
+        }
+
+        *busy_until_us = until_us;
+        Some(wait_us)
     }
 
-    /// Returns the present state, and a way to wait for another.
+    /// Returns a receiver for the current network state and its changes.
     pub fn watch(&self) -> watch::Receiver<Network> {
         self.state.subscribe()
     }
 
-    /// Returns what was done to a link so far.
+    /// Returns the fault counters of the link from `from` to `to`.
     pub fn tally(&self, from: End, to: End) -> Tally {
         let tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
         tallies.get(&(from, to)).copied().unwrap_or_default()
@@ -166,37 +181,43 @@ mod tests {
     use crate::schedule::{End, Network};
 
     #[test]
-    fn a_link_that_carries_little_takes_as_long_as_all_that_is_before() {
+    fn a_bandwidth_limited_link_sends_queued_data_in_order() {
         let links = Links::default();
-        let (one, other) = ((End::Node(1), End::Node(2)), (End::Node(2), End::Node(1)));
+        let (forward, backward) = ((End::Node(1), End::Node(2)), (End::Node(2), End::Node(1)));
         let queue = |ends, now_us| links.queue_us(ends, now_us, (500, 10), 100_000);
-        assert_eq!(queue(one, 0), Some(50_000));
-        assert_eq!(queue(one, 20_000), Some(80_000));
-        assert_eq!(queue(one, 20_000), None, "it would wait too long");
-        assert_eq!(queue(one, 50_000), Some(100_000), "what was not carried is not in the way");
-        assert_eq!(queue(other, 20_000), Some(50_000));
-        assert_eq!(queue(one, 900_000), Some(50_000), "it was idle");
+
+        assert_eq!(queue(forward, 0), Some(50_000));
+        assert_eq!(queue(forward, 20_000), Some(80_000));
+        assert_eq!(queue(forward, 20_000), None, "it would wait too long");
+        assert_eq!(queue(forward, 50_000), Some(100_000), "what was not carried is not in the way");
+        assert_eq!(queue(backward, 20_000), Some(50_000));
+        assert_eq!(queue(forward, 900_000), Some(50_000), "it was idle");
+
         links.set(Network::default());
-        assert_eq!(queue(one, 900_000), Some(50_000), "that was another state");
+        assert_eq!(queue(forward, 900_000), Some(50_000), "that was another state");
     }
 
     #[test]
-    fn what_happens_by_chance_is_decided_by_the_seed_the_change_and_the_link() {
+    fn random_effects_depend_on_the_seed_the_change_count_and_the_link() {
         let drawn = |seed, changes: u32, ends| {
             let links = Links::seeded(seed);
-            (0..changes).for_each(|_| links.set(Network::default()));
+            for _ in 0..changes {
+                links.set(Network::default());
+            }
             (0..8).map(|_| links.draw(ends, 0..=u64::MAX)).collect::<Vec<_>>()
         };
-        let there = (End::Node(1), End::Site(2));
-        let one = drawn(7, 3, there);
-        assert_eq!(one, drawn(7, 3, there));
+
+        let link = (End::Node(1), End::Site(2));
+        let expected = drawn(7, 3, link);
+        assert_eq!(expected, drawn(7, 3, link));
+
         for other in [
-            drawn(8, 3, there),
-            drawn(7, 4, there),
+            drawn(8, 3, link),
+            drawn(7, 4, link),
             drawn(7, 3, (End::Site(2), End::Node(1))),
             drawn(7, 3, (End::Node(1), End::Node(2))),
         ] {
-            assert_ne!(one, other);
+            assert_ne!(expected, other);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which process has the other end of a connection, as the kernel knows it. Linux only.
+//! Asks the kernel which process owns the other end of a connection. Linux only.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -7,33 +7,37 @@ use std::{fs, io};
 
 use super::sock_diag;
 
-/// How many have asked for the kernel's list of sockets.
+/// The number of requests for the kernel's socket table so far.
 static ASKED: AtomicU64 = AtomicU64::new(0);
-/// The latest list, and how many had asked when it was read.
+/// The value of `TABLE_REQUESTS` when the table was last read, and that table.
 static LATEST: Mutex<(u64, String)> = Mutex::new((0, String::new()));
 
-/// Looks at the kernel's list of sockets. On a machine with many sockets, it takes long to read, so it is read once for all that wait.
-fn in_sockets<T>(look: impl FnOnce(&str) -> T) -> io::Result<T> {
-    let number = ASKED.fetch_add(1, SeqCst);
+/// Calls `f` with an up-to-date copy of the kernel's socket table. Reading it is slow on a machine
+/// with many sockets, so all waiting callers share one read.
+fn in_sockets<T>(f: impl FnOnce(&str) -> T) -> io::Result<T> {
+    let ticket = ASKED.fetch_add(1, SeqCst);
     let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
-    if latest.0 <= number {
-        let asked = ASKED.load(SeqCst);
-        *latest = (asked, fs::read_to_string("/proc/net/tcp")?);
+    if latest.0 <= ticket {
+        let requests = ASKED.load(SeqCst);
+        *latest = (requests, fs::read_to_string("/proc/net/tcp")?);
     }
-    Ok(look(&latest.1))
+    Ok(f(&latest.1))
 }
 
-/// Returns the inode of the socket whose local address is this, from the text of `/proc/net/tcp`.
+/// Finds the inode of the socket with the address `local` in `table`, the contents of
+/// `/proc/net/tcp`.
 fn inode(table: &str, local: SocketAddr) -> Option<u64> {
     let SocketAddr::V4(local) = local else { return None };
-    // The address is printed as the number that its bytes are in memory. The local one follows the number of the line.
+    // The kernel prints the IP address as a native-endian integer. The local address follows the
+    // line number.
     let ip = u32::from_ne_bytes(local.ip().octets());
     let wanted = format!(": {ip:08X}:{:04X} ", local.port());
-    let inode = |(at, _)| table[at..].split_whitespace().nth(9)?.parse().ok();
+    let inode = |(offset, _)| table[offset..].split_whitespace().nth(9)?.parse().ok();
     table.match_indices(&wanted).filter_map(inode).find(|inode| *inode != 0)
 }
 
-/// Returns the inode of a socket. Reads the list of all sockets only if the direct lookup fails.
+/// Returns the inode of a socket. Falls back to the full socket table only if the direct lookup
+/// fails.
 fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     if let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote)
         && let Some(inode) = sock_diag::find_inode(local, remote)
@@ -43,8 +47,7 @@ fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
     in_sockets(|table| inode(table, local)).ok()?
 }
 
-/// Returns which of these processes has the socket with these addresses, or `None` if none has it.
-/// This reads the open files of the processes.
+/// Returns which of `pids` owns the socket with the given addresses, by scanning their open files.
 pub(super) fn owner(
     local: SocketAddr,
     remote: SocketAddr,
@@ -56,7 +59,7 @@ pub(super) fn owner(
         let files = fs::read_dir(format!("/proc/{pid}/fd"));
         let mut links = files.into_iter().flatten().flatten();
         links.any(|file| {
-            fs::read_link(file.path()).is_ok_and(|to| to.as_os_str() == wanted.as_str())
+            fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == wanted.as_str())
         })
     })
 }
@@ -73,6 +76,7 @@ mod tests {
         let connection = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (_accepted, far_end) = listener.accept().unwrap();
         assert_eq!(far_end, connection.local_addr().unwrap());
+
         let own = std::process::id();
         let near_end = listener.local_addr().unwrap();
         assert_eq!(owner(far_end, near_end, [1, own]), Some(own));

@@ -1,9 +1,9 @@
-//! Ports for nodes that are stopped and started again.
+//! Reserves ports that stay available while a node restarts.
 
 use std::net::TcpListener;
 
-/// A block of ports that no other run has, in this process or another. They are lower than the ports that the system gives to
-/// outgoing connections, so that none is taken while the node that listens on it is down.
+/// A block of ports that no other run uses, in this process or any other. They are below the
+/// ephemeral port range, so no outgoing connection can take a port while its node is down.
 #[derive(Debug)]
 pub struct Ports {
     base: u16,
@@ -15,12 +15,12 @@ const BLOCK: u16 = 40;
 const BLOCKS: u16 = 75;
 
 impl Ports {
-    /// Takes a free block. Error: there is none.
+    /// Reserves a free block. Fails if none is found.
     pub fn reserve() -> Result<Ports, String> {
         for _ in 0..1_000 {
             let base = FIRST + BLOCK * rand::random_range(0..BLOCKS);
             let bind = |port| TcpListener::bind(("127.0.0.1", port)).ok();
-            // The first port of a block is its lock.
+            // The first port of a block stays bound and serves as its lock.
             let Some(lock) = bind(base) else { continue };
             if (1..BLOCK).all(|offset| bind(base + offset).is_some()) {
                 return Ok(Ports { base, _lock: lock });
@@ -29,10 +29,11 @@ impl Ports {
         Err(format!("no {BLOCK} free ports from {FIRST} on"))
     }
 
-    /// Returns one of the 39 ports.
+    /// Returns the port at `index`, from 0 to 38.
     ///
     /// # Panics
-    /// When asked for another.
+    ///
+    /// Panics if `index` is out of range.
     pub fn get(&self, index: u8) -> u16 {
         assert!(u16::from(index) + 1 < BLOCK, "a block has 39 ports");
         self.base + 1 + u16::from(index)

@@ -1,4 +1,4 @@
-//! One listener in front of one node.
+//! A TCP proxy in front of one node, which applies link faults to its connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,24 +16,27 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{Links, owner};
 use crate::schedule::{End, Network};
 
-/// How long a connection may wait for a cut link before it is reset: what clients allow for a connect.
+/// How long a new connection waits for a cut link before it is reset. This matches a typical
+/// connect timeout.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(1);
-/// When a lost segment is sent again: the kernel's shortest.
+/// The delay of a lost segment, which is the kernel's minimum retransmission timeout.
 const RESEND: Duration = Duration::from_millis(200);
 const SEGMENT_BYTES: usize = 16 * 1_024;
-/// Segments under way in one direction; beyond it the sender has to wait, as with a full window.
+/// The maximum number of segments in flight per direction. Beyond that the sender blocks, as with a
+/// full TCP window.
 const SEGMENTS_MAX: usize = 64;
 
-/// Whose connections come in at a proxy.
+/// Where a proxy's incoming connections come from.
 #[derive(Clone, Debug)]
 pub enum Source {
     /// The clients of a site.
     Site(u8),
-    /// Nodes, told apart by the processes that they are: shared, since a node that is started again is another.
+    /// Other nodes, identified by their process ids. The map is shared because a restart changes a
+    /// node's pid.
     Nodes(Arc<Mutex<BTreeMap<u8, u32>>>),
 }
 
-/// A running proxy. Dropping it closes its connections.
+/// A running proxy. Dropping it closes all its connections.
 #[derive(Debug)]
 pub struct Proxy {
     addr: SocketAddr,
@@ -41,7 +44,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy on a free port in front of a node's own address.
+    /// Starts a proxy on a free port, which forwards to the address `node` of the node `to`.
     pub async fn start(
         links: &Links,
         source: Source,
@@ -51,7 +54,7 @@ impl Proxy {
         Proxy::start_at("127.0.0.1:0", links, source, to, node).await
     }
 
-    /// As [`start`](Proxy::start), on an address that is chosen by the caller.
+    /// Like [`start`](Proxy::start), but listens on `listen`.
     pub async fn start_at(
         listen: &str,
         links: &Links,
@@ -62,6 +65,7 @@ impl Proxy {
         let listener = TcpListener::bind(listen).await?;
         let addr = listener.local_addr()?;
         let links = links.clone();
+
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             loop {
@@ -81,10 +85,11 @@ impl Proxy {
                 }
             }
         });
+
         Ok(Proxy { addr, task })
     }
 
-    /// Returns where to connect to.
+    /// Returns the address that the proxy listens on.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
@@ -97,15 +102,16 @@ impl Drop for Proxy {
 }
 
 impl Source {
+    /// Identifies the site or node that connected from `far_end`.
     async fn find(self, far_end: SocketAddr, near_end: SocketAddr) -> Option<End> {
         match self {
             Source::Site(site) => Some(End::Site(site)),
             Source::Nodes(nodes) => {
                 let pids = nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                // It reads files of the kernel, which can take a while on a machine with many sockets.
+                // This reads from `/proc`, which can be slow on a machine with many sockets.
                 let found = tokio::task::spawn_blocking(move || {
                     let pid = owner::owner(far_end, near_end, pids.values().copied())?;
-                    pids.into_iter().find(|(_, its)| *its == pid).map(|(node, _)| node)
+                    pids.into_iter().find(|(_, node_pid)| *node_pid == pid).map(|(node, _)| node)
                 });
                 found.await.ok().flatten().map(End::Node)
             }
@@ -113,7 +119,7 @@ impl Source {
     }
 }
 
-/// Waits until bytes pass from one end to the other. Fails when the run is over.
+/// Waits until `is_open` holds for the network. Fails if the run is over.
 async fn until_open(
     links: &mut watch::Receiver<Network>,
     is_open: impl Fn(&Network) -> bool,
@@ -121,11 +127,14 @@ async fn until_open(
     links.wait_for(is_open).await.map(|_| ()).map_err(|_| ())
 }
 
+/// Connects `client` to the node at `addr` once the link is open, and forwards data in both
+/// directions.
 async fn connect(client: TcpStream, addr: SocketAddr, (from, to): (End, End), links: Links) {
     let mut state = links.watch();
     if !state.borrow().is_open(from, to) {
         links.count((from, to), |tally| tally.held += 1);
     }
+
     let open = until_open(&mut state, |network| network.is_open(from, to));
     let is_open = timeout(CONNECT_PATIENCE, open).await.is_ok_and(|open| open.is_ok());
     let node = match is_open {
@@ -133,22 +142,25 @@ async fn connect(client: TcpStream, addr: SocketAddr, (from, to): (End, End), li
         false => None,
     };
     let Some(node) = node else {
-        // Closed with a reset, as a port without listener answers.
+        // Close with a reset, like a port without a listener.
         let _ = client.set_zero_linger();
         return;
     };
-    let _ = (client.set_nodelay(true), node.set_nodelay(true));
+
+    let _ = client.set_nodelay(true);
+    let _ = node.set_nodelay(true);
     let (client_in, client_out) = client.into_split();
     let (node_in, node_out) = node.into_split();
-    let there = pump(client_in, node_out, (from, to), &links);
-    let back = pump(node_in, client_out, (to, from), &links);
-    // An end of one direction is passed on; a failure of one ends both.
-    let _ = tokio::try_join!(there, back);
+    let upstream = pump(client_in, node_out, (from, to), &links);
+    let downstream = pump(node_in, client_out, (to, from), &links);
+    // An EOF in one direction is forwarded, but an error in either one closes both.
+    let _ = tokio::try_join!(upstream, downstream);
 }
 
-/// A piece of a stream on its way; `None` is its end.
+/// A chunk of a stream with its delivery time. `None` marks the end of the stream.
 type Segment = (Instant, Option<Vec<u8>>);
 
+/// Forwards one direction of a connection.
 async fn pump(
     from: OwnedReadHalf,
     to: OwnedWriteHalf,
@@ -160,10 +172,12 @@ async fn pump(
     tokio::try_join!(sending, deliver(to, receiver, ends, links)).map(|_| ())
 }
 
+/// Reads segments from `from`, and queues each with a delivery time that reflects the link's
+/// faults.
 #[allow(clippy::disallowed_methods, reason = "when a segment arrives is decided here")]
 async fn send(
     mut from: OwnedReadHalf,
-    under_way: mpsc::Sender<Segment>,
+    in_flight: mpsc::Sender<Segment>,
     ends: (End, End),
     links: &Links,
 ) -> Result<(), ()> {
@@ -172,6 +186,7 @@ async fn send(
     loop {
         let count = from.read(&mut buffer).await.map_err(|_| ())?;
         squeeze(count, &mut state, ends, links).await;
+
         let link = state.borrow().link(ends.0, ends.1);
         let mut delay = Duration::from_millis(link.delay_ms);
         if link.jitter_ms > 0 {
@@ -185,16 +200,17 @@ async fn send(
             });
             delay += if is_lost { RESEND } else { Duration::ZERO };
         }
+
         let segment = (count > 0).then(|| buffer[..count].to_vec());
         let is_end = segment.is_none();
-        under_way.send((Instant::now() + delay, segment)).await.map_err(|_| ())?;
+        in_flight.send((Instant::now() + delay, segment)).await.map_err(|_| ())?;
         if is_end {
             return Ok(());
         }
     }
 }
 
-/// Waits until a link that carries little has taken so many bytes, or carries another amount.
+/// Waits until a bandwidth-limited link has sent `bytes` bytes, or until its limit changes.
 async fn squeeze(
     bytes: usize,
     state: &mut watch::Receiver<Network>,
@@ -205,29 +221,34 @@ async fn squeeze(
     if kb_per_second == 0 {
         return;
     }
+
     links.count(ends, |tally| {
         tally.exposed += 1;
         tally.queued += 1;
     });
+
     let wait = links.queue_us(ends, links.clock.now_us(), (bytes, kb_per_second), u64::MAX);
     let wait = Duration::from_micros(wait.unwrap_or(0));
-    let is_other = |network: &Network| network.link(ends.0, ends.1).kb_per_second != kb_per_second;
-    let _ = timeout(wait, state.wait_for(is_other)).await;
+    let has_changed =
+        |network: &Network| network.link(ends.0, ends.1).kb_per_second != kb_per_second;
+    let _ = timeout(wait, state.wait_for(has_changed)).await;
 }
 
+/// Writes each segment to `to` at its delivery time, holding it back while the link is cut.
 async fn deliver(
     mut to: OwnedWriteHalf,
-    mut under_way: mpsc::Receiver<Segment>,
+    mut in_flight: mpsc::Receiver<Segment>,
     ends: (End, End),
     links: &Links,
 ) -> Result<(), ()> {
     let mut state = links.watch();
-    while let Some((at, segment)) = under_way.recv().await {
-        sleep_until(at).await;
+    while let Some((deliver_at, segment)) = in_flight.recv().await {
+        sleep_until(deliver_at).await;
         if state.borrow().link(ends.0, ends.1).is_cut {
             links.count(ends, |tally| tally.held += 1);
         }
         until_open(&mut state, |network| !network.link(ends.0, ends.1).is_cut).await?;
+
         match segment {
             Some(bytes) => to.write_all(&bytes).await.map_err(|_| ())?,
             None => return to.shutdown().await.map_err(|_| ()),
@@ -242,7 +263,7 @@ mod tests {
     use crate::schedule::{End, Fault, Network};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// A node that says back what it hears, and a connection of site 1 to it.
+    /// Starts an echo server as node 1, and connects to it from site 1 through a proxy.
     async fn echo() -> (Links, Proxy, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -254,6 +275,7 @@ mod tests {
                 });
             }
         });
+
         let links = Links::default();
         let proxy = Proxy::start(&links, Source::Site(1), 1, addr).await.unwrap();
         let stream = TcpStream::connect(proxy.addr()).await.unwrap();
@@ -279,17 +301,20 @@ mod tests {
         let (links, _proxy, mut stream) = echo().await;
         say(&mut stream, b"one!").await;
         assert_eq!(hear(&mut stream).await, *b"one!");
+
         for fault in ["partition c1 | n1", "one-way c1 -> n1", "one-way n1 -> c1"] {
             links.set(network(fault));
             say(&mut stream, b"two!").await;
             let mut word = [0; 4];
             let silence = std::time::Duration::from_millis(100);
-            let heard = tokio::time::timeout(silence, stream.read_exact(&mut word)).await;
-            assert!(heard.is_err(), "{fault}: {heard:?}");
+            let read = tokio::time::timeout(silence, stream.read_exact(&mut word)).await;
+            assert!(read.is_err(), "{fault}: {read:?}");
+
             links.set(Network::default());
             assert_eq!(hear(&mut stream).await, *b"two!", "{fault}");
         }
-        // Each way was cut once together with the other and once alone.
+
+        // The first two faults held back the request, and the third held back the response.
         let held = |from, to| links.tally(from, to).held;
         assert_eq!((held(End::Site(1), End::Node(1)), held(End::Node(1), End::Site(1))), (2, 1));
     }
@@ -305,8 +330,9 @@ mod tests {
     #[tokio::test]
     async fn a_slow_and_lossy_link_keeps_bytes_whole_and_in_order() {
         let (links, _proxy, stream) = echo().await;
-        let mut both = network("delay n1 2ms jitter 3ms");
-        links.set(both.clone());
+        let mut faults = network("delay n1 2ms jitter 3ms");
+        links.set(faults.clone());
+
         let (mut from, mut to) = stream.into_split();
         let sent: Vec<u8> = (0..200_000_u32).map(|n| (n % 251) as u8).collect();
         let copy = sent.clone();
@@ -314,32 +340,36 @@ mod tests {
             to.write_all(&copy).await.unwrap();
             to.shutdown().await.unwrap();
         });
-        both = network("loss n1 10%");
-        links.set(both);
-        let mut heard = Vec::new();
-        from.read_to_end(&mut heard).await.unwrap();
+
+        faults = network("loss n1 10%");
+        links.set(faults);
+
+        let mut received = Vec::new();
+        from.read_to_end(&mut received).await.unwrap();
         writing.await.unwrap();
-        assert!(heard == sent, "{} bytes of {}", heard.len(), sent.len());
+        assert!(received == sent, "{} bytes of {}", received.len(), sent.len());
     }
 
     #[tokio::test]
-    async fn a_link_that_carries_little_takes_its_time() {
+    async fn a_bandwidth_limit_slows_the_transfer() {
         let (links, _proxy, mut stream) = echo().await;
         links.set(network("slow c1 100kB/s"));
+
         let clock = crate::clock::Clock::start();
         stream.write_all(&[7; 10_000]).await.unwrap();
-        let mut heard = [0; 10_000];
-        stream.read_exact(&mut heard).await.unwrap();
-        // A tenth of a second there and as much back, of which the one may be under way while the other begins.
+        let mut received = [0; 10_000];
+        stream.read_exact(&mut received).await.unwrap();
+        // Each direction takes 100 ms, but the two may overlap.
         assert!(clock.now_ms() >= 100, "{} ms", clock.now_ms());
         assert!(links.tally(End::Site(1), End::Node(1)).queued > 0);
+
         links.set(Network::default());
         say(&mut stream, b"one!").await;
         assert_eq!(hear(&mut stream).await, *b"one!");
     }
 
     #[tokio::test]
-    async fn a_connection_that_finds_its_link_cut_is_reset_after_a_while() {
+    async fn a_new_connection_over_a_cut_link_is_reset_after_a_timeout() {
         let (links, proxy, _stream) = echo().await;
         links.set(network("partition c1 | n1"));
         let mut late = TcpStream::connect(proxy.addr()).await.unwrap();

@@ -1,7 +1,8 @@
 //! Looks up one TCP socket through the kernel's `sock_diag(7)` interface.
 //!
-//! The cost does not depend on how many sockets the machine has. Reading `/proc/net/tcp` can take
-//! longer than nodes wait for a handshake, and then a cluster never recovers from a fault.
+//! The cost of this lookup is independent of the number of sockets on the machine. Reading
+//! `/proc/net/tcp` can take longer than the nodes' handshake timeout, in which case a cluster would
+//! never recover from a fault.
 
 use std::net::SocketAddrV4;
 use std::os::fd::AsRawFd;

@@ -1,4 +1,5 @@
-//! The form of etcd's requests and answers: base64 within JSON, 64 bits as text, and what is 0 left out.
+//! The JSON encoding of etcd's gateway: bytes are base64, 64-bit integers are strings, and zero
+//! values are omitted.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +8,7 @@ use serde_json::{Value, json};
 use crate::client::{News, Reply, Trouble, name, number};
 use crate::history::kv::{KvAnswer, Seen};
 
-/// gRPC's codes, as the gateway passes them on.
+/// gRPC status codes, which the gateway passes through.
 const NOT_FOUND: i64 = 5;
 const UNAVAILABLE: i64 = 14;
 
@@ -19,19 +20,19 @@ pub(super) fn decode(value: &Value) -> Vec<u8> {
     value.as_str().and_then(|text| STANDARD.decode(text).ok()).unwrap_or_default()
 }
 
-/// Reads a number: 64 bits are written as text, and 0 is left out.
+/// Parses an integer that may be a JSON number, a string, or omitted (zero).
 pub(super) fn int(value: &Value) -> i64 {
     let text = || value.as_str().and_then(|text| text.parse().ok());
     value.as_i64().or_else(text).unwrap_or(0)
 }
 
-pub(super) fn revision(answer: &Value) -> u64 {
-    u64::try_from(int(&answer["header"]["revision"])).unwrap_or(0)
+pub(super) fn revision(response: &Value) -> u64 {
+    u64::try_from(int(&response["header"]["revision"])).unwrap_or(0)
 }
 
-/// Returns the first and the end of the keys of all children.
+/// Returns the start and end of the key range that contains all children of `parent`.
 pub(super) fn below(parent: &str) -> (String, String) {
-    // `0` follows the slash.
+    // `0` is the character after `/` in ASCII.
     (format!("{parent}/"), format!("{parent}0"))
 }
 
@@ -53,6 +54,7 @@ pub(super) fn get(key: &str) -> Value {
     json!({ "request_range": { "key": encode(key) } })
 }
 
+/// Converts a key-value pair. etcd's versions start at 1, while znode versions start at 0.
 pub(super) fn kv(kv: &Value) -> Option<Seen> {
     kv.as_object()?;
     let zxid = |value: &Value| u64::try_from(int(value)).unwrap_or(0);
@@ -64,27 +66,31 @@ pub(super) fn kv(kv: &Value) -> Option<Seen> {
     })
 }
 
-pub(super) fn read(answer: &Value) -> Reply<KvAnswer> {
-    Ok(KvAnswer::Read { zxid: revision(answer), seen: kv(&answer["kvs"][0]) })
+pub(super) fn read(response: &Value) -> Reply<KvAnswer> {
+    Ok(KvAnswer::Read { zxid: revision(response), seen: kv(&response["kvs"][0]) })
 }
 
-/// Returns what an error of the gateway says.
-pub(super) fn refusal(answer: &Value, is_write: bool) -> Trouble {
-    let inner = answer.get("error").filter(|error| error.is_object()).unwrap_or(answer);
-    let why =
+/// Classifies an error response by whether the request may have taken effect.
+pub(super) fn refusal(response: &Value, is_write: bool) -> Trouble {
+    let inner = response.get("error").filter(|error| error.is_object()).unwrap_or(response);
+    let reason =
         inner["message"].as_str().or(inner["error"].as_str()).unwrap_or("an error").to_owned();
     let code = inner.get("grpc_code").or(inner.get("code")).map_or(0, int);
+
     match code {
-        NOT_FOUND if why.contains("lease not found") => Trouble::Expired,
-        // After the second one, clients repeat a write by themselves.
-        UNAVAILABLE if why.contains("no leader") || why.contains("no connection available") => {
-            Trouble::Failed(why)
+        NOT_FOUND if reason.contains("lease not found") => Trouble::Expired,
+        // "no connection available" is the error after which etcd's own clients retry writes, so it
+        // also means that nothing was done.
+        UNAVAILABLE
+            if reason.contains("no leader") || reason.contains("no connection available") =>
+        {
+            Trouble::Failed(reason)
         }
-        _ => Trouble::unanswered(is_write, why),
+        _ => Trouble::unanswered(is_write, reason),
     }
 }
 
-/// Groups events by the transaction that they are of.
+/// Groups watch events by transaction.
 pub(super) fn changes(events: &Value) -> Vec<News> {
     type Changes = Vec<(String, Option<Vec<u8>>)>;
     let mut grouped: Vec<(u64, Changes)> = Vec::new();
@@ -92,15 +98,16 @@ pub(super) fn changes(events: &Value) -> Vec<News> {
         let kv = &event["kv"];
         let zxid = u64::try_from(int(&kv["mod_revision"])).unwrap_or(0);
         let key = String::from_utf8(decode(&kv["key"])).unwrap_or_default();
-        let is_gone = event["type"] == json!("DELETE");
-        let change = (name(&key).to_owned(), (!is_gone).then(|| decode(&kv["value"])));
+        let is_deleted = event["type"] == json!("DELETE");
+        let change = (name(&key).to_owned(), (!is_deleted).then(|| decode(&kv["value"])));
+
         match grouped.last_mut().filter(|(last, _)| *last == zxid) {
             Some((_, changes)) => changes.push(change),
             None => grouped.push((zxid, vec![change])),
         }
     }
-    let grouped = grouped.into_iter();
-    grouped.map(|(zxid, changes)| News::Change { zxid, changes }).collect()
+
+    grouped.into_iter().map(|(zxid, changes)| News::Change { zxid, changes }).collect()
 }
 
 #[cfg(test)]
@@ -113,13 +120,15 @@ mod tests {
     #[test]
     fn events_of_one_transaction_are_one_change() {
         let event = |key: &str, zxid: u64| json!({ "kv": { "key": encode(key), "value": encode("7"), "mod_revision": zxid.to_string() } });
-        let gone =
+        let deletion =
             json!({ "type": "DELETE", "kv": { "key": encode("/w/a"), "mod_revision": "6" } });
-        let told = changes(&json!([event("/w/a", 5), event("/w/b", 5), gone]));
+        let updates = changes(&json!([event("/w/a", 5), event("/w/b", 5), deletion]));
+
         let set = |name: &str| (name.to_owned(), Some(b"7".to_vec()));
         let first = News::Change { zxid: 5, changes: vec![set("a"), set("b")] };
         let second = News::Change { zxid: 6, changes: vec![("a".to_owned(), None)] };
-        assert_eq!(told, [first, second]);
+        assert_eq!(updates, [first, second]);
+
         assert!(
             changes(&json!(null)).is_empty(),
             "a message that only says that the watch is there"
@@ -127,8 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_text_and_versions_begin_with_1() {
+    fn numbers_are_strings_and_versions_start_at_1() {
         assert_eq!((int(&json!("12")), int(&json!(12)), int(&json!(null))), (12, 12, 0));
+
         let found = kv(
             &json!({ "value": encode("9"), "version": "1", "create_revision": "3", "mod_revision": "3" }),
         );
@@ -138,13 +148,15 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_certainly_not_done_has_failed() {
+    fn only_requests_that_definitely_had_no_effect_count_as_failed() {
         let lease = json!({ "error": "etcdserver: requested lease not found", "code": 5 });
         assert_eq!(refusal(&lease, true), Trouble::Expired);
+
         let leader = json!({ "error": "etcdserver: no leader", "code": 14 });
         assert!(matches!(refusal(&leader, true), Trouble::Failed(_)));
         let none = json!({ "error": "there is no connection available", "code": 14 });
         assert!(matches!(refusal(&none, true), Trouble::Failed(_)));
+
         let late = json!({ "error": "etcdserver: request timed out", "code": 14 });
         assert!(matches!(refusal(&late, true), Trouble::Unknown(_)), "it may be done yet");
         assert!(matches!(refusal(&late, false), Trouble::Failed(_)), "a read does nothing");

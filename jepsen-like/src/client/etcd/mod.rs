@@ -1,7 +1,8 @@
-//! etcd over its gateway, which speaks JSON: keys are paths, a session is a lease, a zxid a revision.
+//! A client for etcd's JSON gateway. Keys are paths, sessions are leases, and zxids are revisions.
 //!
-//! Znodes that must be there or not are compared in a transaction, which reads as well what is needed to say why it was
-//! refused. `json` knows the form of requests and answers; here is what is asked.
+//! Operations that require a key to exist, or not to exist, use a transaction, which also reads
+//! whatever is needed to explain a rejection. This module builds the requests, and `json` handles
+//! their encoding.
 
 mod json;
 
@@ -23,13 +24,13 @@ use crate::check::set::Added;
 use crate::history::kv::{KvAnswer, KvCall, Refusal};
 use json::{below, changes, compare, decode, encode, get, int, kv, put, read, refusal, revision};
 
-/// A line of a watch stream that is longer is no line of it.
+/// The maximum length of a line in a watch stream. A longer line fails the stream.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
-/// How long a campaign may wait for the candidates before it.
+/// How long a campaign may wait for the candidates ahead of it.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A client of one server.
+/// A client for a single etcd server.
 #[derive(Clone, Debug)]
 pub struct EtcdClient {
     node: u8,
@@ -41,45 +42,46 @@ pub struct EtcdClient {
 }
 
 impl EtcdClient {
-    /// Returns a client of the server at an address. Connects to nothing yet.
-    pub fn new(node: u8, addr: &str, patience: Duration) -> Result<EtcdClient, String> {
-        let http = Client::builder().connect_timeout(patience).no_proxy().build();
+    /// Creates a client for the server at `addr`. It connects lazily.
+    pub fn new(node: u8, addr: &str, request_timeout: Duration) -> Result<EtcdClient, String> {
+        let http = Client::builder().connect_timeout(request_timeout).no_proxy().build();
         let http = http.map_err(|err| err.to_string())?;
         Ok(EtcdClient {
             node,
             url: format!("http://{addr}/v3/"),
             http,
-            patience,
+            patience: request_timeout,
             wants_prev_kv: true,
         })
     }
 
-    /// Returns the same client, with watches that do not request previous values.
+    /// Makes the client's watches omit `prev_kv`.
     pub fn without_prev_kv(self) -> EtcdClient {
         EtcdClient { wants_prev_kv: false, ..self }
     }
 
-    async fn send(&self, what: &str, body: &Value, is_write: bool) -> Reply<Response> {
-        let sent = self.http.post(format!("{}{what}", self.url)).json(body).send().await;
-        sent.map_err(|err| match err.is_connect() {
+    async fn send(&self, method: &str, body: &Value, is_write: bool) -> Reply<Response> {
+        let result = self.http.post(format!("{}{method}", self.url)).json(body).send().await;
+        result.map_err(|err| match err.is_connect() {
             true => Trouble::Failed(err.to_string()),
             false => Trouble::unanswered(is_write, err.to_string()),
         })
     }
 
-    /// Asks, and returns the JSON of the answer.
-    async fn ask(&self, what: &str, body: Value, is_write: bool) -> Reply<Value> {
-        let lost = |why: String| Trouble::unanswered(is_write, why);
-        let asking = async {
-            let response = self.send(what, &body, is_write).await?;
+    /// Calls `method` and returns the JSON response.
+    async fn ask(&self, method: &str, body: Value, is_write: bool) -> Reply<Value> {
+        let no_response = |reason: String| Trouble::unanswered(is_write, reason);
+        let request = async {
+            let response = self.send(method, &body, is_write).await?;
             let is_success = response.status().is_success();
-            let answer: Value = response.json().await.map_err(|err| lost(err.to_string()))?;
-            if is_success && answer.get("error").is_none() {
-                return Ok(answer);
+            let reply: Value = response.json().await.map_err(|err| no_response(err.to_string()))?;
+            if is_success && reply.get("error").is_none() {
+                return Ok(reply);
             }
-            Err(refusal(&answer, is_write))
+            Err(refusal(&reply, is_write))
         };
-        timeout(self.patience, asking).await.unwrap_or_else(|_| Err(lost("silence".into())))
+
+        timeout(self.patience, request).await.unwrap_or_else(|_| Err(no_response("silence".into())))
     }
 
     async fn range(&self, key: &str, end: Option<String>, is_stale: bool) -> Reply<Value> {
@@ -95,7 +97,8 @@ impl EtcdClient {
         self.ask("kv/txn", body, true).await
     }
 
-    /// Sets keys that are there, and this one only at this version if that is said.
+    /// Sets existing keys in one transaction. If `version` is given, the keys must be at that
+    /// version.
     async fn set(&self, writes: &[(String, u64)], version: Option<i32>) -> Reply<KvAnswer> {
         let compare: Vec<Value> = writes
             .iter()
@@ -104,37 +107,41 @@ impl EtcdClient {
                 None => compare(key, "VERSION", "GREATER", 0),
             })
             .collect();
+
         let puts = writes.iter().map(|(key, value)| put(key, value.to_string().as_bytes(), 0));
         let gets = writes.iter().map(|(key, _)| get(key));
         let success: Vec<Value> = puts.chain(gets.clone()).collect();
         let failure: Vec<Value> = gets.collect();
-        let answer = self.txn(json!(compare), json!(success), json!(failure)).await?;
-        let found = answer["responses"].as_array().cloned().unwrap_or_default();
-        let found = found.iter().filter_map(|one| one.get("response_range"));
+        let response = self.txn(json!(compare), json!(success), json!(failure)).await?;
+
+        let responses = response["responses"].as_array().cloned().unwrap_or_default();
+        let responses = responses.iter().filter_map(|entry| entry.get("response_range"));
         let versions: Vec<Option<i32>> =
-            found.map(|one| Some(kv(&one["kvs"][0])?.version)).collect();
-        if answer["succeeded"] != json!(true) {
-            let is_there = versions.iter().all(Option::is_some);
-            let refusal = if is_there { Refusal::BadVersion } else { Refusal::NoNode };
+            responses.map(|entry| Some(kv(&entry["kvs"][0])?.version)).collect();
+
+        if response["succeeded"] != json!(true) {
+            let all_exist = versions.iter().all(Option::is_some);
+            let refusal = if all_exist { Refusal::BadVersion } else { Refusal::NoNode };
             return Err(Trouble::Refused(refusal));
         }
-        // Keys that are always set together have the same version.
+
+        // Keys that are always set together have the same version. Report it only if they agree.
         let first = versions.first().copied().flatten();
         let version = first.filter(|_| versions.iter().all(|version| *version == first));
-        Ok(KvAnswer::Done { zxid: revision(&answer), version })
+        Ok(KvAnswer::Done { zxid: revision(&response), version })
     }
 
-    /// Creates a key that is not there.
+    /// Creates a key that must not exist yet, and returns the revision.
     async fn create(&self, key: &str, value: &[u8], lease: i64) -> Reply<u64> {
         let absent = json!([compare(key, "CREATE", "EQUAL", 0)]);
-        let answer = self.txn(absent, json!([put(key, value, lease)]), json!([])).await?;
-        match answer["succeeded"] == json!(true) {
-            true => Ok(revision(&answer)),
+        let response = self.txn(absent, json!([put(key, value, lease)]), json!([])).await?;
+        match response["succeeded"] == json!(true) {
+            true => Ok(revision(&response)),
             false => Err(Trouble::Refused(Refusal::NodeExists)),
         }
     }
 
-    /// Waits until a lease has won an election, and returns the key that the server created.
+    /// Waits until `lease` has won the election, and returns the key that the server created.
     async fn campaign(&self, election: &str, value: &str, lease: i64) -> Reply<Added> {
         let client = EtcdClient { patience: CAMPAIGN_TIMEOUT, ..self.clone() };
         let body =
@@ -146,10 +153,10 @@ impl EtcdClient {
     }
 
     async fn delete(&self, key: &str) -> Reply<u64> {
-        let answer = self.ask("kv/deleterange", json!({ "key": encode(key) }), true).await?;
-        match int(&answer["deleted"]) {
+        let response = self.ask("kv/deleterange", json!({ "key": encode(key) }), true).await?;
+        match int(&response["deleted"]) {
             0 => Err(Trouble::Refused(Refusal::NoNode)),
-            _ => Ok(revision(&answer)),
+            _ => Ok(revision(&response)),
         }
     }
 
@@ -157,9 +164,9 @@ impl EtcdClient {
         match call {
             KvCall::Read { key } => read(&self.range(key, None, false).await?),
             KvCall::ReadStale { key } => {
-                let answer = self.range(key, None, true).await?;
-                match revision(&answer) >= seen_zxid {
-                    true => read(&answer),
+                let response = self.range(key, None, true).await?;
+                match revision(&response) >= seen_zxid {
+                    true => read(&response),
                     false => Err(Trouble::Failed("the server is behind".into())),
                 }
             }
@@ -177,50 +184,55 @@ impl EtcdClient {
             KvCall::SetAll { writes } => self.set(writes, None).await,
             KvCall::ReadAll { keys } => {
                 let gets: Vec<Value> = keys.iter().map(|key| get(key)).collect();
-                let answer = self.txn(json!([]), json!(gets), json!([])).await;
-                // It reads only, whatever it is called.
-                let answer = answer.map_err(|trouble| Trouble::Failed(trouble.to_string()))?;
-                let found = answer["responses"].as_array().cloned().unwrap_or_default();
-                let seen = found.iter().map(|one| kv(&one["response_range"]["kvs"][0])).collect();
-                Ok(KvAnswer::ReadAll { zxid: revision(&answer), seen })
+                let response = self.txn(json!([]), json!(gets), json!([])).await;
+                // This transaction only reads, so an error never means an unknown outcome.
+                let response = response.map_err(|err| Trouble::Failed(err.to_string()))?;
+                let responses = response["responses"].as_array().cloned().unwrap_or_default();
+                let seen =
+                    responses.iter().map(|entry| kv(&entry["response_range"]["kvs"][0])).collect();
+                Ok(KvAnswer::ReadAll { zxid: revision(&response), seen })
             }
         }
     }
 
     async fn list(&self, parent: &str, is_stale: bool) -> Reply<State> {
         let (first, end) = below(parent);
-        let answer = self.range(&first, Some(end), is_stale).await?;
-        let kvs = answer["kvs"].as_array().cloned().unwrap_or_default();
+        let response = self.range(&first, Some(end), is_stale).await?;
+
+        let kvs = response["kvs"].as_array().cloned().unwrap_or_default();
         let children = kvs.iter().filter_map(|kv| {
             Some((
                 name(&String::from_utf8(decode(&kv["key"])).ok()?).to_owned(),
                 decode(&kv["value"]),
             ))
         });
-        Ok(State { zxid: revision(&answer), children: children.collect() })
+        Ok(State { zxid: revision(&response), children: children.collect() })
     }
 
-    /// Sends on what a watch says, until it breaks.
+    /// Forwards the events of a watch to `sender` until the stream fails.
     async fn follow(
         self,
         parent: String,
         since: Option<u64>,
         sender: mpsc::Sender<Reply<News>>,
     ) -> Trouble {
-        let deaf = || Trouble::Failed("nobody listens".into());
+        let dropped = || Trouble::Failed("nobody listens".into());
+
+        // Without a revision to resume from, start with a snapshot.
         let since = match since {
             Some(since) => since,
             None => match self.list(&parent, true).await {
                 Ok(state) => {
                     let zxid = state.zxid;
                     if sender.send(Ok(News::Snapshot(state))).await.is_err() {
-                        return deaf();
+                        return dropped();
                     }
                     zxid
                 }
                 Err(trouble) => return trouble,
             },
         };
+
         let (first, end) = below(&parent);
         let body = json!({ "create_request": {
             "key": encode(&first),
@@ -231,38 +243,44 @@ impl EtcdClient {
         // With `prev_kv`, roost sends every change or reports the revision as compacted. Without
         // it, the first events may skip values that have been replaced.
         let mut may_skip = !self.wants_prev_kv;
+
         let mut response = match self.send("watch", &body, false).await {
             Ok(response) => response,
             Err(trouble) => return trouble,
         };
-        let mut arrived: Vec<u8> = Vec::new();
+
+        let mut buffer: Vec<u8> = Vec::new();
         loop {
             match response.chunk().await {
-                Ok(Some(chunk)) if arrived.len() < LINE_BYTES_MAX => arrived.extend(&chunk),
+                Ok(Some(chunk)) if buffer.len() < LINE_BYTES_MAX => buffer.extend(&chunk),
                 Ok(_) => return Trouble::Failed("the stream has ended".into()),
                 Err(err) => return Trouble::Failed(err.to_string()),
             }
-            while let Some(end) = arrived.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = arrived.drain(..=end).collect();
+
+            // Each line of the stream is one JSON message.
+            while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = buffer.drain(..=end).collect();
                 let Ok(message) = serde_json::from_slice::<Value>(&line) else {
                     return Trouble::Failed("a line that is no JSON".into());
                 };
+
                 if int(&message["result"]["compact_revision"]) > 0 {
-                    // The next subscription begins with a snapshot.
+                    // The revision was compacted, so the next subscription must start with a
+                    // snapshot.
                     let _ = sender.send(Ok(News::Reset)).await;
                 }
                 if message["result"]["canceled"] == json!(true) || message.get("error").is_some() {
                     return Trouble::Failed(format!("the watch was cancelled: {message}"));
                 }
 
-                let mut all_news = changes(&message["result"]["events"]);
-                if may_skip && !all_news.is_empty() {
-                    all_news.insert(0, News::CatchUp(revision(&message["result"])));
+                let mut updates = changes(&message["result"]["events"]);
+                if may_skip && !updates.is_empty() {
+                    updates.insert(0, News::CatchUp(revision(&message["result"])));
                     may_skip = false;
                 }
-                for news in all_news {
-                    if sender.send(Ok(news)).await.is_err() {
-                        return deaf();
+                for update in updates {
+                    if sender.send(Ok(update)).await.is_err() {
+                        return dropped();
                     }
                 }
             }
@@ -286,9 +304,9 @@ impl TargetClient for EtcdClient {
     fn kv<'a>(&'a self, call: &'a KvCall, seen_zxid: u64) -> BoxFuture<'a, Reply<KvAnswer>> {
         async move {
             match self.carry_out(call, seen_zxid).await? {
-                // A missing key has no revision, only the answer has one.
+                // Report a missing key as `NoNode`, like the other protocols do.
                 KvAnswer::Read { seen: None, .. } => Err(Trouble::Refused(Refusal::NoNode)),
-                answer => Ok(answer),
+                response => Ok(response),
             }
         }
         .boxed()
@@ -297,9 +315,9 @@ impl TargetClient for EtcdClient {
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>> {
         async move {
             let body = json!({ "TTL": timeout_ms.div_ceil(1_000).to_string() });
-            let answer = self.ask("lease/grant", body, true).await?;
-            let timeout_ms = u64::try_from(int(&answer["TTL"])).unwrap_or(0) * 1_000;
-            Ok(Session { id: int(&answer["ID"]).to_string(), secret: Vec::new(), timeout_ms })
+            let response = self.ask("lease/grant", body, true).await?;
+            let timeout_ms = u64::try_from(int(&response["TTL"])).unwrap_or(0) * 1_000;
+            Ok(Session { id: int(&response["ID"]).to_string(), secret: Vec::new(), timeout_ms })
         }
         .boxed()
     }
@@ -307,8 +325,8 @@ impl TargetClient for EtcdClient {
     fn renew<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, Reply<bool>> {
         async move {
             let body = json!({ "ID": session.id });
-            let answer = self.ask("lease/keepalive", body, true).await?;
-            match int(&answer["result"]["TTL"]) {
+            let response = self.ask("lease/keepalive", body, true).await?;
+            match int(&response["result"]["TTL"]) {
                 0 => Err(Trouble::Expired),
                 _ => Ok(true),
             }
@@ -330,11 +348,11 @@ impl TargetClient for EtcdClient {
 
     fn release<'a>(&'a self, session: &'a Session, path: &'a str) -> BoxFuture<'a, Reply<u64>> {
         async move {
-            let own = json!([compare(path, "LEASE", "EQUAL", lease(session))]);
+            let is_owner = json!([compare(path, "LEASE", "EQUAL", lease(session))]);
             let delete = json!([{ "request_delete_range": { "key": encode(path) } }]);
-            let answer = self.txn(own, delete, json!([])).await?;
-            match answer["succeeded"] == json!(true) {
-                true => Ok(revision(&answer)),
+            let response = self.txn(is_owner, delete, json!([])).await?;
+            match response["succeeded"] == json!(true) {
+                true => Ok(revision(&response)),
                 false => Err(Trouble::Refused(Refusal::NoNode)),
             }
         }
@@ -380,8 +398,8 @@ impl TargetClient for EtcdClient {
             "limit": "1",
         });
         async move {
-            let answer = self.ask("kv/range", body, false).await?;
-            let key = answer["kvs"].get(0).map(|kv| decode(&kv["key"]));
+            let response = self.ask("kv/range", body, false).await?;
+            let key = response["kvs"].get(0).map(|kv| decode(&kv["key"]));
             Ok(key.map(|key| name(&String::from_utf8_lossy(&key)).to_owned()))
         }
         .boxed()

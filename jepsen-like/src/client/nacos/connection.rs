@@ -1,5 +1,5 @@
-//! One connection to a server of Nacos's protocol. The server knows a client by its connection: when that ends, it removes what was
-//! registered by it. So nothing here connects again.
+//! A single connection to a Nacos server. The server identifies a client by its connection and
+//! removes the client's instances when it closes, so this type never reconnects.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -17,12 +17,12 @@ use tokio::time::timeout;
 use super::message::Message;
 use crate::client::{Reply, Trouble};
 
-/// Most pushes that wait for the subscription. Further ones are dropped.
+/// The maximum number of pushes that are queued for the subscription. Further ones are dropped.
 const PUSHES_MAX: usize = 256;
-/// What the server says if it does not know the connection.
+/// The error code for a connection that the server does not know.
 const UNREGISTERED: i64 = 301;
 
-/// A connection that the server knows. It is closed when this is dropped.
+/// A connection that has completed the Nacos handshake. Dropping it closes the connection.
 pub(super) struct Connection {
     addr: String,
     requests: SendRequest<Bytes>,
@@ -33,7 +33,7 @@ pub(super) struct Connection {
     patience: Duration,
 }
 
-/// A task that ends with this.
+/// A task that is aborted when this handle is dropped.
 struct Task(JoinHandle<()>);
 
 impl Drop for Task {
@@ -43,80 +43,89 @@ impl Drop for Task {
 }
 
 impl Connection {
-    /// Connects. The receiver gets what the server sends by itself, and ends with the connection.
+    /// Connects to `addr`. The returned receiver yields the server's pushes until the connection
+    /// closes.
     pub(super) async fn open(
         addr: &str,
-        patience: Duration,
+        request_timeout: Duration,
     ) -> Reply<(Connection, mpsc::Receiver<Message>)> {
-        let opened = timeout(patience, Self::shake_hands(addr, patience)).await;
+        let opened = timeout(request_timeout, Self::shake_hands(addr, request_timeout)).await;
         opened.map_err(|_| Trouble::Failed(format!("no connection to {addr} in time")))?
     }
 
     async fn shake_hands(
         addr: &str,
-        patience: Duration,
+        request_timeout: Duration,
     ) -> Reply<(Connection, mpsc::Receiver<Message>)> {
-        // Nothing is registered yet.
+        // Nothing is registered yet, so every error is a definite failure.
         let failed = |err: h2::Error| Trouble::Failed(format!("{addr}: {err}"));
         let socket = TcpStream::connect(addr).await;
         let socket = socket.map_err(|err| Trouble::Failed(format!("{addr}: {err}")))?;
         let _ = socket.set_nodelay(true);
         let (requests, connection) = h2::client::handshake(socket).await.map_err(failed)?;
-        let driving = Task(tokio::spawn(async move {
-            // After its end, the requests fail.
+        let driver = Task(tokio::spawn(async move {
+            // Connection errors surface in the requests, which fail from then on.
             let _ = connection.await;
         }));
+
         ask(addr, &requests, &Message::new("ServerCheckRequest", json!({})), false).await?;
+
+        // Open the bidirectional stream, which identifies the client and carries the server's
+        // pushes.
         let request = request(addr, "BiRequestStream/requestBiStream")?;
         let mut requests = requests.ready().await.map_err(failed)?;
-        let (answer, mut stream) = requests.send_request(request, false).map_err(failed)?;
+        let (response, mut stream) = requests.send_request(request, false).map_err(failed)?;
         let setup = json!({ "clientVersion": "roost-jepsen", "tenant": "", "labels": {} });
         let setup = Message::new("ConnectionSetupRequest", setup).encode();
         stream.send_data(setup.into(), false).map_err(failed)?;
-        let pushes = answer.await.map_err(failed)?.into_body();
+        let pushes = response.await.map_err(failed)?.into_body();
+
         let (sender, receiver) = mpsc::channel(PUSHES_MAX);
         let connection = Connection {
             addr: addr.to_owned(),
             requests,
             stream: std::sync::Mutex::new(stream),
             has_ended: AtomicBool::new(false),
-            driving,
+            driving: driver,
             _reading: Task(tokio::spawn(read(pushes, sender))),
-            patience,
+            patience: request_timeout,
         };
         Ok((connection, receiver))
     }
 
-    /// Returns whether it can still be used, as far as is known.
+    /// Returns whether the connection is still usable, as far as the client knows.
     pub(super) fn is_open(&self) -> bool {
         !self.has_ended.load(Ordering::Relaxed) && !self.driving.0.is_finished()
     }
 
-    /// Closes it.
+    /// Closes the connection.
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Relaxed);
         self.driving.0.abort();
     }
 
-    /// Sends a request and returns the fields of the answer. A connection that does not answer in time is closed.
-    /// Troubles: [`Trouble::Expired`] if the server does not know the connection any more.
+    /// Sends a request and returns the body of the response. Closes the connection after a timeout
+    /// or any other error except a denial.
+    ///
+    /// Fails with [`RequestError::Expired`] if the server no longer knows the connection.
     pub(super) async fn ask(&self, kind: &str, body: Value, is_write: bool) -> Reply<Value> {
         let message = Message::new(kind, body);
-        let asking = ask(&self.addr, &self.requests, &message, is_write);
-        let silent = || Trouble::unanswered(is_write, format!("{}: silence", self.addr));
-        let reply = timeout(self.patience, asking).await.unwrap_or_else(|_| Err(silent()));
-        if reply.as_ref().is_err_and(|trouble| !matches!(trouble, Trouble::Denied(_))) {
+        let request = ask(&self.addr, &self.requests, &message, is_write);
+        let timed_out = || Trouble::unanswered(is_write, format!("{}: silence", self.addr));
+        let reply = timeout(self.patience, request).await.unwrap_or_else(|_| Err(timed_out()));
+
+        if reply.as_ref().is_err_and(|err| !matches!(err, Trouble::Denied(_))) {
             self.end();
         }
         reply
     }
 
-    /// Acknowledges what the server has sent by itself.
+    /// Acknowledges a push from the server.
     pub(super) fn acknowledge(&self, push: &Message) {
         let kind = push.kind.replace("Request", "Response");
         let body = json!({ "resultCode": 200, "requestId": push.body["requestId"] });
         let mut stream = self.stream.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        // If the connection has ended, the next request notices it.
+        // If the connection is closed, the next request will report it.
         let _ = stream.send_data(Message::new(&kind, body).encode().into(), false);
     }
 }
@@ -127,54 +136,56 @@ fn request(addr: &str, path: &str) -> Reply<Request<()>> {
     request.body(()).map_err(|err| Trouble::Failed(err.to_string()))
 }
 
+/// Makes a unary gRPC call and returns the body of the response.
 async fn ask(
     addr: &str,
     requests: &SendRequest<Bytes>,
     message: &Message,
     is_write: bool,
 ) -> Reply<Value> {
-    let lost = |why: String| Trouble::unanswered(is_write, format!("{addr}: {why}"));
+    let no_response = |reason: String| Trouble::unanswered(is_write, format!("{addr}: {reason}"));
     let request = request(addr, "Request/request")?;
     let unsent = |err: h2::Error| Trouble::Failed(format!("{addr}: {err}"));
     let mut requests = requests.clone().ready().await.map_err(unsent)?;
-    let (answer, mut sending) = requests.send_request(request, false).map_err(unsent)?;
-    let sent = sending.send_data(message.encode().into(), true);
-    sent.map_err(|err| lost(err.to_string()))?;
-    let mut body = answer.await.map_err(|err| lost(err.to_string()))?.into_body();
-    let mut arrived = Vec::new();
+    let (response, mut stream) = requests.send_request(request, false).map_err(unsent)?;
+    let sent = stream.send_data(message.encode().into(), true);
+    sent.map_err(|err| no_response(err.to_string()))?;
+
+    let mut body = response.await.map_err(|err| no_response(err.to_string()))?.into_body();
+    let mut buffer = Vec::new();
     loop {
-        if let Some(answer) = Message::take(&mut arrived).map_err(&lost)? {
-            return judge(answer, is_write);
+        if let Some(response) = Message::take(&mut buffer).map_err(&no_response)? {
+            return judge(response, is_write);
         }
-        if !receive(&mut body, &mut arrived).await {
-            return Err(lost("no answer".into()));
+        if !receive(&mut body, &mut buffer).await {
+            return Err(no_response("no answer".into()));
         }
     }
 }
 
-/// Returns the fields of an answer, or why it is a refusal.
-fn judge(answer: Message, is_write: bool) -> Reply<Value> {
-    let number = |name: &str| answer.body[name].as_i64().unwrap_or(0);
+/// Returns the body of a successful response, or the error that the response reports.
+fn judge(response: Message, is_write: bool) -> Reply<Value> {
+    let number = |name: &str| response.body[name].as_i64().unwrap_or(0);
     match (number("resultCode"), number("errorCode")) {
-        (200, _) => Ok(answer.body),
+        (200, _) => Ok(response.body),
         (_, UNREGISTERED) => Err(Trouble::Expired),
-        _ => Err(Trouble::unanswered(is_write, format!("{}: {}", answer.kind, answer.body))),
+        _ => Err(Trouble::unanswered(is_write, format!("{}: {}", response.kind, response.body))),
     }
 }
 
-/// Appends what comes next; returns `false` at the end.
-pub(super) async fn receive(body: &mut RecvStream, arrived: &mut Vec<u8>) -> bool {
-    let Some(Ok(piece)) = body.data().await else { return false };
-    arrived.extend_from_slice(&piece);
-    body.flow_control().release_capacity(piece.len()).is_ok()
+/// Appends the next chunk of `body` to `buffer`. Returns `false` at the end of the stream.
+pub(super) async fn receive(body: &mut RecvStream, buffer: &mut Vec<u8>) -> bool {
+    let Some(Ok(chunk)) = body.data().await else { return false };
+    buffer.extend_from_slice(&chunk);
+    body.flow_control().release_capacity(chunk.len()).is_ok()
 }
 
-/// Passes on what the server sends by itself, until the connection ends.
+/// Forwards the server's pushes to `sender` until the connection closes.
 async fn read(mut body: RecvStream, sender: mpsc::Sender<Message>) {
-    let mut arrived = Vec::new();
-    while receive(&mut body, &mut arrived).await {
-        while let Ok(Some(push)) = Message::take(&mut arrived) {
-            // Only subscriptions listen.
+    let mut buffer = Vec::new();
+    while receive(&mut body, &mut buffer).await {
+        while let Ok(Some(push)) = Message::take(&mut buffer) {
+            // Only subscriptions keep the receiver, so a failed send is expected.
             let _ = sender.try_send(push);
         }
     }

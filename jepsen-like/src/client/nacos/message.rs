@@ -1,4 +1,5 @@
-//! The form of Nacos's messages: the name of a class and JSON, in protobuf, in a frame of gRPC.
+//! The wire format of Nacos messages: a class name and a JSON body, wrapped in protobuf, in a gRPC
+//! frame.
 //!
 //! ```text
 //! Payload { 2: Metadata { 3: type }, 3: Any { 2: value } }
@@ -6,18 +7,18 @@
 
 use serde_json::Value;
 
-/// Bytes before each message: whether it is compressed, and its length.
+/// The size of a gRPC frame header: a compression flag and the message length.
 const HEAD: usize = 5;
-/// Wire types of protobuf.
+/// Protobuf wire types.
 const VARINT: u64 = 0;
 const BYTES: u64 = 2;
 
-/// A message.
+/// A Nacos request, response or push.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Message {
-    /// The name of its class.
+    /// The name of the message's Java class.
     pub(super) kind: String,
-    /// Its fields.
+    /// The JSON body.
     pub(super) body: Value,
 }
 
@@ -26,42 +27,45 @@ impl Message {
         Message { kind: kind.to_owned(), body }
     }
 
-    /// Returns the frame of this message.
+    /// Encodes the message as a gRPC frame.
     pub(super) fn encode(&self) -> Vec<u8> {
         let (mut metadata, mut any, mut payload) = (Vec::new(), Vec::new(), Vec::new());
         append(&mut metadata, 3, self.kind.as_bytes());
         append(&mut any, 2, self.body.to_string().as_bytes());
         append(&mut payload, 2, &metadata);
         append(&mut payload, 3, &any);
+
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         [&[0], &length.to_be_bytes()[..], &payload].concat()
     }
 
-    /// Removes the first message from the bytes that have arrived; `None` if it is not complete. Error: it cannot be decoded.
-    pub(super) fn take(arrived: &mut Vec<u8>) -> Result<Option<Message>, String> {
-        let Some([flag, length @ ..]) = arrived.first_chunk::<HEAD>().copied() else {
+    /// Removes and decodes the first message in `buffer`. Returns `None` if the message is
+    /// incomplete, and fails if it is compressed or malformed.
+    pub(super) fn take(buffer: &mut Vec<u8>) -> Result<Option<Message>, String> {
+        let Some([flag, length @ ..]) = buffer.first_chunk::<HEAD>().copied() else {
             return Ok(None);
         };
         let end = HEAD + u32::from_be_bytes(length) as usize;
-        if arrived.len() < end {
+        if buffer.len() < end {
             return Ok(None);
         }
-        let message = (flag == 0).then(|| decode(&arrived[HEAD..end])).flatten();
-        arrived.drain(..end);
+
+        let message = if flag == 0 { decode(&buffer[HEAD..end]) } else { None };
+        buffer.drain(..end);
         message.map(Some).ok_or_else(|| "a message that cannot be decoded".to_owned())
     }
 }
 
-/// Appends a field.
-fn append(to: &mut Vec<u8>, number: u64, bytes: &[u8]) {
+/// Appends a length-delimited protobuf field: the key and the length as varints, then `bytes`.
+fn append(buffer: &mut Vec<u8>, number: u64, bytes: &[u8]) {
     for mut value in [number << 3 | BYTES, bytes.len() as u64] {
         while value >= 0x80 {
-            to.push(value as u8 | 0x80);
+            buffer.push(value as u8 | 0x80);
             value >>= 7;
         }
-        to.push(value as u8);
+        buffer.push(value as u8);
     }
-    to.extend(bytes);
+    buffer.extend(bytes);
 }
 
 fn decode(payload: &[u8]) -> Option<Message> {
@@ -70,7 +74,7 @@ fn decode(payload: &[u8]) -> Option<Message> {
     Some(Message { kind, body })
 }
 
-/// Returns the last field of this number that has bytes.
+/// Returns the last length-delimited field with the number `wanted`.
 fn field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     let mut found = None;
     while !message.is_empty() {
@@ -91,11 +95,11 @@ fn field(mut message: &[u8], wanted: u64) -> Option<&[u8]> {
     found
 }
 
-fn varint(from: &mut &[u8]) -> Option<u64> {
+fn varint(input: &mut &[u8]) -> Option<u64> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
-        let (byte, rest) = from.split_first()?;
-        *from = rest;
+        let (byte, rest) = input.split_first()?;
+        *input = rest;
         value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return Some(value);
@@ -111,34 +115,37 @@ mod tests {
     use super::Message;
 
     #[test]
-    fn a_message_has_the_form_that_nacos_specifies() {
+    fn a_message_has_the_wire_format_of_nacos() {
         let bytes = Message::new("A", json!(7)).encode();
         let payload = [0x12, 3, 0x1a, 1, b'A', 0x1a, 3, 0x12, 1, b'7'];
         assert_eq!(bytes, [&[0, 0, 0, 0, 10][..], &payload].concat());
     }
 
     #[test]
-    fn messages_are_read_however_they_arrive() {
+    fn messages_are_decoded_across_chunk_boundaries() {
         let long = Message::new("Long", json!({ "text": "x".repeat(70_000) }));
         let sent = [long.encode(), Message::new("B", json!({})).encode()].concat();
-        let (mut arrived, mut read) = (Vec::new(), Vec::new());
-        for piece in sent.chunks(999) {
-            arrived.extend(piece);
-            while let Some(message) = Message::take(&mut arrived).unwrap() {
+
+        let (mut buffer, mut read) = (Vec::new(), Vec::new());
+        for chunk in sent.chunks(999) {
+            buffer.extend(chunk);
+            while let Some(message) = Message::take(&mut buffer).unwrap() {
                 read.push(message);
             }
         }
+
         assert_eq!(read, [long, Message::new("B", json!({}))]);
-        assert!(arrived.is_empty());
+        assert!(buffer.is_empty());
     }
 
     #[test]
-    fn fields_that_are_not_known_are_skipped_and_nonsense_is_an_error() {
-        // A number, headers and the client's address, which servers may add.
+    fn unknown_fields_are_skipped_and_malformed_messages_are_errors() {
+        // Includes fields that servers may add: a number, headers and the client's address.
         let metadata = [0x08, 0x96, 1, 0x3a, 0, 0x1a, 1, b'A', 0x42, 1, b'x'];
         let payload = [&[0x12, 11][..], &metadata, &[0x1a, 4, 0x12, 2, b'{', b'}']].concat();
         let frame = |payload: &[u8]| [&[0, 0, 0, 0, payload.len() as u8], payload].concat();
         assert_eq!(Message::take(&mut frame(&payload)), Ok(Some(Message::new("A", json!({})))));
+
         for wrong in [&[0x12, 200][..], &[0xff; 12], &[]] {
             assert!(Message::take(&mut frame(wrong)).is_err(), "{wrong:?}");
         }

@@ -1,11 +1,12 @@
-//! Nacos's protocol for clients since version 2, over gRPC, as r-nacos serves it.
+//! A client for the Nacos 2 gRPC protocol, as r-nacos implements it.
 //!
-//! A session is a connection: the server removes what was registered by it as soon as it ends, or when the client has given no sign of
-//! life for some time. A client that goes to another server registers there again. Other clients do that by themselves; here the
-//! instances of a session are known to the clients of all nodes, so that a renewal at another node does it.
+//! A session is a connection. The server removes a connection's instances as soon as it closes or
+//! stops sending heartbeats, and a client that moves to another server must register again. Real
+//! clients do that automatically. Here, the clients of all nodes share each session's instances, so
+//! that a renewal at another node registers them there.
 //!
-//! The protocol has no registers, locks or order of changes, so only the workload `registry` runs here. What it deliberately lacks:
-//! logins, and configuration.
+//! The protocol has no registers, locks or ordered changes, so only the `registry` workload can use
+//! it. Authentication and the configuration API are deliberately left out.
 
 mod connection;
 mod message;
@@ -27,10 +28,11 @@ use crate::history::kv::{KvAnswer, KvCall};
 use connection::Connection;
 
 const GROUP: &str = "DEFAULT_GROUP";
-/// How often a subscription asks whether the server is there.
+/// How often an idle subscription checks that the server is still up.
 const PING_EVERY: Duration = Duration::from_secs(1);
 
-/// The requests by which the instances of each session were registered, by the ids of sessions and instances.
+/// The registration request of every instance, by session id and instance id. Shared by the clients
+/// of all nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Registered(Arc<std::sync::Mutex<BTreeMap<String, BTreeMap<String, Value>>>>);
 
@@ -46,55 +48,74 @@ impl Registered {
     }
 }
 
-/// A client of one server.
+/// A client for a single Nacos server.
 pub struct NacosClient {
     node: u8,
     addr: String,
     patience: Duration,
     registered: Registered,
-    /// For questions.
+    /// The connection for queries, which belongs to no session.
     own: Mutex<Option<Arc<Connection>>>,
-    /// By the ids of sessions.
+    /// The connection of each session, by session id.
     attached: Mutex<BTreeMap<String, Arc<Connection>>>,
 }
 
 impl NacosClient {
-    /// Returns a client of the server at an address. Connects to nothing yet.
-    pub fn new(node: u8, addr: &str, patience: Duration, registered: Registered) -> NacosClient {
-        let (own, attached) = (Mutex::default(), Mutex::default());
-        NacosClient { node, addr: addr.to_owned(), patience, registered, own, attached }
+    /// Creates a client for the server at `addr`. It connects lazily.
+    pub fn new(
+        node: u8,
+        addr: &str,
+        request_timeout: Duration,
+        registered: Registered,
+    ) -> NacosClient {
+        NacosClient {
+            node,
+            addr: addr.to_owned(),
+            patience: request_timeout,
+            registered,
+            own: Mutex::default(),
+            attached: Mutex::default(),
+        }
     }
 
-    /// Returns the connection of a session. On a new one, registers again what the session has.
+    /// Returns the connection of `session`. If it has to reconnect, registers the session's
+    /// instances again.
     async fn attached(&self, session: &Session) -> Reply<Arc<Connection>> {
         let mut attached = self.attached.lock().await;
-        if let Some(there) = attached.get(&session.id).filter(|there| there.is_open()) {
-            return Ok(Arc::clone(there));
+        if let Some(existing) = attached.get(&session.id).filter(|existing| existing.is_open()) {
+            return Ok(Arc::clone(existing));
         }
+
         attached.remove(&session.id);
-        let opened = Arc::new(Connection::open(&self.addr, self.patience).await?.0);
+        let connection = Arc::new(Connection::open(&self.addr, self.patience).await?.0);
         for (_, request) in self.registered.of(session) {
-            opened.ask("InstanceRequest", request, true).await?;
+            connection.ask("InstanceRequest", request, true).await?;
         }
-        attached.insert(session.id.clone(), Arc::clone(&opened));
-        Ok(opened)
+
+        attached.insert(session.id.clone(), Arc::clone(&connection));
+        Ok(connection)
     }
 
     async fn own(&self) -> Reply<Arc<Connection>> {
-        let mut own = self.own.lock().await;
-        if let Some(there) = own.as_ref().filter(|there| there.is_open()) {
-            return Ok(Arc::clone(there));
+        let mut slot = self.own.lock().await;
+        if let Some(existing) = slot.as_ref().filter(|existing| existing.is_open()) {
+            return Ok(Arc::clone(existing));
         }
-        let opened = Arc::new(Connection::open(&self.addr, self.patience).await?.0);
-        *own = Some(Arc::clone(&opened));
-        Ok(opened)
+
+        let connection = Arc::new(Connection::open(&self.addr, self.patience).await?.0);
+        *slot = Some(Arc::clone(&connection));
+        Ok(connection)
     }
 }
 
-/// Returns the request that registers an instance. Nacos derives its own id from the address, so the id is metadata.
+/// Builds the request that registers an instance. Nacos derives its own id from the address, so the
+/// suite's id goes into the metadata.
 fn registration(service: &str, provider: &Registration) -> Value {
     let mut metadata = provider.metadata.clone();
-    metadata.extend(provider.id.clone().map(|id| ("id".to_owned(), id)));
+    if let Some(id) = &provider.id {
+        metadata.insert("id".to_owned(), id.clone());
+    }
+
     json!({
         "namespace": "", "serviceName": service, "groupName": GROUP, "type": "registerInstance",
         "instance": {
@@ -104,38 +125,42 @@ fn registration(service: &str, provider: &Registration) -> Value {
     })
 }
 
-/// Reads a list: the instances that clients would call.
+/// Parses a service's instance list, keeping the instances that clients would call.
 fn state(info: &Value) -> State {
     let hosts = info["hosts"].as_array().into_iter().flatten();
-    let called = hosts.filter(|host| host["healthy"] != false && host["enabled"] != false);
-    let children = called.filter_map(|host| {
+    let callable = hosts.filter(|host| host["healthy"] != false && host["enabled"] != false);
+    let children = callable.filter_map(|host| {
         Some((host["metadata"]["id"].as_str()?.to_owned(), host.to_string().into_bytes()))
     });
     State { zxid: info["lastRefTime"].as_u64().unwrap_or(0), children: children.collect() }
 }
 
-/// Sends on the lists that a server pushes, until the connection breaks.
+/// Forwards the lists that the server pushes to `sender` until the connection breaks.
 async fn follow(
     addr: String,
-    patience: Duration,
+    request_timeout: Duration,
     service: String,
     sender: mpsc::Sender<Reply<News>>,
 ) -> Trouble {
-    let (connection, mut pushes) = match Connection::open(&addr, patience).await {
+    let (connection, mut pushes) = match Connection::open(&addr, request_timeout).await {
         Ok(opened) => opened,
-        Err(trouble) => return trouble,
+        Err(err) => return err,
     };
+
     let subscribe = json!({
         "namespace": "", "serviceName": service, "groupName": GROUP, "subscribe": true, "clusters": "",
     });
     let mut info = match connection.ask("SubscribeServiceRequest", subscribe, false).await {
-        Ok(mut answer) => answer["serviceInfo"].take(),
-        Err(trouble) => return trouble,
+        Ok(mut response) => response["serviceInfo"].take(),
+        Err(err) => return err,
     };
+
     loop {
         if sender.send(Ok(News::Snapshot(state(&info)))).await.is_err() {
             return Trouble::Failed("nobody listens".into());
         }
+
+        // Wait for the next list, checking the server's health while idle.
         info = loop {
             match timeout(PING_EVERY, pushes.recv()).await {
                 Ok(Some(mut push)) => {
@@ -146,10 +171,8 @@ async fn follow(
                 }
                 Ok(None) => return Trouble::Failed("the connection broke".into()),
                 Err(_) => {
-                    if let Err(trouble) =
-                        connection.ask("HealthCheckRequest", json!({}), false).await
-                    {
-                        return trouble;
+                    if let Err(err) = connection.ask("HealthCheckRequest", json!({}), false).await {
+                        return err;
                     }
                 }
             }
@@ -188,7 +211,7 @@ impl TargetClient for NacosClient {
         async move {
             let connection = self.attached(session).await?;
             match connection.ask("HealthCheckRequest", json!({}), true).await {
-                // The server has given up the connection, and removed what was registered by it.
+                // The server has dropped the connection and its instances, so register them again.
                 Err(Trouble::Expired) => self.attached(session).await.map(|_| true),
                 reply => reply.map(|_| true),
             }
@@ -223,8 +246,8 @@ impl TargetClient for NacosClient {
 
     fn watch(&self, parent: &str, _: Option<u64>) -> Subscription {
         let service = parent.split('/').nth(2).unwrap_or_default().to_owned();
-        let (addr, patience) = (self.addr.clone(), self.patience);
-        Subscription::start(move |sender| follow(addr, patience, service, sender))
+        let (addr, request_timeout) = (self.addr.clone(), self.patience);
+        Subscription::start(move |sender| follow(addr, request_timeout, service, sender))
     }
 
     fn register<'a>(
@@ -237,6 +260,7 @@ impl TargetClient for NacosClient {
             let request = registration(service, provider);
             let connection = self.attached(session).await?;
             connection.ask("InstanceRequest", request.clone(), true).await?;
+
             let mut instances = self.registered.of(session);
             instances.insert(provider.id.clone().unwrap_or_default(), request);
             self.registered.set(session, instances);
@@ -256,6 +280,7 @@ impl TargetClient for NacosClient {
             let mut instances = self.registered.of(session);
             let Some(mut request) = instances.remove(id) else { return Ok(()) };
             request["type"] = json!("deregisterInstance");
+
             let connection = self.attached(session).await?;
             connection.ask("InstanceRequest", request, true).await?;
             self.registered.set(session, instances);
@@ -268,8 +293,8 @@ impl TargetClient for NacosClient {
         async move {
             let query =
                 json!({ "namespace": "", "serviceName": service, "groupName": GROUP, "cluster": "", "healthyOnly": true });
-            let answer = self.own().await?.ask("ServiceQueryRequest", query, false).await?;
-            Ok(state(&answer["serviceInfo"]).into())
+            let response = self.own().await?.ask("ServiceQueryRequest", query, false).await?;
+            Ok(state(&response["serviceInfo"]).into())
         }
         .boxed()
     }

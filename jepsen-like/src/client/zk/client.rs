@@ -1,4 +1,4 @@
-//! The requests of workloads in ZooKeeper's protocol.
+//! Implements [`TargetClient`] with ZooKeeper requests.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use roost::client::model::Registration;
 use roost::jute::{Create, PathWatch, Request, Response, WriteOp};
 
-use super::connection::Connection;
+use super::connection::{Connection, SessionRequest};
 use super::{EPHEMERAL, SEQUENTIAL, ZkClient, follow, look, text, unexpected};
 use crate::check::set::Added;
 use crate::client::{
@@ -31,7 +31,8 @@ impl TargetClient for ZkClient {
 
     fn open(&self, timeout_ms: u64) -> BoxFuture<'_, Reply<Session>> {
         async move {
-            let opened = Connection::open(&self.addr, self.patience, Err(timeout_ms), 0).await?;
+            let request = SessionRequest::New { timeout_ms };
+            let opened = Connection::open(&self.addr, self.patience, request, 0).await?;
             let session = opened.session.clone();
             let mut connections = self.connections.lock().await;
             connections.attached.insert(session.id.clone(), Arc::new(opened));
@@ -44,7 +45,7 @@ impl TargetClient for ZkClient {
         async move {
             let (connection, is_new) = self.attached(session).await?;
             if !is_new {
-                // A ping only keeps the session alive.
+                // A ping keeps the session alive, but unlike attaching it guarantees nothing.
                 connection.ask(Request::Ping, true).await?;
             }
             Ok(is_new)
@@ -55,7 +56,10 @@ impl TargetClient for ZkClient {
     fn only_pings<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, bool> {
         async move {
             let connections = self.connections.lock().await;
-            connections.attached.get(&session.id).is_some_and(|there| there.shared.is_open())
+            connections
+                .attached
+                .get(&session.id)
+                .is_some_and(|connection| connection.shared.is_open())
         }
         .boxed()
     }
@@ -153,8 +157,8 @@ impl TargetClient for ZkClient {
     }
 
     fn watch(&self, parent: &str, _: Option<u64>) -> Subscription {
-        let (addr, parent, patience) = (self.addr.clone(), parent.to_owned(), self.patience);
-        Subscription::start(move |sender| follow(addr, patience, parent, sender))
+        let (addr, parent, request_timeout) = (self.addr.clone(), parent.to_owned(), self.patience);
+        Subscription::start(move |sender| follow(addr, request_timeout, parent, sender))
     }
 
     fn register<'a>(
@@ -168,15 +172,17 @@ impl TargetClient for ZkClient {
             let path = format!("{parent}/{}", provider.id.as_deref().unwrap_or_default());
             let data =
                 serde_json::to_vec(provider).map_err(|err| Trouble::Failed(err.to_string()))?;
-            let mut made = self.create_ephemeral(session, &path, &data).await;
-            if made == Err(Trouble::Refused(Refusal::NoNode)) {
+
+            let mut created = self.create_ephemeral(session, &path, &data).await;
+            if created == Err(Trouble::Refused(Refusal::NoNode)) {
                 self.make_parents(&parent).await?;
-                made = self.create_ephemeral(session, &path, &data).await;
+                created = self.create_ephemeral(session, &path, &data).await;
             }
-            if made != Err(Trouble::Refused(Refusal::NodeExists)) {
-                return made.map(|_| ());
+            if created != Err(Trouble::Refused(Refusal::NodeExists)) {
+                return created.map(|_| ());
             }
-            // The same session may register again.
+
+            // The znode exists. That is a success if this session registered it earlier.
             let (connection, _) = self.attached(session).await?;
             let exists = Request::Exists(PathWatch { path, watch: false });
             match connection.ask(exists, false).await? {

@@ -1,4 +1,5 @@
-//! One connection to a server of ZooKeeper's protocol. Its errors say whether a request may have had an effect.
+//! A single connection to a ZooKeeper server. Its errors tell whether a request may have taken
+//! effect.
 
 use std::time::Duration;
 
@@ -11,10 +12,19 @@ use tokio::time::timeout;
 use crate::client::{Reply, Session, Trouble};
 use crate::history::kv::Refusal;
 
-/// The zxid of a reply, and its body.
+/// The zxid and the body of a response.
 pub(super) type Answer = (u64, Response);
 
-/// A connection with a session. It is closed when this is dropped; the session lives on.
+/// The session that a new connection asks for.
+#[derive(Clone, Copy)]
+pub(super) enum SessionRequest<'a> {
+    /// Resume an existing session.
+    Attach(&'a Session),
+    /// Create a session.
+    New { timeout_ms: u64 },
+}
+
+/// A connection with a session. Dropping it closes the connection, but not the session.
 pub(super) struct Connection {
     pub(super) session: Session,
     pub(super) shared: SharedConnection,
@@ -22,21 +32,28 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects with a session, or with a new one that has this timeout in ms. If it fails, a new session may exist.
+    /// Connects to `addr`, whose server must have reached `seen_zxid`. A new session may have been
+    /// created even if this fails.
     pub(super) async fn open(
         addr: &str,
-        patience: Duration,
-        attach: Result<&Session, u64>,
+        request_timeout: Duration,
+        request: SessionRequest<'_>,
         seen_zxid: u64,
     ) -> Reply<Connection> {
-        let failed = |why: String| Trouble::unanswered(attach.is_err(), format!("{addr}: {why}"));
-        let timeout_ms = attach.map_or_else(|ms| ms, |session| session.timeout_ms);
+        let is_new = matches!(request, SessionRequest::New { .. });
+        let failed = |reason: String| Trouble::unanswered(is_new, format!("{addr}: {reason}"));
+
+        let timeout_ms = match request {
+            SessionRequest::Attach(session) => session.timeout_ms,
+            SessionRequest::New { timeout_ms } => timeout_ms,
+        };
         let mut hello = ConnectRequest::new(i32::try_from(timeout_ms).unwrap_or(i32::MAX));
         hello.last_zxid_seen = i64::try_from(seen_zxid).unwrap_or(i64::MAX);
-        if let Ok(session) = attach {
+        if let SessionRequest::Attach(session) = request {
             hello.session = session.id.parse().unwrap_or(SessionId::NONE);
             hello.password = Some(Data::new(&session.secret));
         }
+
         let opening = async {
             let stream = TcpStream::connect(addr).await;
             let stream = stream.map_err(|err| Trouble::Failed(format!("{addr}: {err}")))?;
@@ -44,54 +61,59 @@ impl Connection {
             let opened = zk_client::Connection::open(Box::new(stream), &hello).await;
             opened.map_err(|err| failed(err.to_string()))
         };
-        let opened = timeout(patience, opening).await;
+        let opened = timeout(request_timeout, opening).await;
         let connection = opened.map_err(|_| failed("no session in time".into()))??;
-        let answer = &connection.session;
-        if answer.is_expired() {
+
+        let response = &connection.session;
+        if response.is_expired() {
             return Err(Trouble::Expired);
         }
+
         let session = Session {
-            id: answer.session.to_string(),
-            secret: answer.password.as_deref().unwrap_or_default().to_vec(),
-            timeout_ms: u64::try_from(answer.timeout_ms).unwrap_or(0),
+            id: response.session.to_string(),
+            secret: response.password.as_deref().unwrap_or_default().to_vec(),
+            timeout_ms: u64::try_from(response.timeout_ms).unwrap_or(0),
         };
         let shared = SharedConnection::new(connection, false);
-        Ok(Connection { session, shared, patience })
+        Ok(Connection { session, shared, patience: request_timeout })
     }
 
-    /// Sends a request and returns its reply.
+    /// Sends a request and returns its response.
     pub(super) async fn ask(&self, request: Request, is_write: bool) -> Reply<Answer> {
         self.ask_all(vec![request], is_write).await
     }
 
-    /// Sends requests at once and returns the reply to the last. After a failure, the connection is not used any more.
+    /// Pipelines `requests` and returns the first error or else the last response. Closes the
+    /// connection after any error that is not a response from the server.
     pub(super) async fn ask_all(&self, requests: Vec<Request>, is_write: bool) -> Reply<Answer> {
         if !self.shared.is_open() {
             return Err(Trouble::Failed("the connection has ended".into()));
         }
+
         let opcodes: Vec<i32> = requests.iter().map(Request::opcode).collect();
-        let asked = timeout(self.patience, self.shared.ask_all(requests)).await;
-        let reply = match asked.unwrap_or_else(|_| Err("no answer in time".into())) {
-            Ok(answers) => {
-                let replies = opcodes.into_iter().zip(answers).map(|(opcode, (zxid, result))| {
-                    let answer =
+        let sent = timeout(self.patience, self.shared.ask_all(requests)).await;
+        let reply = match sent.unwrap_or_else(|_| Err("no answer in time".into())) {
+            Ok(responses) => {
+                let replies = opcodes.into_iter().zip(responses).map(|(opcode, (zxid, result))| {
+                    let mapped =
                         result.map(|response| (u64::try_from(zxid).unwrap_or(0), response));
-                    answer.map_err(|err| refusal(err, opcode))
+                    mapped.map_err(|err| refusal(err, opcode))
                 });
                 replies
                     .reduce(|earlier, reply| earlier.and(reply))
                     .expect("each request has a reply")
             }
-            Err(why) => Err(Trouble::unanswered(is_write, why)),
+            Err(reason) => Err(Trouble::unanswered(is_write, reason)),
         };
-        if reply.as_ref().is_err_and(|trouble| !trouble.is_answer()) {
+
+        if reply.as_ref().is_err_and(|error| !error.is_answer()) {
             self.shared.end("it failed before");
         }
         reply
     }
 }
 
-/// Returns the meaning of an error number.
+/// Classifies a ZooKeeper error code by whether the request may have taken effect.
 pub(super) fn refusal(err: i32, opcode: i32) -> Trouble {
     let is = |code: Code| err == code.number();
     if is(Code::NoNode) {
@@ -103,10 +125,10 @@ pub(super) fn refusal(err: i32, opcode: i32) -> Trouble {
     } else if is(Code::SessionExpired) {
         Trouble::Expired
     } else if err < Code::NoNode.number() {
-        // The server has refused the request and changed nothing.
+        // An API error: the server rejected the request and changed nothing.
         Trouble::Denied(format!("error {err}"))
     } else {
-        // After a failure of the server, the outcome is unknown.
+        // A system error, after which the outcome of a write is unknown.
         let is_read = matches!(
             opcode,
             opcodes::GET_DATA | opcodes::EXISTS | opcodes::GET_CHILDREN | opcodes::MULTI_READ

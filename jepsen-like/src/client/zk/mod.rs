@@ -1,13 +1,16 @@
-//! ZooKeeper's protocol, as ZooKeeper and roost speak it.
+//! A client for the ZooKeeper protocol, which works with both ZooKeeper and roost.
 //!
-//! A client has a connection with its own session for requests that need none, and one for each other session that it is asked to use.
-//! It attaches a session that another server has, as client libraries do when they change servers. After a failure it opens a new
-//! connection with the same session. That needs no quorum, so a server that has lost the others still answers.
+//! The client keeps one connection with a private session for requests that need no particular
+//! session, and one connection for each session that it is asked to use. It can take over a session
+//! from another server, as client libraries do when they switch servers. After a failure, it
+//! reconnects with the same session. That needs no quorum, so even an isolated server still
+//! responds.
 //!
-//! A linearizable read is `sync` and the read on one connection, as ZooKeeper's manual recommends. In ZooKeeper it is not quite
-//! linearizable, because `sync` asks no quorum; the checkers have to find that.
+//! A linearizable read is a `sync` followed by a read on the same connection, as ZooKeeper's manual
+//! recommends. In ZooKeeper this is not quite linearizable, because `sync` does not consult a
+//! quorum. The checkers are expected to detect that.
 //!
-//! There are no retries, no watches for one event, and no authentication.
+//! Retries, one-shot watches and authentication are not implemented.
 
 mod client;
 mod connection;
@@ -23,51 +26,66 @@ use tokio::time::{sleep, timeout};
 
 use super::{News, Reply, Session, State, Trouble, number};
 use crate::history::kv::{KvAnswer, KvCall, Refusal, Seen};
-use connection::{Answer, Connection, refusal};
+use connection::{Answer, Connection, SessionRequest, refusal};
 
-/// The flags of a create.
+/// Flags of a create request.
 const EPHEMERAL: i32 = 1;
 const SEQUENTIAL: i32 = 2;
-/// Mode of a persistent watch for a znode and all znodes below it.
+/// The mode of a persistent watch on a znode and all its descendants.
 const RECURSIVE: i32 = 1;
-/// Timeout of the client's own session, ms.
+/// The timeout of the client's private session.
 const OWN_TIMEOUT_MS: u64 = 6_000;
-/// Interval between the pings of a subscription.
+/// How often an idle subscription pings the server.
 const PING_EVERY: Duration = Duration::from_secs(1);
-/// How long a subscription waits for further events before it reads.
+/// How long a subscription waits for more events before it reads the children again.
 const SETTLE: Duration = Duration::from_millis(2);
-/// Znodes that one request reads. Request and answer stay far below the limits of servers.
+/// The maximum number of znodes per read request. This keeps requests and responses well below the
+/// servers' size limits.
 const READ_MAX: usize = 500;
-/// Attempts to read children and their data from one state.
+/// How many times to try reading the children and their data from a single state.
 const LOOKS: u32 = 20;
 
-/// The connections of a client: its own, with its session and the newest zxid that it has shown, and those of other sessions.
+/// The open connections of a client.
 #[derive(Default)]
 struct Connections {
+    /// The connection for requests that need no particular session.
     own: Option<Arc<Connection>>,
+
+    /// The private session of `own`, which is kept across reconnects.
     own_session: Option<Session>,
+
+    /// The highest zxid that the server is known to have reached.
     own_zxid: u64,
+
+    /// The connections of other sessions, by session id.
     attached: BTreeMap<String, Arc<Connection>>,
 }
 
-/// A client of one server.
+/// A client for a single ZooKeeper server.
 pub struct ZkClient {
     node: u8,
     addr: String,
     patience: Duration,
     connections: Mutex<Connections>,
-    /// Parents that exist.
+    /// Paths that are known to exist.
     ensured: std::sync::Mutex<std::collections::BTreeSet<String>>,
 }
 
 impl ZkClient {
-    /// Returns a client of the server at this address. It connects with the first request.
-    pub fn new(node: u8, addr: &str, patience: Duration) -> ZkClient {
+    /// Creates a client for the server at `addr`. It connects on the first request.
+    pub fn new(node: u8, addr: &str, request_timeout: Duration) -> ZkClient {
         let (addr, connections) = (addr.to_owned(), Mutex::default());
-        ZkClient { node, addr, patience, connections, ensured: std::sync::Mutex::default() }
+        ZkClient {
+            node,
+            addr,
+            patience: request_timeout,
+            connections,
+            ensured: std::sync::Mutex::default(),
+        }
     }
 
-    /// Returns the client's own connection. Its server has at least this zxid.
+    /// Returns the connection of the private session, reconnecting unless the server is known to
+    /// have reached `seen_zxid`.
     async fn own(&self, seen_zxid: u64) -> Reply<Arc<Connection>> {
         let mut connections = self.connections.lock().await;
         if let Some(own) = connections.own.as_ref().filter(|own| own.shared.is_open())
@@ -75,22 +93,27 @@ impl ZkClient {
         {
             return Ok(Arc::clone(own));
         }
+
+        // Resume the private session if possible, and otherwise open a new one.
         connections.own = None;
         let session = connections.own_session.clone();
-        let open = |attach| Connection::open(&self.addr, self.patience, attach, seen_zxid);
+        let open = |request| Connection::open(&self.addr, self.patience, request, seen_zxid);
         let opened = match &session {
-            Some(session) => open(Ok(session)).await,
+            Some(session) => open(SessionRequest::Attach(session)).await,
             None => Err(Trouble::Expired),
         };
         let opened = match opened {
-            Err(Trouble::Expired) => open(Err(OWN_TIMEOUT_MS)).await,
+            Err(Trouble::Expired) => open(SessionRequest::New { timeout_ms: OWN_TIMEOUT_MS }).await,
             opened => opened,
         };
-        // The request that needs the connection was not sent.
-        let failed = |trouble: Trouble| Trouble::Failed(trouble.to_string());
-        let opened = Arc::new(opened.map_err(failed)?);
+
+        // The caller's request has not been sent, so any error is a definite failure.
+        let not_sent = |err: Trouble| Trouble::Failed(err.to_string());
+        let opened = Arc::new(opened.map_err(not_sent)?);
+
         connections.own_session = Some(opened.session.clone());
-        (connections.own, connections.own_zxid) = (Some(Arc::clone(&opened)), seen_zxid);
+        connections.own = Some(Arc::clone(&opened));
+        connections.own_zxid = seen_zxid;
         Ok(opened)
     }
 
@@ -99,39 +122,42 @@ impl ZkClient {
         connections.own_zxid = connections.own_zxid.max(zxid);
     }
 
-    /// Returns the connection of a session, and whether it is new.
+    /// Returns the connection of `session`, and whether it was just opened.
     async fn attached(&self, session: &Session) -> Reply<(Arc<Connection>, bool)> {
         let mut connections = self.connections.lock().await;
-        let there = connections.attached.get(&session.id);
-        if let Some(there) = there.filter(|there| there.shared.is_open()) {
-            return Ok((Arc::clone(there), false));
+        let existing = connections.attached.get(&session.id);
+        if let Some(existing) = existing.filter(|existing| existing.shared.is_open()) {
+            return Ok((Arc::clone(existing), false));
         }
+
         connections.attached.remove(&session.id);
-        let opened = Connection::open(&self.addr, self.patience, Ok(session), 0).await;
-        let failed = |trouble| match trouble {
-            Trouble::Unknown(why) => Trouble::Failed(why),
+        let opened =
+            Connection::open(&self.addr, self.patience, SessionRequest::Attach(session), 0).await;
+        let not_sent = |err| match err {
+            Trouble::Unknown(reason) => Trouble::Failed(reason),
             other => other,
         };
-        let opened = Arc::new(opened.map_err(failed)?);
+        let opened = Arc::new(opened.map_err(not_sent)?);
+
         connections.attached.insert(session.id.clone(), Arc::clone(&opened));
         Ok((opened, true))
     }
 
     async fn write(&self, op: WriteOp) -> Reply<Answer> {
-        let answer = self.own(0).await?.ask(Request::Write(op), true).await?;
-        self.saw(answer.0).await;
-        Ok(answer)
+        let response = self.own(0).await?.ask(Request::Write(op), true).await?;
+        self.saw(response.0).await;
+        Ok(response)
     }
 
-    /// Reads, after a `sync` if the answer has to be current.
-    async fn read(&self, path: &str, request: Request, is_newest: bool) -> Reply<Answer> {
+    /// Sends a read request, preceded by a `sync` of `path` if `needs_sync` is set.
+    async fn read(&self, path: &str, request: Request, needs_sync: bool) -> Reply<Answer> {
         let own = self.own(0).await?;
-        let answer = match is_newest {
+        let response = match needs_sync {
             true => own.ask_all(vec![Request::Sync(path.to_owned()), request], false).await?,
             false => own.ask(request, false).await?,
         };
-        self.saw(answer.0).await;
-        Ok(answer)
+        self.saw(response.0).await;
+        Ok(response)
     }
 
     async fn carry_out(&self, call: &KvCall, seen_zxid: u64) -> Reply<KvAnswer> {
@@ -144,7 +170,7 @@ impl ZkClient {
             KvCall::Create { key, value } => {
                 let create = WriteOp::Create2(Create::open(key, &text(*value), 0));
                 match self.write(create).await? {
-                    (zxid, Response::Created(made)) => done(zxid, Some(made.stat.version)),
+                    (zxid, Response::Created(created)) => done(zxid, Some(created.stat.version)),
                     other => Err(unexpected(&other)),
                 }
             }
@@ -171,18 +197,21 @@ impl ZkClient {
         }
     }
 
+    /// Creates `path` and all its ancestors, unless it is known to exist.
     async fn make_parents(&self, path: &str) -> Reply<()> {
-        let known =
+        let is_known =
             |path: &str| self.ensured.lock().unwrap_or_else(PoisonError::into_inner).contains(path);
-        if known(path) {
+        if is_known(path) {
             return Ok(());
         }
+
         for (end, _) in path.match_indices('/').skip(1).chain([(path.len(), "")]) {
             match self.write(WriteOp::Create(Create::open(&path[..end], b"", 0))).await {
                 Ok(_) | Err(Trouble::Refused(Refusal::NodeExists)) => {}
-                Err(trouble) => return Err(trouble),
+                Err(err) => return Err(err),
             }
         }
+
         self.ensured.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());
         Ok(())
     }
@@ -206,8 +235,8 @@ fn done(zxid: u64, version: Option<i32>) -> Reply<KvAnswer> {
     Ok(KvAnswer::Done { zxid, version })
 }
 
-fn unexpected(answer: &Answer) -> Trouble {
-    Trouble::Unknown(format!("an answer of another kind: {answer:?}"))
+fn unexpected(response: &Answer) -> Trouble {
+    Trouble::Unknown(format!("an answer of another kind: {response:?}"))
 }
 
 fn seen(data: Option<&[u8]>, stat: &Stat) -> Seen {
@@ -215,8 +244,8 @@ fn seen(data: Option<&[u8]>, stat: &Stat) -> Seen {
     Seen { value: number(data.unwrap_or_default()), version: stat.version, czxid, mzxid }
 }
 
-fn read_one(answer: Answer) -> Reply<KvAnswer> {
-    match answer {
+fn read_one(response: Answer) -> Reply<KvAnswer> {
+    match response {
         (zxid, Response::Data(DataStat { data, stat })) => {
             Ok(KvAnswer::Read { zxid, seen: Some(seen(data.as_deref(), &stat)) })
         }
@@ -228,16 +257,21 @@ fn set_all((zxid, response): Answer) -> Reply<KvAnswer> {
     let Response::Results(Ops(results)) = response else {
         return Err(unexpected(&(zxid, response)));
     };
+
     let mut versions = results.iter().map(|result| match result {
         OpResult::DataSet(stat) => Ok(stat.version),
         OpResult::Failed(err) => Err(*err),
         _ => Err(0),
     });
-    // The refused op is the first one with an error number.
-    if let Some(Err(err)) = versions.clone().find(|one| one.is_err_and(|err| err != 0)) {
+
+    // The operation that caused the rejection is the first one with a non-zero error code.
+    if let Some(Err(err)) =
+        versions.clone().find(|version_or_err| version_or_err.is_err_and(|err| err != 0))
+    {
         return Err(refusal(err, roost::jute::opcodes::MULTI));
     }
-    // Znodes that are always changed together have the same version.
+
+    // Znodes that are always set together have the same version. Report it only if they agree.
     let first = versions.next().and_then(Result::ok);
     let is_same = versions.all(|version| version.ok() == first);
     done(zxid, first.filter(|_| is_same))
@@ -247,6 +281,7 @@ fn read_all((zxid, response): Answer) -> Reply<KvAnswer> {
     let Response::Results(Ops(results)) = response else {
         return Err(unexpected(&(zxid, response)));
     };
+
     let seen = results.iter().map(|result| match result {
         OpResult::Data(read) => Some(seen(read.data.as_deref(), &read.stat)),
         _ => None,
@@ -254,36 +289,42 @@ fn read_all((zxid, response): Answer) -> Reply<KvAnswer> {
     Ok(KvAnswer::ReadAll { zxid, seen: seen.collect() })
 }
 
-/// Reads the children of a znode and their data from one state.
+/// Reads the children of `parent` and their data, retrying until the set of children stays the same
+/// during the read.
 async fn look(connection: &Connection, parent: &str) -> Reply<State> {
     let list = || ReadOp::children(parent);
     for _ in 0..LOOKS {
-        let (_, answer) = connection.ask(Request::Read(list()), false).await?;
-        let Response::Names(names) = answer else { continue };
+        let (_, response) = connection.ask(Request::Read(list()), false).await?;
+        let Response::Names(names) = response else { continue };
         let mut state = State { zxid: 0, children: BTreeMap::new() };
-        // The request begins with the list again. If the list is the same, it belongs to the state of the data.
-        let mut is_one = true;
-        for part in names.chunks(READ_MAX).chain(names.is_empty().then_some(&[][..])) {
-            let gets = part.iter().map(|name| ReadOp::data(&format!("{parent}/{name}")));
+
+        // Each multi-read lists the children again. If that list is unchanged, it is consistent
+        // with the data.
+        let mut is_consistent = true;
+        for chunk in names.chunks(READ_MAX).chain(names.is_empty().then_some(&[][..])) {
+            let gets = chunk.iter().map(|name| ReadOp::data(&format!("{parent}/{name}")));
             let ops = std::iter::once(list()).chain(gets).collect();
-            let (zxid, answer) = connection.ask(Request::MultiRead(Ops(ops)), false).await?;
-            let Response::Results(Ops(results)) = answer else { continue };
-            is_one &= matches!(results.first(), Some(OpResult::Children(now)) if same(now, &names));
-            for (name, result) in part.iter().zip(results.iter().skip(1)) {
+            let (zxid, response) = connection.ask(Request::MultiRead(Ops(ops)), false).await?;
+            let Response::Results(Ops(results)) = response else { continue };
+            is_consistent &= matches!(results.first(), Some(OpResult::Children(current)) if same(current, &names));
+
+            for (name, result) in chunk.iter().zip(results.iter().skip(1)) {
                 match result {
                     OpResult::Data(read) => {
                         let data = read.data.as_deref().unwrap_or_default().to_vec();
                         state.children.insert(name.clone(), data);
                     }
-                    _ => is_one = false,
+                    _ => is_consistent = false,
                 }
             }
             state.zxid = zxid;
         }
-        if is_one {
+
+        if is_consistent {
             return Ok(state);
         }
     }
+
     Err(Trouble::Failed(format!("{parent} changes all the time")))
 }
 
@@ -296,43 +337,56 @@ fn same(a: &[String], b: &[String]) -> bool {
     sorted(a) == sorted(b)
 }
 
-/// Reads the children after each change below a path, until the connection is lost.
+/// Sends a snapshot of the children to `sender` after every change under `parent`, until the
+/// connection is lost.
 async fn follow(
     addr: String,
-    patience: Duration,
+    request_timeout: Duration,
     parent: String,
     sender: mpsc::Sender<Reply<News>>,
 ) -> Trouble {
-    let opened = Connection::open(&addr, patience, Err(OWN_TIMEOUT_MS), 0).await;
+    let opened = Connection::open(
+        &addr,
+        request_timeout,
+        SessionRequest::New { timeout_ms: OWN_TIMEOUT_MS },
+        0,
+    )
+    .await;
     let connection = match opened {
         Ok(opened) => opened,
-        Err(trouble) => return Trouble::Failed(trouble.to_string()),
+        Err(err) => return Trouble::Failed(err.to_string()),
     };
+
     let watch = Request::AddWatch(AddWatch { path: parent.clone(), mode: RECURSIVE });
-    if let Err(trouble) = connection.ask(watch, false).await {
-        return trouble;
+    if let Err(err) = connection.ask(watch, false).await {
+        return err;
     }
+
     loop {
         let state = match look(&connection, &parent).await {
             Ok(state) => state,
             // No instance has registered yet.
             Err(Trouble::Refused(Refusal::NoNode)) => State { zxid: 0, children: BTreeMap::new() },
-            Err(trouble) => return trouble,
+            Err(err) => return err,
         };
         if sender.send(Ok(News::Snapshot(state))).await.is_err() {
             return Trouble::Failed("nobody listens".into());
         }
+
+        // Wait for the next event, pinging the server while idle.
         loop {
             match timeout(PING_EVERY, connection.shared.event()).await {
                 Ok(Ok(_)) => break,
-                Ok(Err(why)) => return Trouble::Failed(why),
+                Ok(Err(reason)) => return Trouble::Failed(reason),
                 Err(_) => {
-                    if let Err(trouble) = connection.ask(Request::Ping, false).await {
-                        return trouble;
+                    if let Err(err) = connection.ask(Request::Ping, false).await {
+                        return err;
                     }
                 }
             }
         }
+
+        // Coalesce a burst of events into one read.
         sleep(SETTLE).await;
         while connection.shared.arrived_event().await.is_some() {}
     }
@@ -356,10 +410,11 @@ mod tests {
     }
 
     #[test]
-    fn a_multi_that_was_refused_is_no_success() {
-        let refused =
+    fn a_rejected_multi_is_an_error() {
+        let rejected =
             results(vec![OpResult::Failed(0), OpResult::Failed(-101), OpResult::Failed(-2)]);
-        assert_eq!(set_all(refused), Err(Trouble::Refused(Refusal::NoNode)));
+        assert_eq!(set_all(rejected), Err(Trouble::Refused(Refusal::NoNode)));
+
         let done = |version| Ok(KvAnswer::Done { zxid: 9, version });
         assert_eq!(set_all(results(vec![set(4), set(4)])), done(Some(4)));
         assert_eq!(
@@ -370,18 +425,18 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_part_of_what_is_read() {
-        let answer = read_all(results(vec![OpResult::Failed(-101)]));
-        assert_eq!(answer, Ok(KvAnswer::ReadAll { zxid: 9, seen: vec![None] }));
+    fn a_multi_read_reports_missing_znodes() {
+        let response = read_all(results(vec![OpResult::Failed(-101)]));
+        assert_eq!(response, Ok(KvAnswer::ReadAll { zxid: 9, seen: vec![None] }));
     }
 
     #[test]
-    fn only_what_was_certainly_not_done_has_failed() {
-        let of_write = |err| refusal(err, opcodes::SET_DATA);
-        assert_eq!(of_write(-103), Trouble::Refused(Refusal::BadVersion));
-        assert_eq!(of_write(-112), Trouble::Expired);
-        assert!(matches!(of_write(-118), Trouble::Denied(_)), "the session was moved");
-        assert!(matches!(of_write(-4), Trouble::Unknown(_)), "the server lost the others");
+    fn only_requests_that_definitely_had_no_effect_count_as_failed() {
+        let write_error = |err| refusal(err, opcodes::SET_DATA);
+        assert_eq!(write_error(-103), Trouble::Refused(Refusal::BadVersion));
+        assert_eq!(write_error(-112), Trouble::Expired);
+        assert!(matches!(write_error(-118), Trouble::Denied(_)), "the session was moved");
+        assert!(matches!(write_error(-4), Trouble::Unknown(_)), "the server lost the others");
         assert!(
             matches!(refusal(-4, opcodes::GET_DATA), Trouble::Failed(_)),
             "a read does nothing"
