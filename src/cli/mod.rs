@@ -1,18 +1,20 @@
-//! The `roost` command.
+//! The `roost` command-line tool.
 //!
-//! `args` declares the command line. Each group of commands has a file that turns arguments into calls of the
-//! [`client`](crate::client), and answers into output. The command line and the shell share these commands ([`Verb`]). They
-//! differ in the [`Context`]: a shell has one session for all its ephemeral znodes, and a single command has its own session
-//! until it is interrupted.
+//! `args` declares the command line. Each group of commands has a file that turns arguments into
+//! [`client`](crate::client) calls and responses into output. One-shot commands and the shell share
+//! the same [`Verb`]s and differ only in their [`Context`]: a shell keeps one session for all its
+//! ephemeral znodes, while a one-shot command holds its own session until it is interrupted.
 //!
-//! Rules of the output:
+//! Output conventions:
 //!
-//! - Results go to stdout, everything else to stderr. With `--json`, each result is one line of JSON.
-//! - A failed command prints one line and exits with a code that `roost --help` lists.
-//! - If the reader of stdout is closed (`| head`), the command ends without an error.
+//! - Results go to stdout, and everything else to stderr. With `--json`, each result is one line of
+//!   JSON.
+//! - A failed command prints one line and exits with a status that `roost --help` lists.
+//! - If stdout is closed early (`| head`), the command exits without an error.
 //!
-//! All commands use the HTTP interface of any node, except `serve`, which runs a node, `dump` and `backup --offline`, which read
-//! the disk of a stopped one, and `prepare` and `cert`, which only write files.
+//! Commands use the HTTP API of any node. The exceptions are `serve`, which runs a node; `dump` and
+//! `backup --offline`, which read the disk of a stopped node; and `prepare` and `cert`, which only
+//! write files.
 
 mod access;
 mod agent;
@@ -65,31 +67,34 @@ use crate::file_access;
 use crate::sdk::Registry;
 use crate::tls::TlsFiles;
 
-/// How long a call may take unless the user says it.
+/// The default request timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The exit code under systemd of a node that must not be started again before its configuration is changed: EX_CONFIG of
-/// sysexits.h. Other supervisors get 1, as from earlier versions.
+/// The exit status under systemd when a node must not be restarted until its configuration changes
+/// (`EX_CONFIG` in `sysexits.h`). Other supervisors get status 1, as in earlier versions.
 const EXIT_FINAL: u8 = 78;
 
 impl GlobalArgs {
-    /// Returns how long one call may take.
+    /// Returns the request timeout.
     fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(TIMEOUT)
     }
 
-    /// Returns the client that these options describe.
+    /// Builds a client from these options.
     fn client(&self) -> Result<Client, CliError> {
         let reads = if self.stale { ReadOptions::Stale } else { ReadOptions::Linearizable };
         let (mut endpoints, mut files) = (self.endpoint.clone(), self.tls.files());
+
+        // With the default endpoints and TLS settings, prefer the node that runs on this machine.
         let is_default = endpoints.join(",") == Registry::ENDPOINTS_DEFAULT;
         if is_default
             && files == TlsFiles::default()
-            && let Some((own, for_it)) = owner::node()
+            && let Some((local_endpoint, local_files)) = owner::node()
         {
-            endpoints.retain(|endpoint| *endpoint != own);
-            endpoints.insert(0, own);
-            files = for_it;
+            endpoints.retain(|endpoint| *endpoint != local_endpoint);
+            endpoints.insert(0, local_endpoint);
+            files = local_files;
         }
+
         let client = Client::new(endpoints)?.with_timeout(self.timeout());
         let client = client.with_tls(files).with_reads(reads);
         Ok(match (self.credentials()?, &self.auth_file) {
@@ -100,13 +105,13 @@ impl GlobalArgs {
         })
     }
 
-    /// Returns how the user logs in.
+    /// Returns the user's credentials, if any.
     fn credentials(&self) -> Result<Option<Credentials>, Error> {
-        // What the command line says comes before the environment.
+        // Command-line flags take precedence over the environment.
         match (&self.auth, &self.auth_file) {
             (Some(auth), _) => match auth.parse() {
                 Ok(credentials) => Ok(Some(credentials)),
-                Err(why) => Err(Error::Invalid(format!("--auth: {why}"))),
+                Err(reason) => Err(Error::Invalid(format!("--auth: {reason}"))),
             },
             (None, Some(file)) => Credentials::from_file(file).map(Some),
             (None, None) => Credentials::from_env(),
@@ -114,35 +119,35 @@ impl GlobalArgs {
     }
 }
 
-/// Warns of a secret in the arguments of a command that runs for long.
-fn warn_of_secret(instead: &str) {
+/// Warns that a long-running command has a secret in its arguments, and suggests `alternative`.
+fn warn_of_secret(alternative: &str) {
     eprintln!(
-        "roost: other users of this machine can see the login in the arguments of this command: use {instead}"
+        "roost: other users of this machine can see the login in the arguments of this command: use {alternative}"
     );
 }
 
-/// What a verb works with.
+/// The state that a verb runs with.
 #[derive(Debug)]
 pub struct Context {
     client: Client,
-    /// The timeout that the user has set.
+    /// The timeout, if the user set one explicitly.
     timeout: Option<Duration>,
     output: Output,
-    /// The session that ephemerals are bound to when no other is named.
+    /// The session that owns ephemeral znodes when the user does not specify one.
     held: Option<HeldSession>,
     /// Whether the held session outlives the verb, as in a shell.
     is_shell: bool,
 }
 
 impl Context {
-    /// Returns the context of one command.
+    /// Creates the context for a one-shot command.
     pub fn new(global: &GlobalArgs) -> Result<Context, CliError> {
         let client = global.client()?;
         let output = Output { json: global.json };
         Ok(Context { client, timeout: global.timeout, output, held: None, is_shell: false })
     }
 
-    /// Returns the token of the held session, opening one when there is none or it was lost.
+    /// Returns the held session's token. Opens a new session if there is none or it has expired.
     async fn session(&mut self) -> Result<&str, CliError> {
         if self.held.as_ref().is_some_and(HeldSession::is_lost) {
             eprintln!(
@@ -150,6 +155,7 @@ impl Context {
             );
             self.held = None;
         }
+
         let held = match self.held.take() {
             Some(held) => held,
             None => HeldSession::open(&self.client).await?,
@@ -157,12 +163,12 @@ impl Context {
         Ok(self.held.insert(held).token())
     }
 
-    /// Returns the parameter of a request that says how current the answer must be.
+    /// Returns the query parameter that selects the read consistency.
     fn consistency(&self) -> (&'static str, Option<&'static str>) {
         ("consistency", (self.client.reads() == ReadOptions::Stale).then_some("stale"))
     }
 
-    /// Returns a client with this session, or with the held one.
+    /// Returns a client that uses `session`, or the held session if that is `None`.
     async fn client_with(&mut self, session: Option<&str>) -> Result<Client, CliError> {
         let token = match session {
             Some(token) => token.to_owned(),
@@ -175,7 +181,8 @@ impl Context {
         self.held.as_ref().map(HeldSession::token)
     }
 
-    /// Outside a shell: waits until interrupted, then closes the held session. Error: the session was lost.
+    /// Keeps the held session alive until the process is interrupted, then closes it. Returns
+    /// immediately in a shell. Fails if the session expires.
     async fn stay(&mut self) -> Result<(), CliError> {
         if self.is_shell {
             return Ok(());
@@ -196,14 +203,16 @@ impl Context {
     }
 }
 
-/// Carries a command out and returns how the process ends.
+/// Runs a command and returns the process's exit status.
 pub async fn execute(args: Args) -> ExitCode {
     let Args { global, command } = args;
-    let only_reads = matches!(
+    let is_read_only = matches!(
         command,
         Command::Backup(_)
             | Command::Verb(Verb::Doctor | Verb::Status | Verb::Audit(_) | Verb::History { .. })
     );
+
+    // These commands create files that contain the cluster's data.
     if let Command::Dev(_)
     | Command::Serve(_)
     | Command::Dump(_)
@@ -212,6 +221,7 @@ pub async fn execute(args: Args) -> ExitCode {
     {
         file_access::create_privately();
     }
+
     let result = match command {
         Command::Verb(verb) => execute_single(verb, &global).await.map(|()| 0),
         Command::Run(args) => agent::run::execute(args, &global).await,
@@ -223,18 +233,20 @@ pub async fn execute(args: Args) -> ExitCode {
         Command::Serve(args) => {
             let ServeArgs { config, closed, everywhere, stop_on_stdin_eof, .. } = &args;
             let adapt = |config: &mut Config| {
-                closed.iter().for_each(|section| config.close(section));
+                for section in closed {
+                    config.close(section);
+                }
                 if *everywhere {
                     config.listen_everywhere();
                 }
             };
             match crate::server::run(config, adapt, *stop_on_stdin_eof, manual::all()).await {
                 Ok(()) => Ok(0),
-                Err(ended) if ended.is_final && crate::server::is_notifying() => {
-                    CliError::Local(ended.why).report(global.json);
+                Err(exit) if exit.is_final && crate::server::is_notifying() => {
+                    CliError::Local(exit.why).report(global.json);
                     Ok(EXIT_FINAL)
                 }
-                Err(ended) => Err(CliError::Local(ended.why)),
+                Err(exit) => Err(CliError::Local(exit.why)),
             }
         }
         Command::Prepare(args) => prepare::execute(&args, &global).map(|()| 0),
@@ -248,18 +260,20 @@ pub async fn execute(args: Args) -> ExitCode {
         Command::Manual(args) => manual::manual(&args).map(|()| 0),
         Command::Man { dir } => manual::man(&dir).map(|()| 0),
     };
+
     match result {
         Ok(code) => ExitCode::from(code),
-        Err(failure) => {
-            let is_anonymous = only_reads && matches!(global.credentials(), Ok(None));
-            let failure = if is_anonymous { owner::explain(failure) } else { failure };
-            failure.report(global.json);
-            ExitCode::from(failure.exit_code())
+        Err(err) => {
+            let is_anonymous = is_read_only && matches!(global.credentials(), Ok(None));
+            let err = if is_anonymous { owner::explain(err) } else { err };
+            err.report(global.json);
+            ExitCode::from(err.exit_code())
         }
     }
 }
 
-/// Checks the configuration of a node. All problems but the last go to stderr at once.
+/// Validates a node's configuration. The last problem is returned as the error, and the others are
+/// printed to stderr.
 fn check(config: &std::path::Path, global: &GlobalArgs) -> Result<(), CliError> {
     match crate::server::check(config) {
         Ok(text) => {
@@ -268,19 +282,23 @@ fn check(config: &std::path::Path, global: &GlobalArgs) -> Result<(), CliError> 
         }
         Err(mut problems) => {
             let last = problems.pop().unwrap_or_default();
-            problems.iter().for_each(|problem| eprintln!("roost: {problem}"));
+            for problem in &problems {
+                eprintln!("roost: {problem}");
+            }
             Err(CliError::Local(last))
         }
     }
 }
 
+/// Runs a verb as a one-shot command.
 async fn execute_single(verb: Verb, global: &GlobalArgs) -> Result<(), CliError> {
     let mut context = Context::new(global)?;
     context.client.prefer_ready_endpoint().await;
     let result = execute_verb(verb, &mut context).await;
-    // A session opened for a verb that then failed would linger until its timeout.
-    let left = context.leave().await;
-    result.and(left)
+
+    // Close the session even if the verb failed. Otherwise it would linger until its timeout.
+    let closed = context.leave().await;
+    result.and(closed)
 }
 
 async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError> {

@@ -1,4 +1,5 @@
-//! Adapts the tree to openraft: applies committed entries in log order and tells the [`ApplySink`] about them.
+//! Adapts the tree to openraft: applies committed entries in log order and reports them to the
+//! [`ApplySink`].
 
 use std::io;
 use std::sync::Arc;
@@ -16,44 +17,54 @@ use crate::blocking;
 use crate::tree::Tree;
 use crate::types::{KeyRequest, Op, Outcome, Txn, TxnTime};
 
-/// If so many ephemeral znodes are deleted at once, other tasks of the thread, such as heartbeats, do not wait for it.
+/// If a batch deletes more ephemeral znodes than this, the thread's other tasks, such as
+/// heartbeats, move to another thread while it is applied.
 const DELETED_IN_PLACE_MAX: usize = 1_000;
 
-/// Gets all changes of the replicated state, synchronously and in log order. It must not wait.
+/// Receives every change to the replicated state, synchronously and in log order. Implementations
+/// must not block.
 pub trait ApplySink: Send + Sync + 'static {
-    /// A log entry of this size in bytes was applied: these transactions with these outcomes led to this state.
+    /// Called after the entry at `index`, which is `bytes` long, was applied. `txns` are its
+    /// transactions with their outcomes, and `tree` is the resulting state.
     fn applied(&self, index: u64, bytes: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>);
 
-    /// A snapshot with the log up to this index has replaced the state.
+    /// Called after a snapshot that covers the log up to `index` has replaced the state.
     fn restored(&self, index: Option<u64>, tree: &Tree);
 }
 
-/// Returns the time of a batch and its transactions as they were written. Error: this version of the program does not understand them.
-/// The node must stop there, because a replica that skips transactions differs from the others.
+/// Decodes a batch into its time and its transactions, exactly as they were written.
+///
+/// Fails if this version of roost cannot decode them. The node must then stop, because a replica
+/// that skips transactions diverges from the others.
 pub fn read_batch(encoded: &Bytes) -> Result<(TxnTime, Vec<Txn>), String> {
     let read = || {
         let (time, txns) = batch::decode(encoded)?;
         let txns = txns.iter().map(|txn| batch::decode_txn(txn)).collect::<Result<_, _>>()?;
         Ok((time, txns))
     };
-    read().map_err(|why: String| {
-        format!("written by a newer version of roost: upgrade this node ({why})")
+    read().map_err(|reason: String| {
+        format!("written by a newer version of roost: upgrade this node ({reason})")
     })
 }
 
-/// Applies a transaction of a batch in an entry of this term. First replaces its op if that has another meaning there.
+/// Applies a transaction from a log entry of term `entry_term`. First rewrites `txn.op` in place if
+/// the op is stale or has legacy semantics.
 pub fn apply_txn(tree: &mut Tree, entry_term: u64, time: TxnTime, txn: &mut Txn) -> Outcome {
     if !is_in_force(&txn.op, entry_term) {
         txn.op = Op::NOOP;
     }
+
     if let Op::ExpireSession { session, unless_moved_from, .. } = txn.op {
-        // A version without protection has written this, so protection must not apply to it.
+        // Only versions without removal protection wrote this op, so protection must not apply to
+        // it.
         txn.op = Op::CloseSession { session, unless_moved_from: Some(unless_moved_from) };
     }
+
     tree.apply(time, txn)
 }
 
-/// Returns whether an op counts in an entry of this term. What an earlier leader has found does nothing.
+/// Returns whether `op` takes effect in an entry of term `entry_term`. A decision that a leader
+/// made is only valid in that leader's term.
 pub fn is_in_force(op: &Op, entry_term: u64) -> bool {
     match *op {
         Op::ExpireSession { term, .. }
@@ -65,7 +76,8 @@ pub fn is_in_force(op: &Op, entry_term: u64) -> bool {
     }
 }
 
-/// The tree, with the interface that openraft needs. After a restart, openraft loads the latest snapshot and applies the rest of the log.
+/// The tree as an openraft state machine. After a restart, openraft loads the latest snapshot and
+/// replays the rest of the log.
 pub struct StateMachine {
     tree: Tree,
     last_applied: Option<LogId>,
@@ -75,7 +87,8 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Returns a machine with this initial state. openraft brings it up to date when it starts.
+    /// Creates a state machine with `tree` as its initial state. openraft brings it up to date at
+    /// startup.
     pub fn new(snapshots: Arc<Snapshots>, sink: Arc<dyn ApplySink>, tree: Tree) -> StateMachine {
         StateMachine {
             tree,
@@ -86,12 +99,14 @@ impl StateMachine {
         }
     }
 
-    /// Applies a batch. The error stops this node, before the batch has changed anything.
+    /// Applies a batch. An error stops this node, and is returned before the batch has changed
+    /// anything.
     fn apply_batch(&mut self, id: LogId, encoded: &Bytes) -> io::Result<()> {
         let (index, term) = (id.index, id.committed_leader_id().term);
         let (time, txns) = read_batch(encoded)
-            .map_err(|why| io::Error::other(format!("log entry {index} is {why}")))?;
-        let takes_long = self.ephemerals_of_ended_sessions(&txns) > DELETED_IN_PLACE_MAX
+            .map_err(|reason| io::Error::other(format!("log entry {index} is {reason}")))?;
+
+        let is_slow = self.ephemerals_of_ended_sessions(&txns) > DELETED_IN_PLACE_MAX
             || txns.iter().any(deletes_ranges);
         let apply_all = || {
             let apply = |mut txn| {
@@ -101,14 +116,16 @@ impl StateMachine {
             let txns = txns.into_iter().map(apply).collect();
             self.sink.applied(index, encoded.len() as u64, &self.tree, txns);
         };
-        if takes_long {
-            blocking::in_place(apply_all)
+
+        if is_slow {
+            blocking::in_place(apply_all);
         } else {
-            apply_all()
+            apply_all();
         }
         Ok(())
     }
 
+    /// Counts the ephemeral znodes of the sessions that `txns` close or expire.
     fn ephemerals_of_ended_sessions(&self, txns: &[Txn]) -> usize {
         let ended = |txn: &Txn| match txn.op {
             Op::CloseSession { session, .. }
@@ -120,7 +137,7 @@ impl StateMachine {
     }
 }
 
-/// Returns whether a client of etcd deletes ranges of keys, which can be long.
+/// Returns whether `txn` is an etcd range delete, which can take a long time.
 fn deletes_ranges(txn: &Txn) -> bool {
     let is_range = |request: &KeyRequest| matches!(request, KeyRequest::Delete { range, .. } if !range.end.is_empty());
     matches!(&txn.op, Op::Keys(keys) if keys.has(is_range))
@@ -152,6 +169,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     self.sink.applied(index, 0, &self.tree, Vec::new());
                 }
             }
+
             self.last_applied = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(());
@@ -179,9 +197,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let old = std::mem::replace(&mut self.tree, self.snapshots.adopt(meta, data).await?);
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
+
         let index = meta.last_log_id.map(|id| id.index);
         blocking::in_place(|| self.sink.restored(index, &self.tree));
-        // Dropping a large tree takes a while.
+
+        // Dropping a large tree is slow, so do it on another thread.
         drop(blocking::run(move || drop(old)));
         Ok(())
     }
@@ -191,7 +211,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Writes a snapshot of the state at one moment, while the state machine applies further entries.
+/// Writes a point-in-time snapshot while the state machine keeps applying entries.
 pub struct Builder {
     tree: Tree,
     meta: SnapshotMeta,

@@ -1,4 +1,4 @@
-//! openraft's generic types, with the parameters that this program uses.
+//! openraft's generic types, instantiated for roost.
 
 use std::fmt;
 
@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::types::{Data, Member, NodeId};
 
-/// The parameters of openraft: one leader per term (standard Raft), entries that carry an encoded batch.
+/// roost's openraft configuration: one leader per term (standard Raft), and entries that carry an
+/// encoded batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TypeConfig;
 
@@ -37,8 +38,8 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::AnyError;
 }
 
-/// The content of a Raft entry: an encoded [batch](crate::batch). Every node stores the bytes of the leader, and decodes them only to apply
-/// them.
+/// The payload of a Raft entry: an encoded [batch](crate::batch). Every node stores the leader's
+/// bytes unchanged, and only decodes them to apply them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EncodedBatch(pub Bytes);
 

@@ -1,9 +1,9 @@
-//! Errors of the stores. Each names its store and says what to do.
+//! Storage errors. Each one names the store and tells the operator what to do.
 
 use std::fmt::Display;
 use std::io;
 
-/// Names the store in an error of the system. All others name it already.
+/// Adds the store's name to a raw OS error. Other errors already include it.
 pub(super) fn named(store: impl Display, err: io::Error) -> io::Error {
     match err.get_ref() {
         Some(_) => err,
@@ -13,31 +13,35 @@ pub(super) fn named(store: impl Display, err: io::Error) -> io::Error {
 
 /// Another process has the store open.
 pub(super) fn locked(store: impl Display) -> io::Error {
-    let why = format!("{store} is in use by another process: stop that node first");
-    io::Error::new(io::ErrorKind::ResourceBusy, why)
+    let message = format!("{store} is in use by another process: stop that node first");
+    io::Error::new(io::ErrorKind::ResourceBusy, message)
 }
 
-/// The store was written by a newer version of this program, in this format.
+/// The store has format `found`, which a newer version of roost wrote.
 pub(super) fn newer(store: impl Display, found: u32, known: u32) -> io::Error {
-    let why = format!(
+    let message = format!(
         "{store} has format {found}, this version reads formats up to {known}: run the newer version"
     );
-    io::Error::new(io::ErrorKind::Unsupported, why)
+    io::Error::new(io::ErrorKind::Unsupported, message)
 }
 
 /// The store cannot be opened.
-pub(super) fn lost(store: impl Display, why: impl Display) -> io::Error {
-    without_remedy(&store, format!("{store} does not open ({why})"))
+pub(super) fn lost(store: impl Display, reason: impl Display) -> io::Error {
+    without_remedy(&store, format!("{store} does not open ({reason})"))
 }
 
-/// A record of the store is damaged.
-pub(super) fn damaged(store: impl Display, record: impl Display, why: impl Display) -> io::Error {
-    without_remedy(&store, format!("{store} is damaged at {record} ({why})"))
+/// A record in the store is damaged.
+pub(super) fn damaged(
+    store: impl Display,
+    record: impl Display,
+    reason: impl Display,
+) -> io::Error {
+    without_remedy(&store, format!("{store} is damaged at {record} ({reason})"))
 }
 
-fn without_remedy(store: &impl Display, what: String) -> io::Error {
-    let why = format!(
-        "{what}: this node lost its disk ({store}): empty its whole data directory and let it join under a new node id"
+fn without_remedy(store: &impl Display, problem: String) -> io::Error {
+    let message = format!(
+        "{problem}: this node lost its disk ({store}): empty its whole data directory and let it join under a new node id"
     );
-    io::Error::new(io::ErrorKind::InvalidData, why)
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

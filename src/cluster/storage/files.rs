@@ -1,4 +1,4 @@
-//! The interface to the files of the log: a directory in production, memory in tests.
+//! The abstraction over the log's files: a directory in production, memory in tests.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -17,59 +17,69 @@ use super::legacy;
 use super::sled_store::{is_missing, lock, numbered, sync_directory};
 use crate::limits::LOG_FILE_BYTES;
 
-/// The directory of the log in that of the store.
+/// The log's subdirectory in the store.
 pub(super) const LOG: &str = "log";
-/// The mark, among the files whose names are numbers.
+/// The mark file in the log directory. The log files themselves are named by number.
 const MARK: &str = "mark";
-/// A file that is being written.
+/// The temporary name of a log file that is being created.
 const UNFINISHED: &str = "new";
-/// The file in the store's directory that is locked while the store is open. Version 0.2 locks it too, and has its own mark there.
+/// The lock file in the store's directory. Version 0.2 locks the same file, and also keeps its mark
+/// in it.
 const LOCKED: &str = "mark";
 
-/// How far ahead of a commit zeros are written, bytes. The first write to a block also changes metadata, on ext4 and XFS even if the block is
-/// allocated, and then the sync takes two flushes of the disk. So one commit pays for the next ones.
+/// How many bytes of zeros are written ahead of a commit.
+///
+/// The first write to a block also changes metadata, on ext4 and XFS even if the block is
+/// preallocated, and the sync then needs two disk flushes. Writing ahead lets one commit pay that
+/// cost for the following ones.
 const ZEROS_AHEAD_BYTES: u64 = 256 << 10;
 
-/// The files of one log, by number, and a mark beside them. There is one writer. Readers may read what it has written.
+/// The numbered files of one log, plus the mark, which counts the commits.
+///
+/// There is a single writer. Readers may concurrently read what it has already written.
 pub trait Disk: Send + Sync {
-    /// Returns what messages call this log: its directory, or a name.
+    /// Returns the log's name for messages, which is usually its directory.
     fn name(&self) -> &str;
 
-    /// Returns the size from which on the log continues in another file.
+    /// Returns the file size at which the log rolls over to a new file.
     fn file_bytes(&self) -> u64;
 
-    /// Returns the numbers of all files, in order.
+    /// Returns the numbers of all files, in ascending order.
     fn files(&self) -> io::Result<Vec<u64>>;
 
-    /// Creates a file with this content, or replaces it. On return it is on the disk. A crash leaves all of it or nothing.
+    /// Atomically creates or replaces `file` with `content`. The file is durable when this returns.
     fn create(&self, file: u64, content: &[u8]) -> io::Result<()>;
 
-    /// Writes at this place of the file that was created last, and waits for the disk. A crash can leave any part of it.
+    /// Writes `bytes` at offset `at` of the most recently created file, and syncs. A crash can
+    /// leave any part of the write on disk.
     fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Returns a part of a file, or as much of it as exists.
+    /// Reads the byte range `part` of `file`. The result is shorter if the file ends earlier.
     fn read(&self, file: u64, part: Range<u64>) -> io::Result<Bytes>;
 
-    /// Removes a file. A crash can bring it back.
+    /// Removes `file`. The removal is not synced, so a crash can undo it.
     fn remove(&self, file: u64) -> io::Result<()>;
 
-    /// Replaces the mark without waiting for the disk: a crash can bring back the one before. A file was created already.
+    /// Overwrites the mark without syncing, so a crash can restore an earlier mark. A file must
+    /// have been created first.
     fn mark(&self, mark: &[u8]) -> io::Result<()>;
 
-    /// Returns the mark, perhaps with more bytes behind it. Empty if there is none.
+    /// Reads the mark, which may be followed by leftover bytes. Empty if there is no mark.
     fn marked(&self) -> io::Result<Bytes>;
 
-    /// Returns a file that has disappeared from its place, if there is one. Writes to it can still succeed.
+    /// Returns the path of a file that has disappeared, if any. Writes to such a file can still
+    /// succeed.
     fn missing(&self) -> Option<String> {
         None
     }
 }
 
-/// A [`Disk`] that is a directory. The files are allocated before they are written, so that almost all commits change only data.
+/// A [`Disk`] backed by a directory. Files are preallocated, so that almost no commit has to change
+/// file metadata.
 pub struct LogFiles {
     name: String,
     dir: PathBuf,
-    /// The files that must be there.
+    /// The files that are expected to exist.
     known: Mutex<BTreeSet<u64>>,
     open: Mutex<Option<OpenLogFiles>>,
     /// Held for as long as the store is open.
@@ -77,23 +87,27 @@ pub struct LogFiles {
 }
 
 struct OpenLogFiles {
-    /// The file that was created last, and its number.
+    /// The number and handle of the most recently created file.
     newest: (u64, Arc<File>),
-    /// Up to where all of it was written at least once.
+    /// The offset up to which every byte of that file has been written at least once.
     written: u64,
     mark: File,
 }
 
 impl LogFiles {
-    /// Opens the log in the directory of a store, or creates it, durably. One of an earlier version becomes one of this version, and
-    /// the earlier version then refuses it. Blocks.
+    /// Opens the log in the directory `store`, or durably creates it. Blocks.
+    ///
+    /// A log from an earlier version is migrated, after which that version can no longer open the
+    /// store.
     pub fn open(store: &Path) -> io::Result<LogFiles> {
         let open = || -> io::Result<LogFiles> {
             fs::create_dir_all(store)?;
-            // Not the directory: on NFS, other machines do not see its lock.
+
+            // Lock a file, because on NFS other machines do not see a lock on a directory.
             let mut options = File::options();
             let options = options.read(true).write(true).create(true).truncate(false);
             let locked = lock(options.open(store.join(LOCKED))?, store.display())?;
+
             if !store.join(LOG).try_exists()? {
                 legacy::replace(store)?;
             }
@@ -102,9 +116,9 @@ impl LogFiles {
         open().map_err(|err| error::named(store.display(), err))
     }
 
-    /// Returns the log in this part of a store's directory, which exists.
-    pub(super) fn at(store: &Path, part: &str) -> LogFiles {
-        let (name, dir) = (store.display().to_string(), store.join(part));
+    /// Returns the log in the existing subdirectory `subdir` of `store`, without locking it.
+    pub(super) fn at(store: &Path, subdir: &str) -> LogFiles {
+        let (name, dir) = (store.display().to_string(), store.join(subdir));
         LogFiles { name, dir, known: Mutex::default(), open: Mutex::new(None), _lock: None }
     }
 
@@ -131,12 +145,14 @@ impl Disk for LogFiles {
     fn create(&self, file: u64, content: &[u8]) -> io::Result<()> {
         let unfinished = self.dir.join(UNFINISHED);
         let mut new = File::create(&unfinished)?;
-        // Where this fails, the file grows with each commit. So a disk with little room is no reason to stop: a write needs less.
+        // Preallocation is best effort: without it, the file grows with each commit. A nearly full
+        // disk is no reason to stop, because a single write needs less space.
         let _ = posix_fallocate(&new, 0, self.file_bytes() as i64);
         new.write_all(content)?;
         new.sync_all()?;
         fs::rename(unfinished, self.path(file))?;
         sync_directory(&self.dir)?;
+
         let mut options = File::options();
         let mark = options.write(true).create(true).truncate(false).open(self.dir.join(MARK))?;
         let written = content.len() as u64;
@@ -145,19 +161,20 @@ impl Disk for LogFiles {
         Ok(())
     }
 
-    fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        let end = at + bytes.len() as u64;
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let end = offset + bytes.len() as u64;
         let (newest, zeros) = {
             let mut open = self.open.lock();
             let open = open.as_mut().expect("a file was created");
-            let is_first = end > open.written;
-            if is_first {
+            let is_unwritten = end > open.written;
+            if is_unwritten {
                 open.written = (end + ZEROS_AHEAD_BYTES).min(self.file_bytes()).max(end);
             }
-            (open.newest.1.clone(), if is_first { open.written - end } else { 0 })
+            (open.newest.1.clone(), if is_unwritten { open.written - end } else { 0 })
         };
-        newest.write_all_at(bytes, at)?;
-        // If this fails, the next commits only take longer.
+
+        newest.write_all_at(bytes, offset)?;
+        // Best effort: without the zeros, the next commits are merely slower.
         let _ = newest.write_all_at(&vec![0; zeros as usize], end);
         newest.sync_data()
     }
@@ -188,7 +205,7 @@ impl Disk for LogFiles {
     }
 
     fn missing(&self) -> Option<String> {
-        // First, so that no file is removed meanwhile.
+        // Take this lock first, so that no file is removed during the check.
         let known = self.known.lock();
         let newest = self.open.lock().as_ref().map(|open| open.newest.clone());
         let missing = newest.filter(|(file, open)| is_missing(&self.path(*file), Some(open)));

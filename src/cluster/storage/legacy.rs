@@ -1,4 +1,4 @@
-//! The log of versions 0.1 and 0.2, which was in sled, and how it becomes one of this version.
+//! Migrates the log of versions 0.1 and 0.2, which was stored in sled, to the current format.
 //!
 //! ```text
 //! tree, key                             value | note | length of note:u32
@@ -9,8 +9,9 @@
 //! note                                  nothing, or crc32(rest) | commits:u64 | (length:u8 key, 00 or 01 length:u32 record)*
 //! ```
 //!
-//! Integers are little-endian unless they say `be`. The trees with entries are in the order of their names. The note behind the newest
-//! value has changes of records, which count if its number of commits is greater than that in the default tree. A file `mark` has
+//! Integers are little-endian unless marked `be`. The trees that hold entries are ordered by name.
+//! A *note* is a trailer on a value. The note on the newest value holds changes to records, which
+//! apply if its commit count is higher than the one in the default tree. A file named `mark` holds
 //! the number of acknowledged commits.
 
 use std::fs;
@@ -35,61 +36,72 @@ const FORMAT_KEY: &[u8] = b"\0format";
 /// The format of version 0.1.
 const FORMAT_MIN: u32 = 3;
 
-/// The new log while it is written.
+/// The directory of the new log while it is being written.
 const UNFINISHED: &str = "log.new";
-/// A small store that takes the place of the old one.
+/// The directory of an almost empty sled store, which replaces the old one.
 const SMALL: &str = "small";
 
-/// Gives a store that has no log of this version one, with the content of the old log if there is one.
+/// Creates a log in the current format for a store that has none, and copies the old log into it if
+/// there is one.
 ///
-/// First the new log is written completely. Then the old store gets the new format, so that earlier versions refuse it, and loses its
-/// log, which only takes space. The new log gets its name last. Until then, each start goes on with the first step that is not done.
+/// The migration is crash-safe: every startup resumes at the first step that is not complete.
 pub(super) fn replace(dir: &Path) -> io::Result<()> {
     let (old, unfinished, small) = (Old::open(dir)?, dir.join(UNFINISHED), dir.join(SMALL));
+
+    // Write the complete new log, then bump the old store's format so that earlier versions reject
+    // it.
     if old.format != Some(FORMAT) {
         remove_directory(&unfinished)?;
         fs::create_dir(&unfinished)?;
-        // If the disk is full, it must not remain so: the earlier version may have to go on.
+        // Clean up on failure. If the disk is full, the earlier version may need the space to keep
+        // running.
         old.copy(Arc::new(LogFiles::at(dir, UNFINISHED)))
             .inspect_err(|_| drop(remove_directory(&unfinished)))?;
         sync_directory(dir)?;
         refuse_old_versions(&old.store)?;
     }
+
+    // Reclaim the space of the old log by swapping in an almost empty store.
     let has_entries = !old.series.is_empty();
     drop(old);
     remove_directory(&small)?;
     if has_entries {
         refuse_old_versions(&SledStore::open(&small)?)?;
-        // The indexes go first, because sled cannot open a file with the index of another one.
+        // Remove the indexes first, because sled cannot open a file with another file's index.
         remove_indexes(dir, "")?;
         sync_directory(dir)?;
         fs::rename(small.join("db"), dir.join("db"))?;
         sync_directory(dir)?;
         remove_directory(&small)?;
     }
+
+    // Renaming the new log completes the migration.
     fs::rename(unfinished, dir.join(LOG))?;
     sync_directory(dir)
 }
 
-/// Returns the log of a stopped node, and changes nothing. One of an earlier version is copied into memory.
+/// Opens the log of a stopped node without migrating it. A log from an earlier version is copied
+/// into memory.
 pub fn look_at_log(dir: &Path) -> io::Result<Arc<dyn Disk>> {
-    let look = || -> io::Result<Arc<dyn Disk>> {
+    let open = || -> io::Result<Arc<dyn Disk>> {
         if dir.join(LOG).try_exists()? {
             return Ok(Arc::new(LogFiles::open(dir)?));
         }
+
         let old = Old::open(dir)?;
         if old.format == Some(FORMAT) {
-            // The power failed just before the new log got its name.
+            // The migration was interrupted just before the new log was renamed.
             return Ok(Arc::new(LogFiles::at(dir, UNFINISHED)));
         }
+
         let copy = Arc::new(Copy::default());
         old.copy(copy.clone())?;
         Ok(copy)
     };
-    look().map_err(|err| error::named(dir.display(), err))
+    open().map_err(|err| error::named(dir.display(), err))
 }
 
-/// The files of a log in memory. Each commit begins a new one.
+/// An in-memory copy of a log. Every commit starts a new file.
 #[derive(Default)]
 struct Copy(Mutex<Vec<(u64, Bytes)>>);
 
@@ -119,12 +131,12 @@ impl Disk for Copy {
     fn read(&self, file: u64, part: Range<u64>) -> io::Result<Bytes> {
         let files = self.0.lock();
         let found =
-            files.iter().find(|(known, _)| *known == file).ok_or(io::ErrorKind::NotFound)?;
+            files.iter().find(|(number, _)| *number == file).ok_or(io::ErrorKind::NotFound)?;
         Ok(found.1.slice(part.start as usize..found.1.len().min(part.end as usize)))
     }
 
     fn remove(&self, file: u64) -> io::Result<()> {
-        self.0.lock().retain(|(known, _)| *known != file);
+        self.0.lock().retain(|(number, _)| *number != file);
         Ok(())
     }
 
@@ -137,12 +149,13 @@ impl Disk for Copy {
     }
 }
 
-/// Gives a store of sled the format of this version.
+/// Stamps a sled store with the current format version, so that earlier versions of roost reject
+/// it.
 fn refuse_old_versions(store: &SledStore) -> io::Result<()> {
     let format = FORMAT.to_le_bytes();
     let mut batch = sled::Batch::default();
     batch.insert(FORMAT_KEY, [checksum(&FORMAT_KEY[1..], &format), format].concat());
-    // So that no note counts.
+    // With the highest commit count, no note can override the format.
     batch.insert(COMMITS, &u64::MAX.to_le_bytes());
     store.guard(|| store.db.apply_batch(batch))?;
     store.sync()
@@ -152,27 +165,31 @@ fn checksum(name: &[u8], record: &[u8]) -> [u8; 4] {
     crc32fast::hash(&[name, b"\0", record].concat()).to_le_bytes()
 }
 
-/// A handful, each with its name.
+/// Named records. There are only a handful, so a list is enough.
 type Records = Vec<(Vec<u8>, Bytes)>;
 
 fn take(records: &mut Records, name: &[u8]) -> Option<Bytes> {
-    let at = records.iter().position(|(known, _)| known == name)?;
-    Some(records.remove(at).1)
+    let index = records.iter().position(|(key, _)| key == name)?;
+    Some(records.remove(index).1)
 }
 
+/// A store in the format of versions 0.1 and 0.2.
 struct Old {
     store: SledStore,
     /// `None` if the store is new.
     format: Option<u32>,
     records: Records,
+
+    /// The trees that hold log entries, oldest first.
     series: Vec<sled::Tree>,
 }
 
 impl Old {
     fn open(dir: &Path) -> io::Result<Old> {
         let store = SledStore::open(dir)?;
-        let damaged = |what: &str, why: &str| error::damaged(&store.name, what, why);
+        let damaged = |what: &str, reason: &str| error::damaged(&store.name, what, reason);
         let series = store.series()?;
+
         let stored = store.guard(|| store.db.iter().collect::<sled::Result<Vec<_>>>())?;
         let stored = stored.into_iter();
         let mut stored: Records =
@@ -180,26 +197,32 @@ impl Old {
         let number = |bytes: &[u8]| bytes.try_into().map_or(0, u64::from_le_bytes);
         let mut commits = take(&mut stored, COMMITS).map_or(0, |commits| number(&commits));
 
+        // Apply the record changes in the newest value's note, if it is more recent than the
+        // default tree.
         let newest = || series.iter().rev().find_map(|tree| tree.last().transpose()).transpose();
         if let Some((_, value)) = store.guard(newest)?
             && let Some((_, note)) = detach(Bytes::from_owner(value))
-            && let Some((noted, changes)) = parse_note(note).filter(|(noted, _)| *noted > commits)
+            && let Some((note_commits, changes)) =
+                parse_note(note).filter(|(note_commits, _)| *note_commits > commits)
         {
-            commits = noted;
+            commits = note_commits;
             for (name, value) in changes {
                 take(&mut stored, &name);
                 stored.push((name, value));
             }
         }
+
+        // Check that no acknowledged commit is missing.
         let mark = fs::read(dir.join("mark")).unwrap_or_default();
         if let Some((marked, crc)) = mark.get(..12).and_then(|mark| mark.split_last_chunk())
             && crc32fast::hash(marked).to_le_bytes() == *crc
             && number(marked) > commits
         {
-            let why = format!("the store ends there, but {} were acknowledged", number(marked));
-            return Err(damaged(&format!("commit {commits}"), &why));
+            let reason = format!("the store ends there, but {} were acknowledged", number(marked));
+            return Err(damaged(&format!("commit {commits}"), &reason));
         }
 
+        // Verify and strip the checksums of the records.
         let mut records = Records::new();
         for (key, value) in stored {
             let (name, record) =
@@ -210,10 +233,11 @@ impl Old {
             }
             records.push((name.to_vec(), value.slice(4..)));
         }
+
         let format = take(&mut records, &FORMAT_KEY[1..]);
         let format = match format.map(|format| format.as_ref().try_into().map(u32::from_le_bytes)) {
             None if records.is_empty() && series.is_empty() => None,
-            // The store has become one of this version, so the new log must exist.
+            // The store was already migrated, so the new log must exist.
             Some(Ok(FORMAT)) if !dir.join(UNFINISHED).try_exists()? => {
                 return Err(damaged("log/", "missing"));
             }
@@ -226,9 +250,11 @@ impl Old {
         Ok(Old { format, records, series, store })
     }
 
+    /// Copies all records and entries into a new log on `disk`.
     fn copy(&self, disk: Arc<dyn Disk>) -> io::Result<()> {
         let name = &self.store.name;
         let mut log = Log::open_with_cache(disk, 0)?.0;
+
         let mut writes = Vec::new();
         let mut next = None;
         for (record, value) in &self.records {
@@ -256,11 +282,13 @@ impl Old {
             log.write_now(writes)?;
         }
 
+        // Copy the entries in batches of about one commit.
         let (mut entries, mut bytes) = (Vec::new(), 0);
         self.each_entry(next.unwrap_or(0), |entry| {
             if let Some(next) = next.filter(|next| *next != entry.index) {
                 return Err(error::damaged(name, format!("log entry {next}"), "missing"));
             }
+
             next = Some(entry.index + 1);
             bytes += entry.bytes.len();
             entries.push(entry);
@@ -270,20 +298,24 @@ impl Old {
             bytes = 0;
             log.write_now(vec![Write::Append(mem::take(&mut entries))])
         })?;
+
         match entries.is_empty() {
             true => Ok(()),
             false => log.write_now(vec![Write::Append(entries)]),
         }
     }
 
-    /// Passes on the entries from this index on, in their order. Earlier ones are purged and may be incomplete.
+    /// Calls `visit` for each entry from index `first` on, in order. Earlier entries were purged
+    /// and may be incomplete.
     fn each_entry(
         &self,
         first: u64,
-        mut take: impl FnMut(LogEntry) -> io::Result<()>,
+        mut visit: impl FnMut(LogEntry) -> io::Result<()>,
     ) -> io::Result<()> {
         let damaged = |what: String| error::damaged(&self.store.name, what, "wrong checksum");
-        // What was read of a large entry, and how many parts that is.
+
+        // The bytes of the large entry that is being reassembled, and the number of its parts so
+        // far.
         let (mut large, mut parts) = (Vec::new(), 0);
         for mut pairs in self.series.iter().map(sled::Tree::iter) {
             let mut next = || self.store.guard(|| pairs.next().transpose());
@@ -292,6 +324,7 @@ impl Old {
                 let part = key.last_chunk().filter(|_| key.len() == 11).ok_or_else(damaged)?;
                 let part = u16::from_be_bytes(*part);
                 let (mut value, _) = detach(Bytes::from_owner(value)).ok_or_else(damaged)?;
+
                 while !value.is_empty() {
                     let (index, length, bytes) =
                         split_entry(&mut value, part).ok_or_else(damaged)?;
@@ -299,9 +332,10 @@ impl Old {
                         continue;
                     }
                     if part == 0 {
-                        take(LogEntry { index, bytes })?;
+                        visit(LogEntry { index, bytes })?;
                         continue;
                     }
+
                     large.extend_from_slice(&bytes);
                     parts += 1;
                     if parts != part {
@@ -309,41 +343,61 @@ impl Old {
                     }
                     if large.len() == length {
                         parts = 0;
-                        take(LogEntry { index, bytes: mem::take(&mut large).into() })?;
+                        visit(LogEntry { index, bytes: mem::take(&mut large).into() })?;
                     }
                 }
             }
         }
+
         if large.is_empty() { Ok(()) } else { Err(damaged("the last log entry".into())) }
     }
 }
 
-/// Takes an entry, or a part of one, from a value: its index, its whole length, and the bytes. `None` if it is damaged.
+/// Splits an entry, or one part of it, off the front of `value`. Returns its index, its total
+/// length and the bytes, or `None` if it is damaged.
 fn split_entry(value: &mut Bytes, part: u16) -> Option<(u64, usize, Bytes)> {
     let header = value.get(..12)?.to_vec();
     let (index, length) = (value.get_u64_le(), value.get_u32_le());
     let crc = value.try_get_u32_le().ok()?;
-    let here = if part == 0 { length as usize } else { value.len() };
-    let bytes = (here <= value.len()).then(|| value.split_to(here))?;
+
+    let part_length = if part == 0 { length as usize } else { value.len() };
+    let bytes = split_checked(value, part_length)?;
+
     let mut hasher = crc32fast::Hasher::new();
-    [&header[..], &part.to_le_bytes(), &bytes].iter().for_each(|bytes| hasher.update(bytes));
+    hasher.update(&header);
+    hasher.update(&part.to_le_bytes());
+    hasher.update(&bytes);
     (hasher.finalize() == crc).then_some((index, length as usize, bytes))
 }
 
-/// Returns the number of commits and the changes of records in a note. `None` if there is none.
+/// Splits `length` bytes off the front of `bytes`. Returns `None` if there are too few.
+fn split_checked(bytes: &mut Bytes, length: usize) -> Option<Bytes> {
+    if length > bytes.len() {
+        return None;
+    }
+    Some(bytes.split_to(length))
+}
+
+/// Parses a note into its commit count and its record changes. Returns `None` if the note is empty
+/// or invalid.
 fn parse_note(mut note: Bytes) -> Option<(u64, Records)> {
     if note.try_get_u32_le().ok()? != crc32fast::hash(&note) {
         return None;
     }
+
     let commits = note.try_get_u64_le().ok()?;
     let mut changes = Records::new();
     while !note.is_empty() {
         let length = usize::from(note.get_u8());
-        let key = (length <= note.len()).then(|| note.split_to(length))?.to_vec();
-        // No record was ever removed.
-        note.try_get_u8().ok().filter(|is_there| *is_there == 1)?;
+        let key = split_checked(&mut note, length)?.to_vec();
+
+        // A zero would mean that the record was removed, which no version ever did.
+        if note.try_get_u8().ok()? != 1 {
+            return None;
+        }
+
         let length = note.try_get_u32_le().ok()? as usize;
-        changes.push((key, (length <= note.len()).then(|| note.split_to(length))?));
+        changes.push((key, split_checked(&mut note, length)?));
     }
     Some((commits, changes))
 }

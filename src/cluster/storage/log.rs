@@ -1,4 +1,4 @@
-//! The Raft log and the records beside it, on one disk.
+//! The Raft log and its associated records, stored on one disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -16,45 +16,49 @@ use super::recovery::{LogContent, recover};
 use super::snapshot::SnapshotPointer;
 use crate::limits::LOG_CACHE_BYTES_MAX;
 
-/// An entry of the Raft log, as the caller has encoded it.
+/// A Raft log entry, in the caller's encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Position in the log.
+    /// The entry's index in the log.
     pub index: u64,
     /// The encoded entry.
     pub bytes: Bytes,
 }
 
-/// One change of the log's store. Several in one call become durable together or not at all.
+/// A change to the log or its records. Writes that are submitted together become durable
+/// atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Adds entries, whose indexes follow the last one in the log.
+    /// Appends entries, whose indexes must directly follow the last one in the log.
     Append(Vec<LogEntry>),
-    /// Removes the entries above this index; all of them for `None`.
+    /// Removes the entries after this index, or all entries for `None`.
     TruncateAfter(Option<u64>),
-    /// Removes the entries up to this index, even if the log is shorter. Does nothing after a purge with a greater index.
+    /// Removes the entries up to an index, which may be past the end of the log. Does nothing if an
+    /// earlier purge went further.
     Purge {
-        /// The last removed index.
+        /// The last index to remove.
         upto: u64,
-        /// Data about this entry.
+        /// The caller's data about that entry, which outlives the purge.
         marker: Bytes,
     },
     /// Replaces a record.
     Put(LogRecord, Bytes),
 }
 
-/// What is stored once, beside the entries. The numbers are those on the disk.
+/// A single-valued record that is stored alongside the entries. The discriminants are part of the
+/// on-disk format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogRecord {
-    /// The vote.
+    /// The Raft vote.
     Vote = 3,
-    /// The commit index. [`WalHandle::note_committed`](super::WalHandle::note_committed) costs less.
+    /// The commit index. [`WalHandle::note_committed`](super::WalHandle::note_committed) is a
+    /// cheaper way to update it.
     Committed = 4,
     /// The [pointer](SnapshotPointer) to the current snapshot.
     Snapshot = 5,
     /// The node's identity.
     Identity = 6,
-    /// What a program must know to write to the store.
+    /// What a binary must support in order to write to the store.
     Requirement = 7,
 }
 
@@ -64,7 +68,7 @@ impl LogRecord {
 }
 
 impl Write {
-    /// Returns the approximate size in the queue and on the disk.
+    /// Returns the approximate size in bytes, in the queue and on disk.
     pub(super) fn cost(&self) -> usize {
         const RECORD_BYTES: usize = 32;
         let bytes = match self {
@@ -78,14 +82,14 @@ impl Write {
     }
 }
 
-/// The records of a store when it was opened.
+/// The records that a store held when it was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The last [`Write::Put`] of each. The commit index is perhaps not the latest.
+    /// The last [`Write::Put`] of each record. The commit index may be out of date.
     pub records: BTreeMap<LogRecord, Bytes>,
-    /// The index and the marker of the last [`Write::Purge`].
+    /// The index and marker of the last [`Write::Purge`].
     pub purged: Option<(u64, Bytes)>,
-    /// The indexes of the first and the last entry, if there are any.
+    /// The first and last index in the log, if it has entries.
     pub bounds: Option<(u64, u64)>,
 }
 
@@ -102,11 +106,14 @@ impl Recovered {
                     self.purged = Some((*upto, marker.clone()));
                 }
             }
-            Write::Put(record, bytes) => drop(self.records.insert(*record, bytes.clone())),
+            Write::Put(record, bytes) => {
+                self.records.insert(*record, bytes.clone());
+            }
             Write::Append(_) | Write::TruncateAfter(_) => {}
         }
     }
 
+    /// Returns the writes that recreate these records.
     fn writes(&self) -> Vec<Write> {
         let purge = self.purged.clone().map(|(upto, marker)| Write::Purge { upto, marker });
         let records = self.records.clone().into_iter();
@@ -114,28 +121,32 @@ impl Recovered {
     }
 }
 
-/// The writer of the Raft log and of the records beside it. Each write is complete when the call returns. [`wal`](super::wal()) adds a queue.
+/// The synchronous writer of the Raft log and its records. Every write is durable when the call
+/// returns. [`wal`](super::wal()) adds a queue in front.
 pub struct Log {
     pub(super) shared: Arc<LogState>,
-    /// The records on the disk. Each new file begins with them, so that older files can be removed.
+    /// The records that are on disk. Every new file starts with a copy, so that older files can be
+    /// removed.
     records: Recovered,
     /// The number of the last commit.
     commits: u64,
     extent: Extent,
     tail: Option<Tail>,
-    /// Why nothing can be written any more.
+    /// The error that made the log unwritable.
     failed: Option<(io::ErrorKind, String)>,
+
+    /// The mark as it was last written.
     mark: Vec<u8>,
-    /// Whether the last [`Log::tend`] has failed.
+    /// Whether the last [`Log::tend`] failed. Used to log the warning only once.
     is_untended: bool,
 }
 
-/// How far the entries on the disk reach, which can be behind what readers see.
+/// The range of entries that is on disk. This can lag behind what readers see.
 #[derive(Default)]
 pub(super) struct Extent {
-    /// One above the last entry.
+    /// The index after the last entry.
     pub(super) end: u64,
-    /// The files in their order, each with one above the greatest index in it.
+    /// The files, oldest first, each with the index after the highest entry that it holds.
     files: VecDeque<(u64, u64)>,
 }
 
@@ -144,6 +155,7 @@ impl Extent {
         self.files.push_back((file, 0));
     }
 
+    /// Accounts for a write that has reached the disk.
     pub(super) fn note(&mut self, write: &Write) {
         match write {
             Write::Append(entries) => {
@@ -157,39 +169,46 @@ impl Extent {
         }
     }
 
-    /// Returns the oldest file if all entries in it are purged. The newest one is always needed.
+    /// Returns the oldest file if all of its entries are at or below `purged`. Never returns the
+    /// newest file.
     fn unneeded(&self, purged: u64) -> Option<u64> {
         let (file, end) = *self.files.front()?;
         (self.files.len() > 1 && end <= purged + 1).then_some(file)
     }
 }
 
-/// The end of the newest file.
+/// The write position in the newest file.
 pub(super) struct Tail {
     pub(super) file: u64,
     pub(super) salt: u32,
     pub(super) end: u64,
-    /// What this process has found in the file, until it is copied. Writing the last commit again at the same place would not help.
+    /// The file's content as recovery found it, until the first commit rewrites the file.
+    ///
+    /// After a failed sync, this content may exist only in the page cache. Writing the last commit
+    /// again in place would not make it durable.
     pub(super) inherited: Option<Bytes>,
 }
 
 impl Log {
-    /// Opens the log on this disk and checks all of it. An empty disk becomes an empty log. This writes nothing.
+    /// Opens and verifies the log on `disk`, without writing anything. An empty disk yields an
+    /// empty log.
     pub fn open(disk: Arc<dyn Disk>) -> io::Result<(Log, Recovered)> {
         Log::open_with_cache(disk, LOG_CACHE_BYTES_MAX)
     }
 
-    /// Like [`Log::open`], with this limit for entries in memory, bytes.
+    /// Like [`Log::open`], but caches at most `cache_bytes_max` bytes of entries.
     pub fn open_with_cache(
         disk: Arc<dyn Disk>,
         cache_bytes_max: usize,
     ) -> io::Result<(Log, Recovered)> {
-        let found = recover(disk.as_ref()).map_err(|err| error::named(disk.name(), err))?;
-        let LogContent { records, mut entries, extent, commits, tail } = found;
+        let content = recover(disk.as_ref()).map_err(|err| error::named(disk.name(), err))?;
+        let LogContent { records, mut entries, extent, commits, tail } = content;
         entries.recent_bytes_max = cache_bytes_max;
+
         let (entries, vote) =
             (Mutex::new(entries), Mutex::new(records.records.get(&LogRecord::Vote).cloned()));
         let shared = Arc::new(LogState { disk, entries, vote, stats: Mutex::default() });
+
         let bounds = LogReader { shared: shared.clone() }.bounds();
         let recovered = Recovered { bounds, ..records.clone() };
         let log = Log {
@@ -205,13 +224,15 @@ impl Log {
         Ok((log, recovered))
     }
 
-    /// Returns a reader of this log.
+    /// Returns a reader for this log.
     pub fn reader(&self) -> LogReader {
         LogReader { shared: self.shared.clone() }
     }
 
-    /// Makes one commit of these writes, and returns when it is on the disk. After an error, all later calls fail. Panics if entries do not
-    /// follow the log.
+    /// Writes `writes` as one commit and waits until it is durable. After an error, all later calls
+    /// fail.
+    ///
+    /// Panics if appended entries do not directly follow the log.
     pub fn write_now(&mut self, writes: Vec<Write>) -> io::Result<()> {
         self.shared.submit(&writes);
         self.persist(&writes)?;
@@ -219,44 +240,67 @@ impl Log {
         Ok(())
     }
 
-    /// Brings the next submitted writes to the disk. After an error, nothing more is written.
+    /// Makes the next submitted writes durable. After an error, nothing more is written.
     pub(super) fn persist(&mut self, writes: &[Write]) -> io::Result<()> {
-        if let Some((kind, why)) = &self.failed {
-            return Err(io::Error::new(*kind, why.clone()));
+        if let Some((kind, reason)) = &self.failed {
+            return Err(io::Error::new(*kind, reason.clone()));
         }
-        let (bytes, places) = self.append(writes).map_err(|err| {
+
+        let (bytes, positions) = self.append(writes).map_err(|err| {
             let err = io::Error::new(err.kind(), format!("{}: {err}", self.shared.disk.name()));
             self.failed = Some((err.kind(), format!("the log failed earlier: {err}")));
             err
         })?;
+        debug_assert_eq!(
+            positions.len(),
+            writes
+                .iter()
+                .map(|write| match write {
+                    Write::Append(entries) => entries.len(),
+                    _ => 0,
+                })
+                .sum::<usize>(),
+            "every appended entry must have one position on disk"
+        );
+
+        // Only now that the commit is durable, update the in-memory state.
         for write in writes {
             self.records.apply(write);
             self.extent.note(write);
         }
-        self.shared.entries.lock().complete(&places);
+        self.shared.entries.lock().complete(&positions);
         *self.shared.vote.lock() = self.records.records.get(&LogRecord::Vote).cloned();
         self.shared.stats.lock().count(writes, bytes as u64);
         Ok(())
     }
 
-    /// Marks the last commit, with the commit index, and removes a file that is not needed. Does not wait for the disk. The next call repeats
-    /// what has failed.
+    /// Housekeeping: updates the mark with the commit count and the Raft commit index `committed`,
+    /// and removes one obsolete file. Does not sync. Anything that fails is retried by the next
+    /// call.
     pub(super) fn tend(&mut self, committed: Option<Bytes>) {
-        // Before the first commit, what was found may be only in memory. That includes the purge for which a file would go.
+        // Until the first commit, the recovered content may exist only in the page cache. That
+        // includes the purge that would justify removing a file.
         if self.failed.is_some() || self.tail.as_ref().is_none_or(|tail| tail.inherited.is_some()) {
             return;
         }
-        let tended = self.mark(committed).and_then(|()| self.trim());
-        if let Err(err) = &tended
+
+        let result = self.mark(committed).and_then(|()| self.trim());
+        if let Err(err) = &result
             && !self.is_untended
         {
             let log = self.shared.disk.name();
             tracing::warn!(log, %err, "cannot remove old files of the log, or write its mark: check the data directory");
         }
-        self.is_untended = tended.is_err();
+        self.is_untended = result.is_err();
     }
 
     fn mark(&mut self, committed: Option<Bytes>) -> io::Result<()> {
+        debug_assert!(
+            self.failed.is_none()
+                && self.tail.as_ref().is_some_and(|tail| tail.inherited.is_none()),
+            "the mark must only count commits that are known to be durable"
+        );
+
         let mark = frame::encode_mark(self.commits, committed);
         if mark != self.mark {
             self.shared.disk.mark(&mark)?;
@@ -265,58 +309,80 @@ impl Log {
         Ok(())
     }
 
-    /// Writes a commit and waits until it is on the disk. Returns its size, and the places of its entries.
+    /// Writes one commit and syncs it. Returns its size and the positions of its entries.
     fn append(&mut self, writes: &[Write]) -> io::Result<(usize, Vec<EntryPosition>)> {
         let disk = self.shared.disk.as_ref();
         let commit = self.commits + 1;
+
+        // The first commit after startup rewrites the last file, so that its content is durable.
         if let Some(tail) = &mut self.tail
             && let Some(content) = &tail.inherited
         {
             disk.create(tail.file, content)?;
             tail.inherited = None;
         }
-        let put = |places: Vec<EntryPosition>, file, at| {
-            places
-                .into_iter()
-                .map(|place| EntryPosition { file, at: at + place.at, ..place })
-                .collect::<Vec<_>>()
-        };
+
+        // Append to the current file if the frame fits.
         if let Some(tail) = &mut self.tail {
-            let (frame, places) = frame::encode(tail.salt, commit, writes);
-            let at = frame::place(tail.end, frame.len());
-            let end = at + frame.len() as u64;
+            let (frame, positions) = frame::encode(tail.salt, commit, writes);
+            let offset = frame::place(tail.end, frame.len());
+            debug_assert!(offset >= tail.end, "a commit must not overwrite an earlier one");
+
+            let end = offset + frame.len() as u64;
             if end <= disk.file_bytes() {
-                disk.write(at, &frame)?;
-                (self.commits, tail.end) = (commit, end);
-                return Ok((frame.len(), put(places, tail.file, at)));
+                disk.write(offset, &frame)?;
+                self.commits = commit;
+                tail.end = end;
+                return Ok((frame.len(), relocate(positions, tail.file, offset)));
             }
         }
+
+        // Otherwise start a new file. Its first frame repeats all records.
+        debug_assert!(
+            self.tail.as_ref().is_none_or(|tail| tail.file < commit),
+            "a new file must not replace the current one"
+        );
         let salt = rand::random();
         let mut content = frame::begin(salt);
-        let at = content.len() as u64;
+        let offset = content.len() as u64;
         let mut head = self.records.writes();
-        // Removes nothing. It says how far the log reaches, so that the loss of an earlier file is noticed.
+        // This truncation removes nothing. It records where the log ends, so that recovery can
+        // detect the loss of an earlier file.
         head.push(Write::TruncateAfter(self.extent.end.checked_sub(1)));
-        let (frame, places) = frame::encode(salt, commit, head.iter().chain(writes));
+        let (frame, positions) = frame::encode(salt, commit, head.iter().chain(writes));
         content.extend_from_slice(&frame);
         disk.create(commit, &content)?;
+
         let end = content.len() as u64;
         self.commits = commit;
         self.extent.begin_file(commit);
         self.tail = Some(Tail { file: commit, salt, end, inherited: None });
-        Ok((frame.len(), put(places, commit, at)))
+        Ok((frame.len(), relocate(positions, commit, offset)))
     }
 
-    /// Removes the oldest file if all of its entries are purged. One at a time, so that writes do not wait long.
+    /// Removes the oldest file if all of its entries are purged. Only removes one file per call, so
+    /// that writes are not delayed for long.
     fn trim(&mut self) -> io::Result<()> {
         let purged = self.records.purged.as_ref();
         let Some(file) = purged.and_then(|(upto, _)| self.extent.unneeded(*upto)) else {
             return Ok(());
         };
-        match self.shared.disk.remove(file) {
-            Err(err) if err.kind() != io::ErrorKind::NotFound => return Err(err),
-            _ => self.extent.files.pop_front(),
-        };
+
+        if let Err(err) = self.shared.disk.remove(file)
+            && err.kind() != io::ErrorKind::NotFound
+        {
+            return Err(err);
+        }
+        self.extent.files.pop_front();
         Ok(())
     }
+}
+
+/// Converts `positions` within a frame to positions in `file`, where the frame starts at
+/// `frame_offset`.
+fn relocate(positions: Vec<EntryPosition>, file: u64, frame_offset: u64) -> Vec<EntryPosition> {
+    positions
+        .into_iter()
+        .map(|position| EntryPosition { file, at: frame_offset + position.at, ..position })
+        .collect()
 }

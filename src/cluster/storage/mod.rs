@@ -1,45 +1,55 @@
-//! The node's disk: the Raft log with a few records, and snapshots. The only module that uses sled.
+//! A node's persistent storage: the Raft log, a few records, and snapshots. This is the only module
+//! that uses sled.
 //!
 //! ```text
 //! WalHandle::submit ─▶ queue ─▶ WalWriter::step ─▶ Log ─▶ one frame ─▶ Disk::write ─▶ callbacks, in order
-//!        └─ changes the Entries at once ◀── LogReader::read (memory, then disk)
+//!        └─ updates Entries immediately ◀── LogReader::read (memory, then disk)
 //! SnapshotStore::begin ─▶ GenerationWriter ─▶ sled      pointer ─▶ Log, by the caller
 //! ```
 //!
-//! Entries, votes and the metadata of snapshots are only bytes here.
+//! Entries, votes and snapshot metadata are opaque bytes to this module.
 //!
-//! **The log** is a row of files that only grow (`frame`). One commit is one frame: one write and one fdatasync. Entries, votes and all
-//! other records share this order, because an entry that is on the disk without an earlier vote can cost committed writes. Each file
-//! begins with all records and the end of the log. So a purge deletes whole files, and the loss of any other file is noticed.
+//! **The log** is a sequence of append-only files (see `frame`). Each commit is one frame, which
+//! takes one write and one fdatasync. Entries, votes and all other records share a single order,
+//! because an entry that reaches the disk without an earlier vote can cause committed writes to be
+//! lost. Each file starts with a copy of all records and the position of the end of the log. A
+//! purge can therefore delete whole files, and the loss of any other file is detected.
 //!
-//! **sled** stores the state of the tree, as snapshots. For a log it writes several times as much, with threads of its own. Versions
-//! 0.1 and 0.2 had the log there: `legacy` copies it.
+//! **sled** stores snapshots of the tree. It is not used for the log, where it writes several times
+//! as much data and adds its own threads. Versions 0.1 and 0.2 did keep the log in sled, and
+//! `legacy` migrates it.
 //!
 //! Rules:
 //!
-//! - A callback with `Ok` means that the writes survive a power failure.
-//! - Writes are one ordered stream. After any crash, the disk contains a prefix of it that ends between two jobs.
-//! - After a failed commit, nothing more is acknowledged, because the page cache may contain data that is not on the disk. That
-//!   is still so when the process restarts on the same machine. So the first commit after a start copies the last file. A node makes
-//!   this commit before it does anything else.
-//! - Only the last commit can be cut off by a crash, because each waits for the one before. If a later one exists, or if the mark beside
-//!   the files counts more commits, the log is damaged. The mark is written after each commit and not synced: it may be
-//!   behind, but never ahead.
-//! - Log indexes have no gaps. A gap from a caller is a bug, and an assertion fails. A gap on the disk is damage.
-//! - An entry can be read from memory as soon as `submit` returns, also if it is not durable yet. It leaves the memory only
-//!   after it is on the disk.
+//! - A callback that receives `Ok` means that the writes survive a power failure.
+//! - Writes form one ordered stream. After any crash, the disk holds a prefix of that stream that
+//!   ends at a job boundary.
+//! - After a failed commit, nothing more is acknowledged, because the page cache may hold data that
+//!   is not on disk. This remains true if the process restarts on the same machine, so the first
+//!   commit after startup rewrites the last file. A node makes that commit before it does anything
+//!   else.
+//! - A crash can only tear the last commit, because each commit waits for the previous one. If a
+//!   later commit exists, or if the mark file counts more commits, the log is damaged. The mark is
+//!   written after each commit but not synced, so it may lag behind the log but is never ahead of
+//!   it.
+//! - Log indexes have no gaps. A gap from a caller is a bug and fails an assertion. A gap on disk
+//!   is damage.
+//! - An entry can be read from memory as soon as `submit` returns, even before it is durable. It is
+//!   only evicted from memory once it is on disk.
 //!
-//! sled 0.34.7 loses acknowledged writes in a power failure, or cannot open the store afterwards, unless four rules are
-//! followed:
+//! sled 0.34.7 can lose acknowledged writes in a power failure, or fail to open the store
+//! afterwards. Four workarounds prevent that:
 //!
-//! 1. Its `flush` does not sync. So an fdatasync of sled's file follows.
-//! 2. It writes large values to files of their own, which are never synced. So no value exceeds
+//! 1. Its `flush` does not sync, so every flush is followed by an fdatasync of sled's file.
+//! 2. It writes large values to separate files that it never syncs, so no value may exceed
 //!    [`STORE_VALUE_BYTES_MAX`](crate::limits::STORE_VALUE_BYTES_MAX).
-//! 3. `flush_async` can deadlock, and is never called.
-//! 4. It takes an index that was not completely written for a valid one. So such a file is deleted before sled opens the store.
+//! 3. `flush_async` can deadlock, so it is never called.
+//! 4. It mistakes a partially written index for a valid one, so such files are deleted before sled
+//!    opens the store.
 //!
-//! This module does not repair anything. It reports damage, and the node stops. The node must then join again, empty and under
-//! a new id: a node that guesses what it has acknowledged can undo committed writes.
+//! This module never repairs anything. It reports damage, and the node stops. The node must then
+//! rejoin with an empty disk and a new id, because a node that guesses what it has acknowledged can
+//! undo committed writes.
 
 mod entries;
 mod error;

@@ -1,4 +1,4 @@
-//! Reads entries of the log, from memory or from the disk.
+//! Reads log entries from the cache or from disk.
 
 use std::io;
 use std::ops::Range;
@@ -13,74 +13,84 @@ use super::files::Disk;
 use super::log::{LogEntry, Write};
 use super::wal::StorageStats;
 
-/// What the writer and the readers of a log share.
+/// The state shared between a log's writer and its readers.
 pub(super) struct LogState {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) entries: Mutex<Entries>,
-    /// The last vote on the disk.
+    /// The latest durable vote.
     pub(super) vote: Mutex<Option<Bytes>>,
     pub(super) stats: Mutex<StorageStats>,
 }
 
 impl LogState {
-    /// Shows these writes to readers. They must reach the disk in the same order.
+    /// Makes `writes` visible to readers. They must reach the disk in the same order.
     pub(super) fn submit(&self, writes: &[Write]) {
         let mut entries = self.entries.lock();
-        writes.iter().for_each(|write| entries.submit(write));
+        for write in writes {
+            entries.submit(write);
+        }
     }
 }
 
-/// Reads the log. Clones read the same one.
+/// A reader of the log. Clones read the same log.
 #[derive(Clone)]
 pub struct LogReader {
     pub(super) shared: Arc<LogState>,
 }
 
 impl LogReader {
-    /// Returns the entries of the range that are in the log at one moment, as many as fit into `bytes_max`, but at least one if there is one.
-    /// Blocks for older entries, which are read from the disk: see [`LogReader::is_cached`]. Error: `InvalidData` for damage, and the disk's.
+    /// Returns a consistent view of the entries in `range`: as many as fit into `bytes_max`, but at
+    /// least one if there is any.
+    ///
+    /// Blocks if older entries have to be read from disk (see [`LogReader::is_cached`]). Fails with
+    /// `InvalidData` if they are damaged, or on an I/O error.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<LogEntry>> {
         loop {
-            let (span, cuts) = {
+            let (span, epoch) = {
                 let entries = self.shared.entries.lock();
                 (entries.span(), entries.cuts())
             };
             let range = range.start.max(span.start)..range.end.min(span.end);
-            let found = self.read_uncut(range, bytes_max, cuts);
-            // An error may only mean that a file was removed meanwhile.
-            if self.shared.entries.lock().cuts() == cuts {
-                return found;
+            let result = self.read_uncut(range, bytes_max, epoch);
+
+            // Retry if a truncation or purge intervened. In that case, even an error may only mean
+            // that a file was removed.
+            if self.shared.entries.lock().cuts() == epoch {
+                return result;
             }
         }
     }
 
-    /// Does the same for a range that is in the log. The result counts only if the log was not cut meanwhile.
+    /// Reads `range`, which must be within the log. The result is only valid if the log is still at
+    /// `epoch` afterwards.
     fn read_uncut(
         &self,
         range: Range<u64>,
         bytes_max: usize,
-        cuts: u64,
+        epoch: u64,
     ) -> io::Result<Vec<LogEntry>> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         let mut next = range.start;
         while next < range.end {
             let located = {
                 let entries = self.shared.entries.lock();
-                if entries.cuts() != cuts {
+                if entries.cuts() != epoch {
                     break;
                 }
                 entries.locate(next..range.end, found.is_empty().into(), bytes_max - bytes)
             };
-            let more = match located {
+            let batch = match located {
                 Located::Recent(entries) => entries,
-                Located::Stored(places) => self.read_places(next, &places)?,
+                Located::Stored(positions) => self.read_places(next, &positions)?,
             };
-            if more.is_empty() {
+            if batch.is_empty() {
                 break;
             }
-            next += more.len() as u64;
-            bytes += more.iter().map(|entry| entry.bytes.len()).sum::<usize>();
-            found.extend(more);
+            debug_assert_eq!(batch[0].index, next, "entries must be returned without gaps");
+
+            next += batch.len() as u64;
+            bytes += batch.iter().map(|entry| entry.bytes.len()).sum::<usize>();
+            found.extend(batch);
             if bytes >= bytes_max {
                 break;
             }
@@ -88,18 +98,22 @@ impl LogReader {
         Ok(found)
     }
 
-    fn read_places(&self, first: u64, places: &[EntryPosition]) -> io::Result<Vec<LogEntry>> {
-        let (Some(start), Some(end)) = (places.first(), places.last()) else {
+    /// Reads the entries at `positions` with a single read and verifies their checksums. `first` is
+    /// the index of the first entry.
+    fn read_places(&self, first: u64, positions: &[EntryPosition]) -> io::Result<Vec<LogEntry>> {
+        let (Some(start), Some(end)) = (positions.first(), positions.last()) else {
             return Ok(Vec::new());
         };
+
         let disk = &self.shared.disk;
         let part = disk.read(start.file, start.at..end.end());
         let part = part.map_err(|err| error::named(disk.name(), err))?;
-        let mut entries = Vec::with_capacity(places.len());
-        for (place, index) in places.iter().zip(first..) {
-            let at = (place.at - start.at) as usize;
-            let bytes = at..at + place.length as usize;
-            if part.get(bytes.clone()).map(crc32fast::hash) != Some(place.crc) {
+
+        let mut entries = Vec::with_capacity(positions.len());
+        for (position, index) in positions.iter().zip(first..) {
+            let offset = (position.at - start.at) as usize;
+            let bytes = offset..offset + position.length as usize;
+            if part.get(bytes.clone()).map(crc32fast::hash) != Some(position.crc) {
                 let what = format!("log entry {index}");
                 return Err(error::damaged(disk.name(), what, "wrong checksum"));
             }
@@ -108,12 +122,12 @@ impl LogReader {
         Ok(entries)
     }
 
-    /// Returns whether reading from this index on needs no disk.
+    /// Returns whether a read starting at `index` is served from memory.
     pub fn is_cached(&self, index: u64) -> bool {
         self.shared.entries.lock().is_recent(index)
     }
 
-    /// Returns the indexes of the first and the last entry, or `None` for an empty log.
+    /// Returns the first and last index in the log, or `None` if it is empty.
     pub fn bounds(&self) -> Option<(u64, u64)> {
         let span = self.shared.entries.lock().span();
         if span.is_empty() { None } else { Some((span.start, span.end - 1)) }
@@ -123,14 +137,14 @@ impl LogReader {
     pub fn last(&self) -> io::Result<Option<LogEntry>> {
         loop {
             let Some((_, last)) = self.bounds() else { return Ok(None) };
-            // Empty when the log was cut meanwhile.
+            // The result is empty if the log was truncated or purged in the meantime.
             if let Some(entry) = self.read(last..last + 1, 0)?.pop() {
                 return Ok(Some(entry));
             }
         }
     }
 
-    /// Returns the last vote that is on the disk.
+    /// Returns the latest durable vote.
     pub fn vote(&self) -> Option<Bytes> {
         self.shared.vote.lock().clone()
     }

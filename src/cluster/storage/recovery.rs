@@ -1,4 +1,4 @@
-//! Reads a log from its first file to its last, and distinguishes damage from a commit that a crash has cut off.
+//! Replays the log at startup, and tells damage apart from a final commit that a crash has torn.
 
 use std::io;
 use std::mem;
@@ -9,9 +9,10 @@ use super::files::Disk;
 use super::frame::{self, FORMAT, Frame, Frames};
 use super::log::{Extent, Recovered, Tail, Write};
 
+/// The state that recovery rebuilds from the log's files.
 #[derive(Default)]
 pub(super) struct LogContent {
-    /// Without the bounds of the log.
+    /// The records. Their `bounds` are not filled in.
     pub(super) records: Recovered,
     pub(super) entries: Entries,
     pub(super) extent: Extent,
@@ -20,15 +21,19 @@ pub(super) struct LogContent {
 }
 
 impl LogContent {
-    /// Does what a commit does. The first one of a file says how far the log reached, which counts if it `follows_gap`. Returns false if
-    /// an entry does not follow the one before: then something is missing.
-    fn apply(&mut self, (writes, places): Frame, mut follows_gap: bool) -> bool {
-        let mut places = places.into_iter();
+    /// Replays one commit. Returns `false` if an entry does not follow the previous one, which
+    /// means that entries are missing.
+    ///
+    /// The first commit in each file records where the log ended. If `follows_gap` is set, the
+    /// preceding file is missing and the log restarts at that position.
+    fn apply(&mut self, (writes, positions): Frame, mut follows_gap: bool) -> bool {
+        let mut positions = positions.into_iter();
         for write in &writes {
             match write {
                 Write::Append(entries) => {
-                    let mut entries = entries.iter().zip(&mut places);
-                    if !entries.all(|(entry, place)| self.entries.restore(entry.index, place)) {
+                    let mut entries = entries.iter().zip(&mut positions);
+                    if !entries.all(|(entry, position)| self.entries.restore(entry.index, position))
+                    {
                         return false;
                     }
                 }
@@ -41,6 +46,7 @@ impl LogContent {
                 Write::Purge { upto, .. } => self.entries.purge(*upto),
                 _ => {}
             }
+
             self.extent.note(write);
             self.records.apply(write);
         }
@@ -48,56 +54,69 @@ impl LogContent {
     }
 }
 
-/// Reads all of a log. The last commit is dropped if a crash has cut it off. Error: something else is missing, or newer than this
-/// program.
+/// Reads and verifies the whole log. A torn final commit is dropped. Fails if anything else is
+/// missing or damaged, or if the format is too new.
 pub(super) fn recover(disk: &dyn Disk) -> io::Result<LogContent> {
-    let damaged = |what: String, why: &str| error::damaged(disk.name(), what, why);
-    let mut found = LogContent::default();
-    let mut is_whole = true;
+    let damaged = |what: String, reason: &str| error::damaged(disk.name(), what, reason);
+    let mut content = LogContent::default();
+    let mut is_contiguous = true;
+
     for file in disk.files()? {
         let name = || format!("file {file} of the log");
         let bytes = disk.read(file, 0..u64::MAX)?;
         let salt = match frame::header(&bytes) {
             Some((FORMAT, salt)) => salt,
-            Some((found, _)) if found > FORMAT => {
-                return Err(error::newer(disk.name(), found, FORMAT));
+            Some((format, _)) if format > FORMAT => {
+                return Err(error::newer(disk.name(), format, FORMAT));
             }
             _ => return Err(damaged(name(), "its beginning is wrong")),
         };
-        // A crash can bring back some of the files that were removed. Whether others are missing is checked below.
-        let mut follows_gap = file != found.commits + 1;
-        is_whole &= !follows_gap;
-        found.extent.begin_file(file);
+
+        // A crash can resurrect some of the removed files, so a gap is not necessarily damage. The
+        // check after the loop decides.
+        let mut follows_gap = file != content.commits + 1;
+        is_contiguous &= !follows_gap;
+        content.extent.begin_file(file);
+
         let mut frames = Frames::new(bytes.clone(), file, salt);
         while let Some(frame) = frames.next() {
-            if !found.apply(frame, mem::take(&mut follows_gap)) {
+            if !content.apply(frame, mem::take(&mut follows_gap)) {
                 let what = format!("commit {} of the log", frames.next_commit() - 1);
                 return Err(damaged(what, "a gap"));
             }
         }
-        // A file is created with its first commit.
+
+        // A file is created atomically with its first commit, so it cannot be empty.
         if frames.next_commit() == file || frames.are_damaged() {
             let what = format!("commit {} of the log", frames.next_commit());
             return Err(damaged(what, "wrong checksum"));
         }
-        found.commits = frames.next_commit() - 1;
+
+        content.commits = frames.next_commit() - 1;
         let end = frames.end();
         let inherited = Some(bytes.slice(..end as usize));
-        found.tail = Some(Tail { file, salt, end, inherited });
+        content.tail = Some(Tail { file, salt, end, inherited });
     }
-    let first = found.entries.span().start;
-    let needed = found.records.purged.as_ref().map_or(0, |(upto, _)| upto + 1);
-    if !is_whole && first > needed {
+
+    // Missing files may only have held purged entries.
+    let first = content.entries.span().start;
+    let needed = content.records.purged.as_ref().map_or(0, |(upto, _)| upto + 1);
+    if !is_contiguous && first > needed {
         return Err(damaged(format!("log entry {first}"), "the entries before it are missing"));
     }
-    if let Some((marked, writes)) = frame::decode_mark(disk.marked()?) {
-        if marked > found.commits {
-            let why = format!("the log ends there, but {marked} commits were acknowledged");
-            return Err(damaged(format!("commit {} of the log", found.commits), &why));
+
+    // The mark detects commits that were lost from the end of the log.
+    if let Some((marked_commits, writes)) = frame::decode_mark(disk.marked()?) {
+        if marked_commits > content.commits {
+            let reason =
+                format!("the log ends there, but {marked_commits} commits were acknowledged");
+            return Err(damaged(format!("commit {} of the log", content.commits), &reason));
         }
-        if marked == found.commits {
-            writes.iter().for_each(|write| found.records.apply(write));
+        if marked_commits == content.commits {
+            for write in &writes {
+                content.records.apply(write);
+            }
         }
     }
-    Ok(found)
+    Ok(content)
 }

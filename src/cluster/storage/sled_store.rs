@@ -1,4 +1,4 @@
-//! Opens sled under the rules of the [module](crate::storage).
+//! Wraps sled with the workarounds described in the [storage module](crate::storage).
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -16,51 +16,59 @@ use nix::fcntl::{Flock, FlockArg};
 use super::error;
 use crate::limits::STORE_VALUE_BYTES_MAX;
 
-/// Fixed at creation. A leaf holds up to 17 values and must stay below a quarter of a segment, or it becomes a blob.
+/// sled's segment size, which is fixed when a store is created. A leaf holds up to 17 values, and
+/// must stay below a quarter of a segment or sled writes it to a blob file.
 const SEGMENT_BYTES: usize = 4 << 20;
 const LEAF_VALUES_MAX: usize = 17;
 const _: () = assert!((LEAF_VALUES_MAX + 1) * (STORE_VALUE_BYTES_MAX + 1024) < SEGMENT_BYTES / 4);
 
-/// What sled may keep in memory, bytes.
+/// The size of sled's cache, in bytes.
 const CACHE_BYTES: u64 = 8 << 20;
 
-/// A process that just ended, or a store of this process that was just dropped, may hold a lock a little longer.
+/// How often to try locking. A process that has just exited, or a store that this process has just
+/// dropped, may hold the lock a little longer.
 const LOCK_ATTEMPTS: u32 = 50;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
-/// sled gives this prefix to the indexes of its data file.
+/// The prefix of sled's index files.
 const INDEX_PREFIX: &str = "snap.";
-/// sled gives this suffix to indexes that are not finished.
+/// The suffix of index files that sled has not finished writing.
 const UNFINISHED_SUFFIX: &str = ".generating";
 
-/// First byte of the names of the trees with numbered values, and of the keys in them.
+/// The first byte of the names of the trees that hold numbered values, and of the keys in those
+/// trees.
 pub(super) const SERIES: u8 = 1;
 
-/// A database of sled in a directory of its own.
+/// A sled database in its own directory.
 pub(super) struct SledStore {
     pub(super) name: String,
     pub(super) db: sled::Db,
-    /// Our own handle of sled's one data file: syncing goes by inode, and sled itself does not do it.
+    /// A second handle to sled's only data file, because sled does not sync it. A sync applies to
+    /// the inode, so any handle works.
     pub(super) file: File,
     pub(super) path: PathBuf,
 }
 
 impl SledStore {
-    /// Opens the store in a directory, or creates it, durably, with its directory. Blocks; takes about a second per GB.
+    /// Opens the store in `dir`, or durably creates both. Blocks for about a second per GB.
     pub(super) fn open(dir: &Path) -> io::Result<SledStore> {
         let open = || -> io::Result<SledStore> {
             fs::create_dir_all(dir)?;
             let path = dir.join("db");
+
+            // Wait for any previous user to release the data file.
             if let Ok(data) = File::open(&path) {
                 drop(lock(data, dir.display())?);
             }
             remove_indexes(dir, UNFINISHED_SUFFIX)?;
             let db = open_unlocked(dir)?;
-            // Such files are never synced.
+
+            // sled never syncs blob files, so there must not be any.
             if fs::read_dir(dir.join("blobs")).is_ok_and(|mut files| files.next().is_some()) {
                 return Err(error::damaged(dir.display(), "blobs/", "it must be empty"));
             }
-            // Also when the store is not new: its creation may have been cut short.
+
+            // Sync an existing store too, because its creation may have been interrupted.
             File::open(dir.join("conf"))?.sync_all()?;
             let file = File::options().read(true).write(true).open(&path)?;
             file.sync_all()?;
@@ -71,13 +79,13 @@ impl SledStore {
         open().map_err(|err| error::named(dir.display(), err))
     }
 
-    /// Waits until everything that was written is on the disk.
+    /// Waits until everything written so far is durable.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.guard(|| self.db.flush())?;
         self.file.sync_data()
     }
 
-    /// Returns the trees with numbered values, in their order.
+    /// Returns the trees that hold numbered values, in order.
     pub(super) fn series(&self) -> io::Result<Vec<sled::Tree>> {
         let mut names = self.db.tree_names();
         names.retain(|name| name.first() == Some(&SERIES));
@@ -85,7 +93,8 @@ impl SledStore {
         self.guard(|| names.iter().map(|name| self.db.open_tree(name)).collect())
     }
 
-    /// Calls sled. Its panics, which it has if a file is not as it expects, become errors.
+    /// Calls into sled and converts its panics to errors. sled panics when a file is not as it
+    /// expects.
     pub(super) fn guard<T>(&self, call: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
         guard(&self.name, call)
     }
@@ -100,14 +109,16 @@ pub(super) fn guard<T>(store: &str, call: impl FnOnce() -> sled::Result<T>) -> i
     }
 }
 
-/// Divides what is stored into a value, what versions 0.1 and 0.2 noted behind it, and the length of that. `None` if it is something
-/// else.
+/// Splits a stored value into the value itself and the trailer (the *note*) that versions 0.1 and
+/// 0.2 appended. The last four bytes are the trailer's length. Returns `None` if `stored` is
+/// malformed.
 pub(super) fn detach(mut stored: Bytes) -> Option<(Bytes, Bytes)> {
     let mut length = stored.split_off(stored.len().checked_sub(4)?);
-    let note = stored.split_off(stored.len().checked_sub(length.get_u32_le() as usize)?);
-    Some((stored, note))
+    let trailer = stored.split_off(stored.len().checked_sub(length.get_u32_le() as usize)?);
+    Some((stored, trailer))
 }
 
+/// Takes an exclusive lock on `file`, retrying for about a second.
 pub(super) fn lock(mut file: File, store: impl Display) -> io::Result<Flock<File>> {
     for _ in 0..LOCK_ATTEMPTS {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
@@ -120,7 +131,8 @@ pub(super) fn lock(mut file: File, store: impl Display) -> io::Result<Flock<File
     Err(error::locked(store))
 }
 
-/// Returns whether there is nothing at this path, or another file than the one that is `open`. If that cannot be found out, it is there.
+/// Returns whether `path` no longer exists, or refers to a different file than `open`. Returns
+/// `false` if that cannot be determined.
 pub(super) fn is_missing(path: &Path, open: Option<&File>) -> bool {
     match (fs::metadata(path), open.map(File::metadata)) {
         (Ok(found), Some(Ok(open))) => (found.dev(), found.ino()) != (open.dev(), open.ino()),
@@ -134,26 +146,27 @@ pub(super) fn is_missing(path: &Path, open: Option<&File>) -> bool {
     }
 }
 
-/// Makes the names in a directory durable.
+/// Makes the entries of `dir` durable.
 pub(super) fn sync_directory(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes the name of a directory durable.
+/// Makes the entry for `dir` in its parent directory durable.
 pub(super) fn sync_parent(dir: &Path) -> io::Result<()> {
     dir.canonicalize()?.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Returns the names in a directory that are numbers, in order.
+/// Returns the numeric file names in `dir`, in ascending order.
 pub(super) fn numbered(dir: &Path) -> io::Result<Vec<u64>> {
-    let mut found = Vec::new();
+    let mut numbers = Vec::new();
     for entry in fs::read_dir(dir)? {
-        found.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
+        numbers.extend(entry?.file_name().to_str().and_then(|name| name.parse::<u64>().ok()));
     }
-    found.sort_unstable();
-    Ok(found)
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
+/// Removes `dir` and its contents, if it exists.
 pub(super) fn remove_directory(dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(err) if err.kind() != io::ErrorKind::NotFound => Err(err),
@@ -161,7 +174,8 @@ pub(super) fn remove_directory(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes the indexes with this suffix. sled then writes a new index, or uses the previous one.
+/// Removes sled's index files that end in `suffix`. sled then falls back to the previous index or
+/// builds a new one.
 pub(super) fn remove_indexes(dir: &Path, suffix: &str) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -179,16 +193,17 @@ fn open_unlocked(dir: &Path) -> io::Result<sled::Db> {
         .path(dir)
         .segment_size(SEGMENT_BYTES)
         .cache_capacity(CACHE_BYTES)
-        // Nothing is ever changed that would have to be cleaned up.
+        // Values are never modified, so there is nothing for the background flusher to clean up.
         .flush_every_ms(None);
+
     match catch_unwind(AssertUnwindSafe(|| config.open())) {
         Ok(Ok(db)) => Ok(db),
         Ok(Err(sled::Error::Io(err))) => Err(err),
         Ok(Err(err)) => Err(error::lost(dir.display(), err)),
         Err(panic) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(panic.downcast_ref::<&str>().copied());
-            Err(error::lost(dir.display(), text.unwrap_or("sled panicked")))
+            let message = panic.downcast_ref::<String>().map(String::as_str);
+            let message = message.or(panic.downcast_ref::<&str>().copied());
+            Err(error::lost(dir.display(), message.unwrap_or("sled panicked")))
         }
     }
 }

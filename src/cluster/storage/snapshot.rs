@@ -1,4 +1,4 @@
-//! Stored snapshots, each in a store of its own.
+//! Snapshot storage. Each snapshot, or *generation*, has its own store.
 
 use std::collections::HashMap;
 use std::fs;
@@ -17,37 +17,37 @@ use super::sled_store::{
 use crate::limits::{LOG_ROOM_BYTES, STORE_VALUE_BYTES_MAX};
 use crate::process;
 
-/// Values with their numbers, in order.
+/// An iterator over a snapshot's numbered values, in order.
 pub(super) type Stored = Box<dyn Iterator<Item = io::Result<(u64, Bytes)>> + Send>;
 
-/// The numbered values of one snapshot: in sled, or in memory.
+/// The numbered values of one snapshot, stored in sled or in memory.
 pub(super) trait Values: Send + Sync {
-    /// Adds a value, perhaps without waiting for the disk.
+    /// Adds a value. It may not be durable until `sync`.
     fn put(&self, number: u64, value: Vec<u8>) -> io::Result<()>;
 
-    /// Waits until all values are on the disk.
+    /// Waits until all values are durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Returns the values in the order of their numbers.
+    /// Iterates over the values in ascending order of their numbers.
     fn read(&self) -> io::Result<Stored>;
 
-    /// Returns a file that has disappeared from its place, if there is one.
+    /// Returns the path of a file that has disappeared, if any.
     fn missing(&self) -> Option<String> {
         None
     }
 }
 
-/// Where the snapshots of a node are, each with its values: a directory in production, memory in tests.
+/// The storage for a node's snapshots: a directory in production, memory in tests.
 pub(super) trait SnapshotDisk: Send + Sync {
     fn name(&self) -> String;
 
-    /// Returns the free space, bytes. `None` if it is unknown.
+    /// Returns the free space in bytes, or `None` if it is unknown.
     fn free_bytes(&self) -> Option<u64>;
 
-    /// Returns the generations, in order.
+    /// Returns the existing generations, in ascending order.
     fn generations(&self) -> io::Result<Vec<u64>>;
 
-    /// Opens a generation, or creates it.
+    /// Opens a generation, creating it if necessary.
     fn open(&self, generation: u64) -> io::Result<Arc<dyn Values>>;
 
     fn remove(&self, generation: u64) -> io::Result<()>;
@@ -76,17 +76,18 @@ impl SnapshotDisk for PathBuf {
     }
 }
 
-/// How many values have a tree of sled for themselves. With the tenth, sled would write all of them again.
+/// The number of values per sled tree. Inserting a tenth would make sled rewrite all of them.
 const VALUES_PER_TREE: u64 = 9;
 
-/// A value is: crc32 of the rest, whether the piece ends here, compressed bytes.
+/// The size of a value's header: a CRC-32 of the rest, and a flag for the last fragment of a chunk.
+/// The compressed bytes follow.
 const HEADER_BYTES: usize = 4 + 1;
 const FRAGMENT_BYTES_MAX: usize = STORE_VALUE_BYTES_MAX - HEADER_BYTES;
 
 impl Values for SledStore {
     fn put(&self, number: u64, mut value: Vec<u8>) -> io::Result<()> {
         let tree = key(number - number % VALUES_PER_TREE);
-        // Nothing is noted behind it, see `detach`.
+        // Append the length of an empty trailer. See `split_trailer`.
         value.extend([0; 4]);
         self.guard(|| self.db.open_tree(tree)?.insert(key(number), value)).map(drop)
     }
@@ -98,6 +99,7 @@ impl Values for SledStore {
     fn read(&self) -> io::Result<Stored> {
         let mut stored = self.series()?.into_iter().flat_map(|tree| tree.iter());
         let name = self.name.clone();
+
         Ok(Box::new(iter::from_fn(move || {
             let next = guard(&name, || stored.next().transpose()).transpose()?;
             Some(next.and_then(|(key, value)| {
@@ -113,20 +115,21 @@ impl Values for SledStore {
     }
 }
 
-/// Names a finished snapshot, which exists only when the caller has stored this as [`LogRecord::Snapshot`](super::LogRecord::Snapshot).
+/// Identifies a complete snapshot. The snapshot only takes effect once the caller has stored this
+/// pointer as [`LogRecord::Snapshot`](super::LogRecord::Snapshot).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotPointer {
-    /// Which one.
+    /// The snapshot's generation number.
     pub generation: u64,
-    /// Number of stored values.
+    /// The number of stored values.
     pub chunks: u64,
-    /// Checksum over all of them.
+    /// The checksum of all stored values.
     pub crc: u32,
-    /// Data of the caller about the snapshot. At most about 48 KiB.
+    /// The caller's metadata for the snapshot, at most about 48 KiB.
     pub meta: Bytes,
 }
 
-/// Returns the key of a value by its number, and the name of a tree by that of its first value.
+/// Returns the key of value `number`. A tree is named after the key of its first value.
 fn key(number: u64) -> Vec<u8> {
     let mut key = vec![SERIES];
     key.put_u64(number);
@@ -134,7 +137,7 @@ fn key(number: u64) -> Vec<u8> {
 }
 
 impl SnapshotPointer {
-    /// Returns the record for the log.
+    /// Encodes the pointer as a log record.
     pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(20 + self.meta.len());
         bytes.put_u64_le(self.generation);
@@ -154,40 +157,47 @@ impl SnapshotPointer {
     }
 }
 
-/// The snapshots of a node, each in a store of its own. A later snapshot has a greater generation. Clones are the same store.
+/// A node's stored snapshots. Later snapshots have higher generation numbers. Clones refer to the
+/// same store.
 #[derive(Clone)]
 pub struct SnapshotStore {
     place: Arc<dyn SnapshotDisk>,
-    /// The generations that are open: sled opens a directory only once.
+    /// The open generations, which are shared because sled can only open a directory once.
     open: Arc<Mutex<HashMap<u64, Arc<dyn Values>>>>,
 }
 
 impl SnapshotStore {
-    /// Opens the store in `dir`, or creates it durably, and removes every generation after `current`, which the pointer in the log names.
-    /// These are unfinished. Earlier ones stay until [`SnapshotStore::tidy`]: the pointer may be only in memory, and a power failure would
-    /// bring back the one before.
+    /// Opens the store in `dir`, or durably creates it. `current` is the generation that the log
+    /// points to.
+    ///
+    /// Generations after `current` are incomplete and are removed. Earlier ones are kept until
+    /// [`SnapshotStore::tidy`], because the pointer may not be durable yet and a power failure
+    /// would then restore the previous one.
     pub fn open(dir: &Path, current: Option<u64>) -> io::Result<SnapshotStore> {
         let created = fs::create_dir_all(dir).and_then(|()| sync_parent(dir));
         created.map_err(|err| error::named(dir.display(), err))?;
         SnapshotStore::new(Arc::new(dir.to_path_buf()), current)
     }
 
-    /// Returns the store of a stopped node, to read it. This removes nothing.
+    /// Opens the store of a stopped node for reading. Removes nothing.
     pub fn look(dir: &Path) -> SnapshotStore {
         SnapshotStore { place: Arc::new(dir.to_path_buf()), open: Arc::default() }
     }
 
     pub(super) fn new(
-        place: Arc<dyn SnapshotDisk>,
+        disk: Arc<dyn SnapshotDisk>,
         current: Option<u64>,
     ) -> io::Result<SnapshotStore> {
-        let store = SnapshotStore { place, open: Arc::default() };
-        store.remove_all(|found| Some(found) > current)?;
+        let store = SnapshotStore { place: disk, open: Arc::default() };
+        store.remove_all(|generation| Some(generation) > current)?;
         Ok(store)
     }
 
-    /// Starts a new snapshot of about this size, in place of a leftover of the same generation. Errors: `AlreadyExists` while that
-    /// generation is in use, `StorageFull` if the log would have too little room left ([`LOG_ROOM_BYTES`]), and the disk's.
+    /// Starts writing `generation`, with an expected size of `bytes`. Replaces any leftover of the
+    /// same generation.
+    ///
+    /// Fails with `AlreadyExists` if the generation is in use, with `StorageFull` if it would leave
+    /// less than [`LOG_ROOM_BYTES`] for the log, or on an I/O error.
     pub fn begin(&self, generation: u64, bytes: u64) -> io::Result<GenerationWriter> {
         self.remove(generation)?;
         self.has_room(bytes)?;
@@ -200,7 +210,8 @@ impl SnapshotStore {
         })
     }
 
-    /// Returns the snapshot that the pointer in the log names, so that it stays. Error: `InvalidData` if it is missing, and the disk's.
+    /// Opens the snapshot that `pointer` identifies, which keeps it from being removed. Fails with
+    /// `InvalidData` if it is missing, or on an I/O error.
     pub fn keep(&self, pointer: SnapshotPointer) -> io::Result<StoredSnapshot> {
         let (store, generation) = (self.place.name(), pointer.generation);
         if !self.place.generations()?.contains(&generation) {
@@ -209,24 +220,23 @@ impl SnapshotStore {
         Ok(StoredSnapshot { pointer, store, values: self.values(generation)? })
     }
 
-    /// Removes all generations that nobody writes, reads or [keeps](StoredSnapshot). Call it while the current one is kept, and its pointer
-    /// is on the disk.
+    /// Removes every generation that is not being written, read or [held](StoredSnapshot). Only
+    /// call this while the current snapshot is held and its pointer is durable.
     pub fn tidy(&self) -> io::Result<()> {
         self.remove_all(|_| true)
     }
 
-    /// Checks that the log has enough room when a snapshot has taken this much more.
+    /// Checks that the log still has enough free space after a snapshot takes `bytes` more.
     fn has_room(&self, bytes: u64) -> io::Result<()> {
         let needed = bytes.saturating_add(LOG_ROOM_BYTES);
-        match self.place.free_bytes().filter(|free| *free < needed) {
-            None => Ok(()),
-            Some(free) => {
-                let [free, needed] = [free, needed].map(|bytes| bytes >> 20);
-                let name = self.place.name();
-                let why = format!("{name}: {free} MiB are free, and {needed} MiB are needed");
-                Err(io::Error::new(io::ErrorKind::StorageFull, why))
-            }
-        }
+        let Some(free) = self.place.free_bytes().filter(|free| *free < needed) else {
+            return Ok(());
+        };
+
+        let [free, needed] = [free, needed].map(|bytes| bytes >> 20);
+        let name = self.place.name();
+        let message = format!("{name}: {free} MiB are free, and {needed} MiB are needed");
+        Err(io::Error::new(io::ErrorKind::StorageFull, message))
     }
 
     fn values(&self, generation: u64) -> io::Result<Arc<dyn Values>> {
@@ -239,6 +249,7 @@ impl SnapshotStore {
         Ok(values)
     }
 
+    /// Removes the generations that match `unwanted`, except those that are in use.
     fn remove_all(&self, unwanted: impl Fn(u64) -> bool) -> io::Result<()> {
         for generation in self.place.generations()?.into_iter().filter(|&found| unwanted(found)) {
             match self.remove(generation) {
@@ -249,6 +260,7 @@ impl SnapshotStore {
         Ok(())
     }
 
+    /// Removes a generation. Fails with `AlreadyExists` if it is in use.
     fn remove(&self, generation: u64) -> io::Result<()> {
         let mut open = self.open.lock();
         if open.get(&generation).is_some_and(|values| Arc::strong_count(values) > 1) {
@@ -257,34 +269,36 @@ impl SnapshotStore {
                 format!("{generation} is in use"),
             ));
         }
+
         open.remove(&generation);
         self.place.remove(generation)
     }
 }
 
-/// A finished snapshot. It stays on the disk as long as this or a clone of it lives.
+/// A complete snapshot. It stays on disk for as long as this handle or a clone exists.
 #[derive(Clone)]
 pub struct StoredSnapshot {
-    /// Its name.
+    /// The pointer that identifies this snapshot.
     pub pointer: SnapshotPointer,
     store: String,
     values: Arc<dyn Values>,
 }
 
 impl StoredSnapshot {
-    /// Returns a file that has disappeared from its place, if there is one.
+    /// Returns the path of a file that has disappeared, if any.
     pub fn missing(&self) -> Option<String> {
         self.values.missing()
     }
 
-    /// Returns a reader of its pieces.
+    /// Returns a reader for the snapshot's chunks.
     pub fn read(&self) -> io::Result<SnapshotReader> {
         let (values, crc) = (self.values.read()?, crc32fast::Hasher::new());
         Ok(SnapshotReader { values, snapshot: self.clone(), next: 0, crc })
     }
 }
 
-/// Writes one snapshot. Dropped before [`GenerationWriter::finish`], it leaves nothing behind.
+/// Writes one snapshot. If it is dropped before [`GenerationWriter::finish`], the partial snapshot
+/// is deleted.
 pub struct GenerationWriter {
     store: SnapshotStore,
     generation: u64,
@@ -295,11 +309,14 @@ pub struct GenerationWriter {
 }
 
 impl GenerationWriter {
-    /// Adds a piece, which the reader gets back as it is. Any size; pieces of 64 KiB to 1 MiB compress well and take
-    /// little memory. Blocks for the disk now and then. Errors: `StorageFull` as for [`SnapshotStore::begin`], and the disk's.
-    pub fn push(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.store.has_room(piece.len() as u64)?;
-        let compressed = lz4_flex::block::compress_prepend_size(piece);
+    /// Appends a chunk, which the reader will return unchanged. Any size works, but chunks of 64
+    /// KiB to 1 MiB compress well and use little memory. May block on the disk.
+    ///
+    /// Fails with `StorageFull` like [`SnapshotStore::begin`], or on an I/O error.
+    pub fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.store.has_room(chunk.len() as u64)?;
+
+        let compressed = lz4_flex::block::compress_prepend_size(chunk);
         let mut rest = compressed.as_slice();
         while !rest.is_empty() {
             let (fragment, after) = rest.split_at(rest.len().min(FRAGMENT_BYTES_MAX));
@@ -309,7 +326,8 @@ impl GenerationWriter {
         Ok(())
     }
 
-    /// Makes the snapshot durable and returns it, with this `meta`, for the caller to store its pointer.
+    /// Makes the snapshot durable and returns it, with `meta` in its pointer. The caller must then
+    /// store the pointer.
     pub fn finish(mut self, meta: Bytes) -> io::Result<StoredSnapshot> {
         self.values().sync()?;
         let values = self.values.take().expect("only finish takes the values");
@@ -322,13 +340,20 @@ impl GenerationWriter {
         self.values.as_deref().expect("only finish takes the values, and the writer with them")
     }
 
-    fn put(&mut self, fragment: &[u8], ends: bool) -> io::Result<()> {
+    /// Stores one fragment of a compressed chunk. `is_last` marks the end of the chunk.
+    fn put(&mut self, fragment: &[u8], is_last: bool) -> io::Result<()> {
+        debug_assert!(
+            fragment.len() <= FRAGMENT_BYTES_MAX,
+            "sled would write a larger value to a blob file, which it never syncs"
+        );
+
         let mut value = Vec::with_capacity(HEADER_BYTES + fragment.len());
         value.put_u32_le(0);
-        value.put_u8(ends.into());
+        value.put_u8(is_last.into());
         value.extend_from_slice(fragment);
         let crc = crc32fast::hash(&value[4..]).to_le_bytes();
         value[..4].copy_from_slice(&crc);
+
         self.crc.update(&value);
         self.values().put(self.chunks, value)?;
         self.chunks += 1;
@@ -347,7 +372,7 @@ impl Drop for GenerationWriter {
     }
 }
 
-/// Reads one snapshot from its beginning.
+/// Reads one snapshot sequentially.
 pub struct SnapshotReader {
     values: Stored,
     snapshot: StoredSnapshot,
@@ -356,16 +381,22 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
-    /// Returns the next piece, or `None` after the last. Blocks for the disk. Errors: the disk's, and `InvalidData` if it is damaged. The
-    /// checksum of the whole snapshot is checked at the end, so only `None` confirms it.
+    /// Returns the next chunk, or `None` at the end. Blocks on the disk.
+    ///
+    /// Fails with `InvalidData` if the snapshot is damaged, or on an I/O error. The overall
+    /// checksum is only verified at the end, so the snapshot is not known to be intact until this
+    /// returns `None`.
     pub fn next_piece(&mut self) -> io::Result<Option<Vec<u8>>> {
         let SnapshotPointer { chunks, crc, .. } = self.snapshot.pointer;
+        debug_assert!(self.next <= chunks, "the reader must stop at the end of the snapshot");
         if self.next == chunks {
-            return match self.crc.clone().finalize() == crc {
-                true => Ok(None),
-                false => Err(self.damaged("the checksum of the whole snapshot is wrong")),
-            };
+            if self.crc.clone().finalize() != crc {
+                return Err(self.damaged("the checksum of the whole snapshot is wrong"));
+            }
+            return Ok(None);
         }
+
+        // Collect fragments up to the one that ends the chunk.
         let mut compressed = Vec::new();
         while self.next < chunks {
             let value = self.values.next().transpose()?.filter(|(number, _)| *number == self.next);
@@ -375,21 +406,22 @@ impl SnapshotReader {
             {
                 return Err(self.damaged("wrong checksum"));
             }
+
             self.crc.update(&value);
             compressed.extend_from_slice(&value[HEADER_BYTES..]);
             if value[4] == 1 {
-                let piece = lz4_flex::block::decompress_size_prepended(&compressed);
-                let piece = piece.map_err(|err| self.damaged(&err.to_string()))?;
+                let chunk = lz4_flex::block::decompress_size_prepended(&compressed);
+                let chunk = chunk.map_err(|err| self.damaged(&err.to_string()))?;
                 self.next += 1;
-                return Ok(Some(piece));
+                return Ok(Some(chunk));
             }
             self.next += 1;
         }
         Err(self.damaged("the last piece has no end"))
     }
 
-    fn damaged(&self, why: &str) -> io::Error {
+    fn damaged(&self, reason: &str) -> io::Error {
         let what = format!("snapshot {} chunk {}", self.snapshot.pointer.generation, self.next);
-        error::damaged(&self.snapshot.store, what, why)
+        error::damaged(&self.snapshot.store, what, reason)
     }
 }

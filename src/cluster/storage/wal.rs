@@ -1,4 +1,5 @@
-//! The writer of the log: a queue and a thread, which commits everything that waits at once.
+//! The write-ahead log's queue and writer thread. The writer groups all waiting jobs into one
+//! commit.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,32 +15,33 @@ use super::log::{Log, LogRecord, Write};
 use super::reader::{LogReader, LogState};
 use crate::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX, WAL_QUEUE_JOBS_MAX};
 
-/// A commit counts for this part of the average of the latest ones.
+/// Each commit has a weight of one over this number in the moving average of commit durations.
 const RECENT_PART: u64 = 32;
 
-/// The interval in which a writer without jobs calls [`WalWriter::tend`].
+/// How often an idle writer calls [`WalWriter::tend`].
 pub const TEND_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Called once, when the writes are on the disk or have failed. It runs on the writer, so it must neither block nor submit.
+/// A callback that runs once, when the writes are durable or have failed. It runs on the writer, so
+/// it must not block or submit writes.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Returns a monotonic time, µs.
+/// Returns the monotonic time in microseconds.
 pub type Clock = Box<dyn Fn() -> u64 + Send>;
 
-/// What the log's writer has done since it was opened.
+/// Statistics on the log's writer since the log was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StorageStats {
-    /// Commits, each of which waited for the disk.
+    /// The number of commits, each of which synced the disk.
     pub commits: u64,
-    /// Appended entries.
+    /// The number of entries appended.
     pub entries: u64,
-    /// Their bytes.
+    /// The total size of those entries, in bytes.
     pub entry_bytes: u64,
-    /// Bytes of all commits.
+    /// The total size of all commits, in bytes.
     pub written_bytes: u64,
-    /// The total duration of the commits, µs.
+    /// The total duration of all commits, in microseconds.
     pub commit_micros_sum: u64,
-    /// The average of the latest ones, µs.
+    /// The moving average of the commit duration, in microseconds.
     pub commit_micros_recent: u64,
 }
 
@@ -65,21 +67,24 @@ impl StorageStats {
     }
 }
 
-/// Submits writes to the writer of the log. Clones have the same queue. The writer ends with the last one.
+/// A handle for submitting writes to the log's writer. Clones share one queue, and the writer exits
+/// when the last clone is dropped.
 #[derive(Clone)]
 pub struct WalHandle {
     port: Arc<Port>,
 }
 
-/// Writes the queued jobs. [`spawn_writer`] runs it on its own thread, and simulations call it directly.
+/// Executes the queued jobs. [`spawn_writer`] runs it on a dedicated thread, while simulations
+/// drive it directly.
 pub struct WalWriter {
     wal: Arc<Wal>,
     log: Log,
     clock: Clock,
-    /// The jobs of the present commit.
+    /// The jobs in the commit that is in progress.
     current: Vec<Job>,
 }
 
+/// The part that all handles share. Dropping it closes the queue.
 struct Port {
     wal: Arc<Wal>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -91,7 +96,8 @@ struct Wal {
     room: Condvar,
     wake: Box<dyn Fn() + Send + Sync>,
     shared: Arc<LogState>,
-    /// Why no commit succeeds any more: the first one that has failed, or [`WalHandle::fail`].
+    /// Why all further commits fail: the error of the first failed commit, or the reason given to
+    /// [`WalHandle::fail`].
     broken: OnceLock<String>,
 }
 
@@ -99,7 +105,7 @@ struct Wal {
 struct Queue {
     jobs: VecDeque<Job>,
     bytes: usize,
-    /// The commit index, if it has changed since the last job.
+    /// The commit index, if it has changed since the last job was queued.
     committed: Option<Bytes>,
     closed: bool,
 }
@@ -110,7 +116,8 @@ struct Job {
     done: Done,
 }
 
-/// Adds a queue to a log. `wake` is called for each new job and at the end, and must not block.
+/// Puts a queue in front of `log`. `wake` is called for each new job and when the queue closes, and
+/// must not block.
 pub fn wal(log: Log, clock: Clock, wake: Box<dyn Fn() + Send + Sync>) -> (WalHandle, WalWriter) {
     let wal = Arc::new(Wal {
         queue: Mutex::default(),
@@ -119,21 +126,25 @@ pub fn wal(log: Log, clock: Clock, wake: Box<dyn Fn() + Send + Sync>) -> (WalHan
         shared: log.shared.clone(),
         broken: OnceLock::new(),
     });
-    let port = Port { wal: wal.clone(), thread: Mutex::new(None) };
-    (WalHandle { port: Arc::new(port) }, WalWriter { wal, log, clock, current: Vec::new() })
+    let inner = Port { wal: wal.clone(), thread: Mutex::new(None) };
+    (WalHandle { port: Arc::new(inner) }, WalWriter { wal, log, clock, current: Vec::new() })
 }
 
-/// Starts the thread that writes this log. It ends at [`WalHandle::close`] or with the last handle.
+/// Spawns the writer thread for `log`. It exits on [`WalHandle::close`], or when the last handle is
+/// dropped.
 pub fn spawn_writer(log: Log, clock: Clock) -> io::Result<WalHandle> {
-    let (send, receive) = mpsc::channel::<WalWriter>();
+    // The writer needs the thread's handle to wake it, so it is created afterwards and sent over.
+    let (sender, receiver) = mpsc::channel::<WalWriter>();
     let thread = thread::Builder::new().name("wal".into()).spawn(move || {
-        let Ok(mut writer) = receive.recv() else { return };
+        let Ok(mut writer) = receiver.recv() else { return };
         loop {
-            // This comes first: no job is added after the close, so an empty queue is then the end.
+            // Check this before stepping. No job is added after the close, so an empty queue then
+            // means that all work is done.
             let closed = writer.is_closed();
             if writer.step() {
                 continue;
             }
+
             writer.tend();
             if closed {
                 return;
@@ -141,16 +152,20 @@ pub fn spawn_writer(log: Log, clock: Clock) -> io::Result<WalHandle> {
             thread::park_timeout(TEND_INTERVAL);
         }
     })?;
-    let to_wake = thread.thread().clone();
-    let (handle, writer) = wal(log, clock, Box::new(move || to_wake.unpark()));
+
+    let writer_thread = thread.thread().clone();
+    let (handle, writer) = wal(log, clock, Box::new(move || writer_thread.unpark()));
     *handle.port.thread.lock() = Some(thread);
-    send.send(writer).map_err(|_| closed())?;
+    sender.send(writer).map_err(|_| closed())?;
     Ok(handle)
 }
 
 impl WalHandle {
-    /// Queues writes, which become durable together. Then `done` runs. Readers see their effect at once. Waits while the queue is full
-    /// ([`WAL_QUEUE_JOBS_MAX`], [`WAL_QUEUE_BYTES_MAX`]). Panics if entries do not follow the log.
+    /// Queues `writes`, which become durable atomically, and calls `done` afterwards. Readers see
+    /// their effect immediately.
+    ///
+    /// Blocks while the queue is full ([`WAL_QUEUE_JOBS_MAX`], [`WAL_QUEUE_BYTES_MAX`]). Panics if
+    /// appended entries do not directly follow the log.
     pub fn submit(&self, mut writes: Vec<Write>, done: Done) {
         let cost = writes.iter().map(Write::cost).sum();
         let wal = &self.port.wal;
@@ -160,58 +175,62 @@ impl WalHandle {
             drop(queue);
             return done(Err(closed()));
         }
+
         writes.extend(queue.committed.take().map(|bytes| Write::Put(LogRecord::Committed, bytes)));
-        // Under the queue's lock, so that the order is the same.
+        // Do this under the queue's lock, so that readers and the disk see the same order.
         wal.shared.submit(&writes);
         queue.bytes += cost;
         queue.jobs.push_back(Job { writes, cost, done });
+
         drop(queue);
         (wal.wake)();
     }
 
-    /// Notes the commit index. It is written with the next job, or after a while without jobs, so it costs no commit. A crash can lose it.
+    /// Records the commit index without forcing a commit. It is written with the next job, or to
+    /// the mark when the writer is idle. A crash can lose it.
     pub fn note_committed(&self, committed: Bytes) {
         self.port.wal.queue.lock().committed = Some(committed);
     }
 
-    /// Lets no more job succeed, for this reason.
-    pub fn fail(&self, why: String) {
-        // The first reason counts.
-        let _ = self.port.wal.broken.set(why);
+    /// Makes all further jobs fail with `reason`.
+    pub fn fail(&self, reason: String) {
+        // Keep the first reason if there is one already.
+        let _ = self.port.wal.broken.set(reason);
     }
 
-    /// Returns why the log takes no more writes, if it does not.
+    /// Returns why the log no longer accepts writes, if it has failed.
     pub fn broken(&self) -> Option<String> {
         self.port.wal.broken.get().cloned()
     }
 
-    /// Returns a file of the log that has disappeared from its place, if there is one.
+    /// Returns the path of a log file that has disappeared, if any.
     pub fn missing(&self) -> Option<String> {
         self.port.wal.shared.disk.missing()
     }
 
-    /// Returns a reader of the log.
+    /// Returns a reader for the log.
     pub fn reader(&self) -> LogReader {
         LogReader { shared: self.port.wal.shared.clone() }
     }
 
-    /// Returns the statistics of the writer.
+    /// Returns the writer's statistics.
     pub fn stats(&self) -> StorageStats {
         *self.port.wal.shared.stats.lock()
     }
 
-    /// Accepts no more jobs, and waits until the thread, if there is one, has done the queued jobs. A callback must not call this.
+    /// Stops accepting jobs, and waits until the writer thread, if there is one, has finished the
+    /// queued jobs. Must not be called from a callback.
     pub fn close(&self) {
         self.port.wal.close();
         if let Some(thread) = self.port.thread.lock().take() {
-            // A writer that panicked has failed its jobs already.
+            // If the writer panicked, it has already failed its jobs.
             drop(thread.join());
         }
     }
 }
 
 impl Drop for Port {
-    /// Does not wait for the thread, because this may be the thread.
+    /// Does not join the writer thread, because this may be running on it.
     fn drop(&mut self) {
         self.wal.close();
     }
@@ -219,7 +238,7 @@ impl Drop for Port {
 
 impl Wal {
     fn check(&self) -> io::Result<()> {
-        self.broken.get().map_or(Ok(()), |why| Err(io::Error::other(why.clone())))
+        self.broken.get().map_or(Ok(()), |reason| Err(io::Error::other(reason.clone())))
     }
 
     fn close(&self) {
@@ -230,11 +249,13 @@ impl Wal {
 }
 
 impl Queue {
+    /// An empty queue accepts a job of any size.
     fn has_room(&self, cost: usize) -> bool {
         self.jobs.is_empty()
             || (self.jobs.len() < WAL_QUEUE_JOBS_MAX && self.bytes + cost <= WAL_QUEUE_BYTES_MAX)
     }
 
+    /// Removes the jobs for the next commit: as many as fit, but at least one if there is any.
     fn take(&mut self) -> Vec<Job> {
         let mut bytes = 0;
         let fits = |job: &&Job| {
@@ -242,32 +263,43 @@ impl Queue {
             bytes <= WAL_COMMIT_BYTES_MAX
         };
         let count = self.jobs.iter().take_while(fits).count().max(1).min(self.jobs.len());
+
         let jobs: Vec<Job> = self.jobs.drain(..count).collect();
         self.bytes -= jobs.iter().map(|job| job.cost).sum::<usize>();
+        debug_assert!(
+            !self.jobs.is_empty() || self.bytes == 0,
+            "an empty queue must hold no bytes"
+        );
         jobs
     }
 }
 
 impl WalWriter {
-    /// Makes one commit of waiting jobs, up to [`WAL_COMMIT_BYTES_MAX`], and runs their callbacks in order. Returns whether there were any.
-    /// Blocks for the disk.
+    /// Commits the waiting jobs, up to [`WAL_COMMIT_BYTES_MAX`], and runs their callbacks in order.
+    /// Returns whether there were any jobs. Blocks on the disk.
     pub fn step(&mut self) -> bool {
+        debug_assert!(
+            self.current.is_empty(),
+            "the previous commit must have run all its callbacks"
+        );
         self.current = self.wal.queue.lock().take();
         if self.current.is_empty() {
             return false;
         }
         self.wal.room.notify_all();
+
         let writes = self.current.iter_mut().flat_map(|job| mem::take(&mut job.writes));
         let writes: Vec<Write> = writes.collect();
         let started = (self.clock)();
         let result = self.log.persist(&writes).and_then(|()| self.wal.check());
         match &result {
             Ok(()) => {
-                let took = (self.clock)().saturating_sub(started);
-                self.wal.shared.stats.lock().time_commit(took);
+                let elapsed = (self.clock)().saturating_sub(started);
+                self.wal.shared.stats.lock().time_commit(elapsed);
             }
             Err(err) => drop(self.wal.broken.set(err.to_string())),
         }
+
         for job in self.current.drain(..) {
             (job.done)(match &result {
                 Ok(()) => Ok(()),
@@ -278,24 +310,25 @@ impl WalWriter {
         true
     }
 
-    /// See [`Log::tend`].
+    /// Performs housekeeping. See [`Log::tend`].
     pub fn tend(&mut self) {
         let committed = {
             let queue = self.wal.queue.lock();
-            // The entries may be among the jobs.
+            // While jobs are queued, the commit index may refer to entries that are not on disk
+            // yet.
             queue.committed.clone().filter(|_| queue.jobs.is_empty())
         };
         self.log.tend(committed);
     }
 
-    /// Returns whether no more jobs will come; some may still wait.
+    /// Returns whether the queue is closed to new jobs. Some jobs may still be queued.
     pub fn is_closed(&self) -> bool {
         self.wal.queue.lock().closed
     }
 }
 
 impl Drop for WalWriter {
-    /// Fails all jobs that still wait, also after a panic of the writer.
+    /// Fails all pending jobs, even if the writer panicked.
     fn drop(&mut self) {
         self.wal.close();
         let waiting = mem::take(&mut self.wal.queue.lock().jobs);
