@@ -1,8 +1,8 @@
-//! The limits that users can reach or set, in the order of the manual.
+//! The limits that users can run into or configure, in the order in which the manual lists them.
 
 use super::{Limit, limits};
 
-/// All of them, by their heading in the manual.
+/// All listed limits, grouped by their heading in the manual.
 pub const LISTED: [(&str, &[Limit]); 6] = [
     ("Znodes and requests", ZNODES),
     ("Sessions and services", SESSIONS),
@@ -13,265 +13,319 @@ pub const LISTED: [(&str, &[Limit]); 6] = [
 ];
 
 limits! { ZNODES
-    /// Longest path in bytes. Longer ones are refused with `bad_arguments`.
+    /// Maximum length of a path, in bytes. Longer paths are rejected with `bad_arguments`.
     pub const PATH_BYTES_MAX: usize = 64 << 10;
-    /// Longest path of a znode with children, in bytes. Below longer ones nothing can be created: `bad_arguments`.
+    /// Maximum path length of a znode that has children, in bytes. Creating a child under a longer
+    /// path fails with `bad_arguments`.
     pub const PARENT_PATH_BYTES_MAX: usize = 4096;
-    /// Most data in one znode, in bytes: ZooKeeper's `jute.maxbuffer` minus the headers. More is refused with 413.
+    /// Maximum size of a znode's data, in bytes. This is ZooKeeper's `jute.maxbuffer` minus the
+    /// headers. Larger data is rejected with 413.
     pub const DATA_BYTES_MAX: usize = 1_048_000;
-    /// Largest body of an HTTP request, in bytes: enough for a full znode as base64 in JSON, or for a large multi. Larger
-    /// ones are refused with 413.
+    /// Maximum size of an HTTP request body, in bytes. It fits a full znode as base64 in JSON, or a
+    /// large multi. Larger bodies are rejected with 413.
     pub const BODY_BYTES_MAX: usize = 4 << 20;
-    /// Largest request of a ZooKeeper client in bytes, unless `zk.frame_bytes_max` says otherwise. The connection is closed
-    /// if a larger one arrives.
+    /// Maximum size of a ZooKeeper request, in bytes, unless `zk.frame_bytes_max` overrides it. A
+    /// larger request closes the connection.
     pub const ZK_FRAME_BYTES_DEFAULT: usize = 0xf_ffff;
-    /// Greatest value of `zk.frame_bytes_max` in bytes. The configuration is refused if it has a greater one.
+    /// Maximum value of `zk.frame_bytes_max`, in bytes. A configuration with a larger value is
+    /// rejected.
     pub const ZK_FRAME_BYTES_MAX: usize = 4 << 20;
-    /// Most objects in the JSON of one HTTP request: more than the largest multi needs. Larger requests are refused with 400.
+    /// Maximum number of JSON objects in one HTTP request, which is more than the largest multi
+    /// needs. Larger requests are rejected with 400.
     pub const JSON_OBJECTS_MAX: usize = 100_000;
-    /// Most operations in one multi. More are refused with 400.
+    /// Maximum number of operations in one multi. Larger requests are rejected with 400.
     pub const MULTI_OPS_MAX: usize = 10_000;
-    /// Conditions, and requests in each list, of a transaction of an etcd client, as in etcd. More are refused with `too many operations in txn
-    /// request`.
+    /// Maximum number of comparisons, and of requests in each branch, in an etcd transaction, as in
+    /// etcd. Larger transactions are rejected with `too many operations in txn request`.
     pub const KEY_REQUESTS_MAX: usize = 128;
-    /// All of them, with those of inner transactions.
+    /// Maximum total number of comparisons and requests in an etcd transaction, including nested
+    /// transactions.
     pub const KEY_REQUESTS_TOTAL_MAX: usize = 2_048;
-    /// Levels of inner transactions.
+    /// Maximum nesting depth of etcd transactions.
     pub const KEY_TXN_LEVELS_MAX: usize = 8;
-    /// Keys that a transaction of an etcd client can read and delete, because all nodes do that. If there are more, it is refused with `request is
-    /// too large`. Ranges outside of transactions can have any number.
+    /// Maximum number of keys that an etcd transaction can read and delete, because every node
+    /// executes it. Larger transactions are rejected with `request is too large`. Range requests
+    /// outside of transactions are not limited by this.
     pub const KEYS_PER_TXN_MAX: usize = 100_000;
-    /// Largest answer to a range outside of transactions, in bytes. Clients that want more are told to read pages, with a limit.
+    /// Maximum size of the response to a range request outside of a transaction, in bytes. Clients
+    /// that request more are told to paginate with a limit.
     pub const KEY_RANGE_BYTES_MAX: usize = 128 << 20;
-    /// Most rules in one access control list. More are refused with `invalid_acl`.
+    /// Maximum number of rules in one ACL. Longer ACLs are rejected with `invalid_acl`.
     pub const ACL_RULES_MAX: usize = 128;
-    /// Longest scheme, and longest name, in one rule of an access control list, in bytes. Longer ones are refused with
-    /// `invalid_acl`.
+    /// Maximum length of the scheme and of the ID in an ACL rule, in bytes. Longer values are
+    /// rejected with `invalid_acl`.
     pub const ACL_ID_BYTES_MAX: usize = 1024;
-    /// Longest TTL of a znode in milliseconds, as in ZooKeeper. Longer ones are refused with `bad_arguments`.
+    /// Maximum TTL of a znode, in ms, as in ZooKeeper. Longer TTLs are rejected with
+    /// `bad_arguments`.
     pub const TTL_MS_MAX: u64 = (1 << 40) - 1;
-    /// Longest idempotency key in bytes: 128 from the client, and two in which the HTTP interface counts its own attempts.
-    /// Longer ones are refused with 400.
+    /// Maximum length of an idempotency key, in bytes: 128 from the client, plus two that the HTTP
+    /// API uses to number its own attempts. Longer keys are rejected with 400.
     pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 130;
-    /// Most results that the cluster keeps for idempotency keys. The oldest are dropped first.
+    /// Maximum number of results that the cluster retains for idempotency keys. The oldest are
+    /// evicted first.
     pub const IDEMPOTENCY_RESULTS_MAX: usize = 65_536;
-    /// Memory for these results in bytes. The oldest are dropped first.
+    /// Maximum memory for the results of idempotency keys, in bytes. The oldest are evicted first.
     pub const IDEMPOTENCY_BYTES_MAX: usize = 64 << 20;
-    /// Most children in one page of a list. Further ones are on the next page.
+    /// Maximum number of children in one page of a listing. The rest are on the next page.
     pub const PAGE_CHILDREN_MAX: usize = 10_000;
-    /// Most data in one page of a list, and in one answer to a poll, in bytes. The rest follow on the next page; a larger
-    /// item is sent alone.
+    /// Maximum amount of data in one page of a listing or one poll response, in bytes. The rest is
+    /// on the next page. A larger item is sent on its own.
     pub const PAGE_BYTES_MAX: usize = 4 << 20;
-    /// Longest reason that an operator can give for a change, in bytes. Longer ones are refused with 400.
+    /// Maximum length of the reason that an operator gives for a change, in bytes. Longer reasons
+    /// are rejected with 400.
     pub const REASON_BYTES_MAX: usize = 1024;
 }
 
 limits! { SESSIONS
-    /// Most live sessions in the cluster. Further ones are refused with 429.
+    /// Maximum number of live sessions in the cluster. Additional sessions are rejected with 429.
     pub const SESSIONS_MAX: usize = 1_000_000;
-    /// Shortest session timeout in milliseconds. Clients that request a shorter one get this one.
+    /// Minimum session timeout, in ms. A shorter requested timeout is raised to this value.
     pub const SESSION_TIMEOUT_MS_MIN: u32 = 1_000;
-    /// Longest session timeout in milliseconds. Clients that request a longer one get this one.
+    /// Maximum session timeout, in ms. A longer requested timeout is lowered to this value.
     pub const SESSION_TIMEOUT_MS_MAX: u32 = 600_000;
-    /// Most znodes that one bulk deregistration can remove. More are refused with 400, except the znodes of one session, which need several
+    /// Maximum number of znodes that one bulk deregistration can remove. Larger selections are
+    /// rejected with 400, except that a single session's znodes are removed in several
     /// transactions.
     pub const DEREGISTER_ZNODES_MAX: usize = 4_000;
-    /// Longest time for which a deregistered instance can be blocked, in milliseconds. Longer ones are refused with 400.
+    /// Maximum time for which a deregistered instance can be blocked, in ms. Longer times are
+    /// rejected with 400.
     pub const BLOCK_MS_MAX: u64 = 86_400_000;
-    /// Longest deadline of a drain in milliseconds. Longer ones are refused with 400.
+    /// Maximum drain deadline, in ms. Longer deadlines are rejected with 400.
     pub const DRAIN_MS_MAX: u64 = 86_400_000;
-    /// Most services in one request for versions, and in one subscription of the SDK. A request with more is refused with
-    /// 400; a subscription ignores further ones.
+    /// Maximum number of services in one versions request or one SDK subscription. A request with
+    /// more is rejected with 400, and a subscription ignores the excess.
     pub const SERVICES_PER_REQUEST_MAX: usize = 1_024;
-    /// Most services in one stream. More are refused with 400.
+    /// Maximum number of services in one stream. Requests for more are rejected with 400.
     pub const STREAM_SERVICES_MAX: usize = 200;
-    /// Most services in one request for Prometheus or nginx. More are refused with 400.
+    /// Maximum number of services in one Prometheus or nginx discovery request. Requests for more
+    /// are rejected with 400.
     pub const DISCOVERY_SERVICES_MAX: usize = 1_000;
-    /// Most applications that are looked up for one Dubbo interface. Further ones, in the order of their names, are
-    /// ignored.
+    /// Maximum number of applications that are looked up for one Dubbo interface. Applications are
+    /// taken in name order, and the rest are ignored.
     pub const MAPPED_APPLICATIONS_MAX: usize = 256;
-    /// Most znodes that the leader examines to find the instances of overrides. Frameworks do not see the overrides of
-    /// instances behind them.
+    /// Maximum number of znodes that the leader scans to find overridden instances. Frameworks do
+    /// not see the overrides of instances beyond this limit.
     pub const OVERRIDDEN_SEEN_MAX: usize = 500_000;
-    /// Most consumers, and most providers, of a Dubbo interface whose applications get the rules of overrides and drains in
-    /// Dubbo's configuration centre.
+    /// Maximum number of consumers, and of providers, of a Dubbo interface whose applications
+    /// receive override and drain rules through Dubbo's configuration center.
     pub const DUBBO_CLIENTS_SEEN_MAX: usize = 1_000;
-    /// Most checks of an instance that a Consul client registers. More are refused with 400.
+    /// Maximum number of checks that a Consul client can register for one instance. Registrations
+    /// with more are rejected with 400.
     pub const CONSUL_CHECKS_MAX: usize = 64;
 }
 
 limits! { WATCHES
-    /// Most paths that one request can watch. More are refused with 400.
+    /// Maximum number of paths that one request can watch. Requests for more are rejected with 400.
     pub const WATCHED_PATHS_MAX: usize = 4096;
-    /// Most paths that one subscription can watch. A stream of services watches every list that a service can have. More
-    /// are refused with 409.
+    /// Maximum number of paths that one subscription can watch. A service stream watches every list
+    /// that each service could have. Requests for more are rejected with 409.
     pub const FILTERS_PER_SUBSCRIPTION_MAX: usize = 65_536;
-    /// Paths that all subscriptions of one node can watch. Long paths count several times. More are refused with 429.
+    /// Maximum number of paths watched by all subscriptions on one node. A long path counts as
+    /// several. Requests for more are rejected with 429.
     pub const FILTERS_MAX: usize = 2 << 20;
-    /// Most subscriptions of one node. Further ones are refused with 429.
+    /// Maximum number of subscriptions on one node. Additional subscriptions are rejected with 429.
     pub const SUBSCRIPTIONS_MAX: usize = 100_000;
-    /// Recent transactions that a node keeps for watch streams that resume. Streams that need older ones get a `reset`.
+    /// Maximum number of recent transactions that a node retains for resuming watch streams. A
+    /// stream that needs older transactions gets a `reset`.
     pub const RING_TXNS_MAX: usize = 65_536;
-    /// Deleted keys of etcd clients that the cluster remembers, for watches that resume. Watches that need older ones get `compacted`.
+    /// Maximum number of deleted etcd keys that the cluster retains for resuming watches. A watch
+    /// that needs older deletions gets `compacted`.
     pub const DELETED_KEYS_MAX: usize = 65_536;
-    /// Memory for these keys in bytes.
+    /// Maximum memory for the retained deleted etcd keys, in bytes.
     pub const DELETED_KEYS_BYTES_MAX: usize = 16 << 20;
-    /// Messages that wait for one subscriber, because it reads slowly or waits for its wave. If there are more, they are
-    /// dropped and the subscriber gets a `reset`.
+    /// Maximum number of messages queued for a subscriber that reads slowly or is waiting for its
+    /// wave. On overflow, the messages are dropped and the subscriber gets a `reset`.
     pub const MAILBOX_MESSAGES_MAX: usize = 4096;
-    /// Most ZooKeeper watches on one node. Further ones are refused with a system error.
+    /// Maximum number of ZooKeeper watches on one node. Additional watches are rejected with a
+    /// system error.
     pub const WATCHES_MAX: usize = 32 << 20;
-    /// Memory for the paths that ZooKeeper clients of one node watch, in bytes. Each watch counts. Further ones are refused with a system
-    /// error.
+    /// Maximum memory for the paths that ZooKeeper clients watch on one node, in bytes. Each watch
+    /// counts separately. Additional watches are rejected with a system error.
     pub const WATCHED_BYTES_MAX: usize = 2 << 30;
-    /// Most watches of one ZooKeeper connection. Further ones are refused with a system error.
+    /// Maximum number of watches on one ZooKeeper connection. Additional watches are rejected with
+    /// a system error.
     pub const WATCHES_PER_LINE_MAX: usize = 1 << 20;
-    /// Fired watches that wait for one ZooKeeper connection. If there are more, the connection is closed; the client
-    /// reconnects and learns what it missed.
+    /// Maximum number of watch notifications queued for one ZooKeeper connection. On overflow, the
+    /// connection is closed, and the client catches up when it reconnects.
     pub const NOTICES_PER_LINE_MAX: usize = 65_536;
-    /// Longest wait that a long poll can ask for, in milliseconds. Longer ones are refused with 400.
+    /// Maximum wait time that a long poll can request, in ms. Longer waits are rejected with 400.
     pub const POLL_WAIT_MS_MAX: u64 = 60_000;
-    /// Time in which a client has to read a snapshot, in milliseconds, because the node keeps the whole state in memory for
-    /// it. After that the stream or the answer is broken off.
+    /// How long a client may take to read a snapshot, in ms, because the node keeps the entire
+    /// state in memory meanwhile. The stream or response is then aborted.
     pub const SNAPSHOT_SENT_MS_MAX: u64 = 120_000;
-    /// Largest message of a watch stream that the Rust client accepts, in bytes, such as the snapshot of a large subtree.
-    /// The stream ends with an error if a larger one arrives.
+    /// Maximum size of a watch stream message that the Rust client accepts, such as the snapshot of
+    /// a large subtree, in bytes. A larger message ends the stream with an error.
     pub const SSE_MESSAGE_BYTES_MAX: usize = 64 << 20;
 }
 
 limits! { POLICIES
-    /// Largest policy in bytes. Larger ones are refused with 400.
+    /// Maximum size of a policy, in bytes. Larger policies are rejected with 400.
     pub const POLICY_BYTES_MAX: usize = 64 << 10;
-    /// Most layouts that policies can describe. Further ones, in the order of their names, are ignored.
+    /// Maximum number of layouts that policies can define. Layouts are taken in name order, and the
+    /// rest are ignored.
     pub const LAYOUTS_MAX: usize = 64;
-    /// Longest window of a removal policy, in seconds. The state keeps one count of lost providers for each second of it.
-    /// Longer ones are refused with 400.
+    /// Maximum window of a removal policy, in seconds. The state stores a count of lost providers
+    /// for each second of the window. Longer windows are rejected with 400.
     pub const PROTECTION_WINDOW_S_MAX: u64 = 3_600;
-    /// Longest time for which a removal policy can protect a silent provider, in seconds. Longer ones are refused with 400.
+    /// Maximum time for which a removal policy can hold an unresponsive provider, in seconds.
+    /// Longer holds are rejected with 400.
     pub const PROTECTION_HOLD_S_MAX: u64 = 86_400;
-    /// Most protected sessions that one request can end. If there are more, the answer says so.
+    /// Maximum number of held sessions that one request can expire. The response indicates if there
+    /// are more.
     pub const CONFIRMS_PER_REQUEST_MAX: usize = 1_000;
-    /// Shortest time that a disconnect policy can leave to a session whose connection was closed, in milliseconds. Shorter
-    /// ones are refused with 400.
+    /// Minimum grace period that a disconnect policy can give a session whose connection has
+    /// closed, in ms. Shorter periods are rejected with 400.
     pub const GRACE_MS_MIN: u32 = 100;
-    /// Longest time that a disconnect policy can leave to such a session, in milliseconds. Longer ones are refused with
-    /// 400.
+    /// Maximum grace period that a disconnect policy can give a session whose connection has
+    /// closed, in ms. Longer periods are rejected with 400.
     pub const GRACE_MS_MAX: u32 = 600_000;
-    /// Most networks in one probe policy. More are refused with 400.
+    /// Maximum number of networks in one probe policy. Policies with more are rejected with 400.
     pub const PROBE_NETWORKS_MAX: usize = 64;
-    /// Shortest timeout of a probe that a policy can set, in milliseconds. Shorter ones are refused with 400.
+    /// Minimum probe timeout that a policy can set, in ms. Shorter timeouts are rejected with 400.
     pub const PROBE_TIMEOUT_MS_MIN: u64 = 20;
-    /// Longest timeout of a probe that a policy can set, in milliseconds. Longer ones are refused with 400.
+    /// Maximum probe timeout that a policy can set, in ms. Longer timeouts are rejected with 400.
     pub const PROBE_TIMEOUT_MS_MAX: u64 = 10_000;
-    /// Shortest interval between two health probes of an instance, in milliseconds. Policies with shorter ones are refused
+    /// Minimum interval between an instance's health probes, in ms. Shorter intervals are rejected
     /// with 400.
     pub const PROBE_INTERVAL_MS_MIN: u64 = 200;
-    /// Longest interval between two health probes of an instance, in milliseconds. Policies with longer ones are refused
+    /// Maximum interval between an instance's health probes, in ms. Longer intervals are rejected
     /// with 400.
     pub const PROBE_INTERVAL_MS_MAX: u64 = 600_000;
-    /// Most consecutive probes that a policy can require before an instance becomes healthy or unhealthy. More are refused
-    /// with 400.
+    /// Maximum number of consecutive probe results that a policy can require before an instance
+    /// becomes healthy or unhealthy. Higher thresholds are rejected with 400.
     pub const PROBE_ROW_MAX: u64 = 10;
-    /// Most addresses of one silent session that are probed. If a session has more, refused probes do not end it.
+    /// Maximum number of addresses that are probed for one unresponsive session. A session with
+    /// more addresses is not expired because of refused connections.
     pub const PROBED_ADDRESSES_MAX: usize = 16;
-    /// Programs that the leader can ask whether they are still there. For further ones, only the timeouts of their sessions decide.
+    /// Maximum number of providers that the leader tracks for liveness probes. Additional providers
+    /// are only removed when their sessions time out.
     pub const PROGRAMS_KNOWN_MAX: usize = 100_000;
-    /// Most instances with health probes. Each check of a Consul client counts as one. Further ones are not probed and count as healthy, and
-    /// the leader logs a warning.
+    /// Maximum number of instances with health probes. Each Consul check counts as one instance.
+    /// Additional instances are not probed and are considered healthy, and the leader logs a
+    /// warning.
     pub const INSTANCES_PROBED_MAX: usize = 20_000;
-    /// Most znodes that the leader examines to find the instances with health probes. Instances behind them are not probed,
-    /// and the leader logs a warning.
+    /// Maximum number of znodes that the leader scans to find instances with health probes.
+    /// Instances beyond this limit are not probed, and the leader logs a warning.
     pub const INSTANCES_SOUGHT_MAX: usize = 200_000;
-    /// Shortest interval between two waves of a notify policy, in milliseconds. Shorter ones are refused with 400.
+    /// Minimum interval between the waves of a notify policy, in ms. Shorter intervals are rejected
+    /// with 400.
     pub const NOTIFY_INTERVAL_MS_MIN: u64 = 100;
-    /// Longest interval between two waves of a notify policy, in milliseconds. Longer ones are refused with 400.
+    /// Maximum interval between the waves of a notify policy, in ms. Longer intervals are rejected
+    /// with 400.
     pub const NOTIFY_INTERVAL_MS_MAX: u64 = 60_000;
-    /// Longest time that all waves of a notify policy can take, in milliseconds. Policies that need longer are refused with
-    /// 400.
+    /// Maximum total duration of all waves of a notify policy, in ms. Policies that take longer are
+    /// rejected with 400.
     pub const NOTIFY_ROUND_MS_MAX: u64 = 600_000;
 }
 
 limits! { LOGINS
-    /// Longest name of a user, a group or a grant, in characters.
+    /// Maximum length of a user, group or grant name, in characters.
     pub const NAME_CHARS_MAX: usize = 64;
-    /// Groups of one user. More are refused with `bad_arguments`.
+    /// Maximum number of groups per user. Users with more are rejected with `bad_arguments`.
     pub const GROUPS_PER_USER_MAX: usize = 64;
-    /// Users, groups and certificates of one grant. More are refused with `bad_arguments`.
+    /// Maximum number of users, groups and certificates in one grant. Grants with more are rejected
+    /// with `bad_arguments`.
     pub const GRANT_WHO_MAX: usize = 1_000;
-    /// Shortest password of a user, in characters.
+    /// Minimum password length, in characters.
     pub const PASSWORD_CHARS_MIN: usize = 8;
-    /// Longest password of a user, in bytes.
+    /// Maximum password length, in bytes.
     pub const PASSWORD_BYTES_MAX: usize = 1_024;
-    /// Passwords that a node remembers as right or wrong. For more, it computes slow hashes again.
+    /// Maximum number of password verification results that a node caches. Passwords that are not
+    /// cached require the slow hash again.
     pub const LOGINS_KNOWN_MAX: usize = 100_000;
-    /// Pairs of address and user whose wrong guesses a node counts. The oldest is forgotten.
+    /// Maximum number of address and user pairs for which a node counts failed attempts. The oldest
+    /// is evicted first.
     pub const LOGINS_GUESSED_MAX: usize = 10_000;
-    /// Passwords that wait to be verified. More logins are refused with 429.
+    /// Maximum number of passwords queued for verification. Additional authentication attempts are
+    /// rejected with 429.
     pub const LOGINS_WAITING_MAX: usize = 20_000;
-    /// Passwords from one address that wait to be verified. More logins from there are refused with 429. Clients with the same name
-    /// and password count once.
+    /// Maximum number of passwords from one address queued for verification. Clients with the same
+    /// name and password count once. Additional attempts from that address are rejected with 429.
     pub const LOGINS_WAITING_PER_ADDRESS_MAX: usize = 1_000;
-    /// Passwords of one user from one address that wait to be verified. More logins of the user from there are refused with 429.
+    /// Maximum number of passwords for one user from one address queued for verification.
+    /// Additional attempts for that user and address are rejected with 429.
     pub const LOGINS_WAITING_PER_USER_MAX: usize = 16;
-    /// Clients from one address that wait for a login, also for the same one. More are refused with 429, so that requests of others
-    /// have room.
+    /// Maximum number of clients from one address that are waiting for authentication, even with
+    /// the same credentials. Additional clients are rejected with 429, which leaves capacity for
+    /// other requests.
     pub const LOGINS_CLIENTS_PER_ADDRESS_MAX: usize = 12_000;
-    /// How long a login waits at most because of earlier wrong guesses, ms.
+    /// Maximum delay imposed on an authentication attempt because of earlier failed attempts, in
+    /// ms.
     pub const LOGIN_PATIENCE_MS_MAX: u64 = 3_000;
 }
 
 limits! { LOAD
-    /// One address can have this many times the places that are still free: sessions, connections and requests of HTTP, Consul, Eureka, Nacos,
-    /// DNS and xDS clients, memory for their bodies, and subscriptions. So one address gets at most three quarters, and others always find
-    /// room. That is enough for a proxy with many clients. An IPv6 address stands for its first 64 bits. Beyond: as if no place were free.
+    /// One address can use at most this many times the capacity that is still free. This applies to
+    /// the sessions, connections and requests of HTTP, Consul, Eureka, Nacos, DNS and xDS clients,
+    /// to the memory for their request bodies, and to subscriptions. One address therefore gets at
+    /// most three quarters of the capacity, which is enough for a proxy with many clients and
+    /// always leaves some for others. IPv6 addresses are grouped by their first 64 bits. An address
+    /// that exceeds its share is treated as if no capacity were left.
     pub const ADDRESS_SHARE: usize = 3;
-    /// HTTP requests that one node processes at the same time. Further ones are refused with 429.
+    /// Maximum number of concurrent HTTP requests on one node. Additional requests are rejected
+    /// with 429.
     pub const HTTP_REQUESTS_MAX: usize = 16_384;
-    /// Memory for the bodies of all HTTP requests in progress on one node, in bytes. Further requests are refused with 429.
+    /// Maximum memory for the bodies of all in-flight HTTP requests on one node, in bytes.
+    /// Additional requests are rejected with 429.
     pub const HTTP_BODIES_BYTES_MAX: usize = 256 << 20;
-    /// Most HTTP connections of one node, including streams. Further ones are closed immediately.
+    /// Maximum number of HTTP connections on one node, including streams. Additional connections
+    /// are closed immediately.
     pub const HTTP_CONNECTIONS_MAX: usize = 131_072;
-    /// Time in which the client of an HTTP connection has to send the head of its next request, in milliseconds. After that
-    /// the connection is closed.
+    /// How long an HTTP client may take to send the headers of its next request, in ms. The
+    /// connection is then closed.
     pub const HTTP_IDLE_MS_MAX: u64 = 90_000;
-    /// Time in which the client of an HTTP connection has to read a part of its answers, in milliseconds. After that the connection is closed,
-    /// because the node keeps them in memory. Backups have a limit of their own.
+    /// How long an HTTP client may go without reading any of its pending responses, in ms. The
+    /// connection is then closed, because the node keeps the responses in memory. Backups have a
+    /// separate limit.
     pub const HTTP_UNREAD_MS_MAX: u64 = 30_000;
-    /// Memory for the answers that HTTP and gRPC clients of one node have not read yet, in bytes. An answer that many clients share counts
-    /// once. Further ones are refused as on a busy node, or a stream ends.
+    /// Maximum memory for responses that a node's HTTP and gRPC clients have not read yet, in
+    /// bytes. A response shared by many clients counts once. When it is exceeded, requests are
+    /// rejected as if the node were overloaded, or a stream is closed.
     pub const UNREAD_BYTES_MAX: usize = 128 << 20;
-    /// Bytes that are buffered for the client of one HTTP connection, in the process and again in the kernel. The answer
-    /// waits if there are more; changes wait as messages ([`MAILBOX_MESSAGES_MAX`]). Also the longest head of a request:
-    /// longer ones are refused with 431.
+    /// Maximum number of bytes buffered for one HTTP connection, in the process and again in the
+    /// kernel. When the buffer is full, the response waits, and changes are queued as messages
+    /// ([`MAILBOX_MESSAGES_MAX`]). This is also the maximum size of a request's headers. Larger
+    /// headers are rejected with 431.
     pub const HTTP_UNSENT_BYTES_MAX: usize = 64 << 10;
-    /// Time in which the body of an HTTP request has to arrive, in milliseconds. After that the request is refused with
-    /// 400.
+    /// How long an HTTP client may take to send a request body, in ms. The request is then rejected
+    /// with 400.
     pub const HTTP_BODY_MS_MAX: u64 = 30_000;
-    /// ZooKeeper clients for which one node opens or continues sessions at the same time, and as many HTTP clients. Further ones wait.
+    /// Maximum number of ZooKeeper clients for which one node opens or resumes sessions
+    /// concurrently. The same limit applies separately to HTTP clients. Additional clients wait.
     pub const SESSIONS_OPENING_MAX: usize = 256;
-    /// Connections of one port that wait until the node accepts them. Further ones find no room, and their system tries again after a second
-    /// or more. In a long rush, the port for ZooKeeper clients has a shorter queue, and refuses connections while the node has no time.
+    /// Size of each port's listen backlog. When it is full, the client's operating system retries
+    /// after a second or more. During a long reconnect storm, the ZooKeeper port uses a shorter
+    /// backlog and refuses connections while the node is overloaded.
     pub const BACKLOG_MAX: u32 = 4_096;
-    /// How long an HTTP client waits until a node has time to open its session, or any client for a TLS handshake, in milliseconds.
-    /// After that it is refused with 429, or its connection is closed.
+    /// How long an HTTP client waits for its turn to open a session, or any client for its turn to
+    /// start a TLS handshake, in ms. The request is then rejected with 429, or the connection is
+    /// closed.
     pub const ARRIVAL_MS_MAX: u64 = 5_000;
-    /// TLS handshakes with clients of one port that wait for a processor. Further clients wait until it is their turn.
+    /// Maximum number of TLS handshakes on one port that are waiting for CPU time. Additional
+    /// clients wait for their turn.
     pub const TLS_HANDSHAKES_MAX: usize = 64;
-    /// Time in which a client has to complete the TLS handshake, in milliseconds. After that the connection is closed.
+    /// How long a client may take to complete the TLS handshake, in ms. The connection is then
+    /// closed.
     pub const TLS_HANDSHAKE_MS_MAX: u64 = 10_000;
-    /// Writes that one node has accepted and not applied yet. Further ones are refused with 429.
+    /// Maximum number of writes that one node has accepted but not yet applied. Additional writes
+    /// are rejected with 429.
     pub const OUTBOX_TXNS_MAX: usize = 16_384;
-    /// Memory for these writes in bytes. Further ones are refused with 429.
+    /// Maximum memory for writes that one node has accepted but not yet applied, in bytes.
+    /// Additional writes are rejected with 429.
     pub const OUTBOX_BYTES_MAX: usize = 64 << 20;
-    /// Backups that one node sends at the same time. Further ones are refused with 429.
+    /// Maximum number of backups that one node sends concurrently. Additional requests are rejected
+    /// with 429.
     pub const BACKUPS_AT_ONCE_MAX: usize = 2;
-    /// Time in which the client of a backup has to receive its next piece, in milliseconds, because the node keeps the whole
-    /// state in memory for it. After that the backup is broken off.
+    /// How long a client may take to receive the next chunk of a backup, in ms, because the node
+    /// keeps the entire state in memory meanwhile. The backup is then aborted.
     pub const BACKUP_PIECE_SENT_MS_MAX: u64 = 60_000;
-    /// Linearizable reads of one node that wait for the leader's confirmation. Further ones are refused with 429.
+    /// Maximum number of linearizable reads on one node that are waiting for the leader's
+    /// confirmation. Additional reads are rejected with 429.
     pub const READ_WAITERS_MAX: usize = 65_536;
-    /// Changes of the membership or leadership that one node works on. Further ones are refused with 429.
+    /// Maximum number of membership or leadership changes in progress on one node. Additional
+    /// requests are rejected with 429.
     pub const CLUSTER_CHANGES_MAX: usize = 64;
-    /// Session renewals of one node that wait for the leader's answer. Further ones are refused with 429.
+    /// Maximum number of session renewals on one node that are waiting for the leader's response.
+    /// Additional renewals are rejected with 429.
     pub const RENEWALS_MAX: usize = 262_144;
 }

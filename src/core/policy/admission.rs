@@ -7,51 +7,54 @@ use super::{FieldError, Fields, Kind, Mode, Named, Policies, Terms};
 use crate::identity::{follows_all, is_super};
 use crate::types::AclId;
 
-/// Which clients may register where the pattern matches their paths, and what, and who may subscribe. If there are allow rules, a client
-/// that matches none of them is denied.
+/// Controls which clients may register, what they may register, and who may subscribe, on the paths
+/// that the policy's pattern matches. If there are allow rules, a client that matches none of them
+/// is denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admission {
     register: AccessLists,
     subscribe: AccessLists,
 }
 
-/// The rules about one kind of request.
+/// The allow and deny rules for one kind of request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct AccessLists {
+    /// `None` allows every request that is not denied. An empty list allows none.
     allow: Option<Rules>,
     deny: Rules,
 }
 
-/// A write that a client requests.
+/// A write that is subject to admission control.
 #[derive(Clone, Copy, Debug)]
 pub struct Proposed<'a> {
-    /// The path. For a sequential znode, whose number is not known yet, one that it could get.
+    /// The target path. For a sequential znode, whose number is not yet known, this is a path that
+    /// it could be given.
     pub path: &'a str,
-    /// The data.
+    /// The data to write.
     pub data: Option<&'a [u8]>,
     /// Whether the znode belongs to a session.
     pub is_ephemeral: bool,
-    /// The identities that the client has proved, including its address.
+    /// The client's authenticated identities, including its address.
     pub authority: &'a [AclId],
 }
 
-/// Why a request is not allowed.
+/// The reason that an admission policy denies a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
-    /// The name of the policy. If a deny rule applies, its id follows after a slash.
+    /// The name of the policy, followed by a slash and the rule ID if a deny rule matched.
     pub rule: String,
-    /// The reason, for people.
+    /// A human-readable explanation.
     pub why: String,
-    /// Whether to refuse the request. If not, the policy is in `observe` mode.
+    /// Whether to reject the request. False if the policy is in `observe` mode.
     pub is_enforced: bool,
 }
 
-/// A decision and its cost.
+/// An admission decision, along with the cost of reaching it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Why the request is not allowed; `None` if it is.
+    /// The reason that the request is denied, or `None` if it is allowed.
     pub denial: Option<Denial>,
-    /// The number of comparisons with policies, networks and rules.
+    /// The number of policies, networks and rules that were compared.
     pub compared: usize,
 }
 
@@ -59,15 +62,17 @@ impl Admission {
     pub(super) fn parse(fields: &mut Fields) -> Result<Admission, FieldError> {
         let mut admission =
             Admission { register: AccessLists::default(), subscribe: AccessLists::default() };
+
         let has_allow = fields.has("allow");
         let allow = rules(fields, "allow")?;
         if has_allow && allow.is_empty() {
-            // Nobody may register anything.
+            // An explicitly empty allow list denies all registrations.
             admission.register.allow = Some(Rules::default());
         }
         for (what, rule) in allow {
             admission.lists(what).allow.get_or_insert_default().push(rule);
         }
+
         let deny = rules(fields, "deny")?;
         if !has_allow && deny.is_empty() {
             return Err(fields.wrong("allow", "at least one rule in allow or deny is required"));
@@ -75,6 +80,7 @@ impl Admission {
         for (what, rule) in deny {
             admission.lists(what).deny.push(rule);
         }
+
         Ok(admission)
     }
 
@@ -85,79 +91,94 @@ impl Admission {
         }
     }
 
-    /// Returns whether it has rules about following.
+    /// Returns whether the policy has subscription rules.
     pub(super) fn is_about_following(&self) -> bool {
         self.subscribe != AccessLists::default()
     }
 }
 
+/// Parses the rule list in the field `name`. Rule IDs default to `NAME-INDEX`.
 fn rules(fields: &mut Fields, name: &str) -> Result<Vec<(What, Rule)>, FieldError> {
     let rules = fields.objects(name)?.into_iter().enumerate();
     rules.map(|(index, fields)| Rule::parse(format!("{name}-{index}"), fields)).collect()
 }
 
-/// Does the part of [`check_sense`](super::check_sense) for this kind.
+/// Rejects duplicate rule IDs in a new admission policy.
 pub(super) fn check_sense(fields: &mut Fields) -> Result<(), FieldError> {
     let mut seen = BTreeSet::new();
     for name in ["allow", "deny"] {
         for (index, mut rule) in fields.objects(name)?.into_iter().enumerate() {
             let id = rule.text("id")?.unwrap_or_else(|| format!("{name}-{index}"));
-            if let Some(again) = seen.replace(id) {
-                return Err(rule.wrong("id", format!("{again:?} is the id of another rule too")));
+            if let Some(duplicate) = seen.replace(id) {
+                return Err(
+                    rule.wrong("id", format!("{duplicate:?} is the id of another rule too"))
+                );
             }
         }
     }
     Ok(())
 }
 
-/// Returns why a rule does not match; `None` if it matches.
+/// A function that returns the reason that a rule does not match the request, or `None` if it
+/// matches.
 type Misfit<'a> = dyn FnMut(&Rule, Side) -> Option<String> + 'a;
 
 impl AccessLists {
-    /// Returns why the request is denied, with the id of the deny rule if one applies. `misfit` checks a rule that applies to the client.
+    /// Returns the reason that the request is denied, along with the ID of the deny rule if one
+    /// matched. Returns `None` if the request is allowed.
+    ///
+    /// `mismatch` is called for each rule that applies to the client.
     fn denies(
         &self,
         authority: &[AclId],
         compared: &mut usize,
-        misfit: &mut Misfit<'_>,
+        mismatch: &mut Misfit<'_>,
     ) -> Option<(Option<&str>, String)> {
         for rule in self.deny.of(authority, compared) {
             *compared += 1;
-            if misfit(rule, Side::Deny).is_none() {
+            if mismatch(rule, Side::Deny).is_none() {
                 return Some((Some(&rule.id), "a rule denies it".to_owned()));
             }
         }
-        let mut nearest = None;
+
+        let mut last_mismatch = None;
         for rule in self.allow.as_ref()?.of(authority, compared) {
             *compared += 1;
-            match misfit(rule, Side::Allow) {
+            match mismatch(rule, Side::Allow) {
                 None => return None,
-                // Tells the client what is missing for this rule.
-                Some(why) => nearest = Some(format!("rule {}: {why}", rule.id)),
+                // Remember the mismatch, so that the error tells the client how to satisfy this
+                // rule.
+                Some(reason) => last_mismatch = Some(format!("rule {}: {reason}", rule.id)),
             }
         }
-        Some((None, nearest.unwrap_or_else(|| "no rule allows it for this client".to_owned())))
+        Some((
+            None,
+            last_mismatch.unwrap_or_else(|| "no rule allows it for this client".to_owned()),
+        ))
     }
 }
 
-/// Evaluates all found policies, enforced ones first.
+/// Evaluates the matching policies. The first enforced denial wins, followed by the first observed
+/// one.
 fn decide(
-    found: Matches<'_>,
+    matches: Matches<'_>,
     lists: fn(&Admission) -> &AccessLists,
     authority: &[AclId],
-    misfit: &mut Misfit<'_>,
+    mismatch: &mut Misfit<'_>,
 ) -> Verdict {
-    let mut verdict = Verdict { denial: None, compared: found.steps };
-    for (name, policy) in found.policies {
+    let mut verdict = Verdict { denial: None, compared: matches.steps };
+    for (name, policy) in matches.policies {
         let Terms::Admission(admission) = &policy.terms else { continue };
         if policy.mode == Mode::Off {
             continue;
         }
-        let denied = lists(admission).denies(authority, &mut verdict.compared, misfit);
+
+        let denied = lists(admission).denies(authority, &mut verdict.compared, mismatch);
         let Some((rule, why)) = denied else { continue };
         let rule = rule.map_or_else(|| name.to_string(), |rule| format!("{name}/{rule}"));
         let is_enforced = policy.mode == Mode::Enforce;
         let denial = Denial { rule, why, is_enforced };
+
         if is_enforced {
             verdict.denial = Some(denial);
             break;
@@ -167,43 +188,53 @@ fn decide(
     verdict
 }
 
-/// Decides about a write. All admission policies that match its path must allow it. `super` may do everything, and the registry's own
-/// znodes need permissions instead, so that a wrong policy can be corrected.
+/// Evaluates the admission policies for a write. Every policy that matches the path must allow it.
+///
+/// The superuser is exempt. So are the registry's own znodes, which are protected by permissions
+/// instead, so that a faulty policy can always be corrected.
 pub fn weighed(policies: &Policies, proposed: &Proposed<'_>) -> Verdict {
     let Proposed { path, data, is_ephemeral, authority } = *proposed;
-    let is_own = path == "/roost" || path.starts_with("/roost/");
-    if policies.has_none(Kind::Admission) || is_super(authority) || is_own {
+    let is_system = path == "/roost" || path.starts_with("/roost/");
+    if policies.has_none(Kind::Admission) || is_super(authority) || is_system {
         return Verdict::default();
     }
-    let mut found = policies.find(Kind::Admission, path);
+
+    let mut matches = policies.find(Kind::Admission, path);
     let layouts = policies.layouts();
     let is_registration =
         || layouts.has(path) || is_ephemeral && layouts.claim(path, data).is_some();
-    // A pattern such as `/**` means registrations. It restricts other znodes only if it names their first folder.
-    found.policies.retain(|(_, policy)| policy.pattern.prefix.len() > 1 || is_registration());
-    // Such as the parents of registrations.
-    let is_folder = !is_ephemeral && data.is_none_or(<[u8]>::is_empty);
-    let mut read = None;
-    let mut misfit = |rule: &Rule, side: Side| {
-        let said = read.get_or_insert_with(|| layouts.read_claim(path, data));
-        match is_folder && said.addresses.is_empty() {
-            false => rule.misfit(side, authority, said),
-            true if side == Side::Deny && rule.is_of_registrations() => {
-                Some("a parent znode registers no instance".to_owned())
-            }
-            true => None,
+    // A catch-all pattern such as `/**` only applies to registrations. To restrict other znodes, a
+    // pattern must start with a literal segment.
+    matches.policies.retain(|(_, policy)| policy.pattern.prefix.len() > 1 || is_registration());
+
+    // Empty persistent znodes are typically the parents of registrations.
+    let is_parent = !is_ephemeral && data.is_none_or(<[u8]>::is_empty);
+    let mut cached_claim = None;
+    let mut mismatch = |rule: &Rule, side: Side| {
+        let claim = cached_claim.get_or_insert_with(|| layouts.read_claim(path, data));
+        if !is_parent || !claim.addresses.is_empty() {
+            rule.misfit(side, authority, claim)
+        } else if side == Side::Deny && rule.is_of_registrations() {
+            Some("a parent znode registers no instance".to_owned())
+        } else {
+            None
         }
     };
-    decide(found, |it| &it.register, authority, &mut misfit)
+
+    decide(matches, |admission| &admission.register, authority, &mut mismatch)
 }
 
-/// Returns why a write is not allowed; `None` if it is. See [`weighed`].
+/// Returns the reason that a write is denied, or `None` if it is allowed. See `evaluate_write`.
 pub fn denial(policies: &Policies, proposed: &Proposed<'_>) -> Option<Denial> {
     weighed(policies, proposed).denial
 }
 
-/// Returns why a client may not follow a path, from which it would get these changes; `None` if it may. All policies about paths whose changes
-/// it would get must allow it; `super` may follow everything. Cost: like [`weighed`], for a subtree also O(policies in it).
+/// Returns the reason that a client may not subscribe to `path` with the given `reach`, or `None`
+/// if it may.
+///
+/// Every policy that covers a path whose changes the client would receive must allow the
+/// subscription. The superuser is exempt. The cost is the same as for `evaluate_write`, plus
+/// O(policies in the subtree) for a subtree.
 pub fn following_denial(
     policies: &Policies,
     path: &str,
@@ -213,30 +244,32 @@ pub fn following_denial(
     if policies.has_none_about_following() || follows_all(authority) {
         return None;
     }
-    let found = policies.find_about_following(path, reach);
-    decide(found, |it| &it.subscribe, authority, &mut |_, _| None).denial
+    let matches = policies.find_about_following(path, reach);
+    decide(matches, |admission| &admission.subscribe, authority, &mut |_, _| None).denial
 }
 
-/// Returns whether a client may follow a path, as far as policies are enforced.
+/// Returns whether the enforced policies allow a client to subscribe to `path`.
 pub fn may_follow(policies: &Policies, path: &str, reach: Reach, authority: &[AclId]) -> bool {
     following_denial(policies, path, reach, authority).is_none_or(|denial| !denial.is_enforced)
 }
 
-/// Yields the enforced policies that do not let a client follow the paths of their patterns. Clients with the same ones may follow the
-/// same.
+/// Iterates over the names of the enforced policies that deny a client subscriptions to their
+/// paths. Clients that are denied by the same policies may subscribe to the same paths.
 pub fn denying_following<'a>(
     policies: &'a Policies,
     authority: &[AclId],
 ) -> impl Iterator<Item = &'a Arc<str>> {
-    let is_free = policies.has_none_about_following() || follows_all(authority);
-    let all = (!is_free).then(|| policies.find_about_following("/", Reach::Subtree).policies);
+    let is_exempt = policies.has_none_about_following() || follows_all(authority);
+    let candidates =
+        (!is_exempt).then(|| policies.find_about_following("/", Reach::Subtree).policies);
+
     let denies = move |(_, policy): &Named<'_>| match &policy.terms {
         Terms::Admission(admission) if policy.mode == Mode::Enforce => {
             admission.subscribe.denies(authority, &mut 0, &mut |_, _| None).is_some()
         }
         _ => false,
     };
-    all.into_iter().flatten().filter(denies).map(|(name, _)| name)
+    candidates.into_iter().flatten().filter(denies).map(|(name, _)| name)
 }
 
 #[cfg(test)]
@@ -267,11 +300,12 @@ mod tests {
     const PATH: &str = "/services/web/providers/a";
 
     #[test]
-    fn an_allow_list_denies_clients_that_it_does_not_name() {
+    fn allow_list_denies_unlisted_clients() {
         let rules =
             r#""pattern":"/services/*/providers/**","allow":[{"who":["10.0.0.0/8","digest:u:h"]}]"#;
         let policies = policies(&[("prod", rules)]);
         let from = |text| ask(&policies, PATH, "", &[id("ip", text)]);
+
         assert_eq!(from("10.1.2.3"), None);
         let denied = from("192.168.0.1").unwrap();
         assert_eq!((denied.rule.as_str(), denied.is_enforced), ("prod", true));
@@ -281,36 +315,39 @@ mod tests {
     }
 
     #[test]
-    fn what_is_registered_must_be_the_peers_address_or_in_a_network_and_have_the_labels() {
+    fn registration_must_match_the_rules_hosts_and_labels() {
         let rules = r#""pattern":"/dubbo/*/providers/*","allow":[{"id":"prod-only","who":["anyone"],
             "host":["peer","10.7.0.0/16"],"labels":{"env":"prod"}}]"#;
         let policies = policies(&[("dubbo", rules)]);
         let peer = [id("ip", "10.0.0.1")];
-        let try_ = |host: &str, env: &str| {
+        let register = |host: &str, env: &str| {
             let url = format!(
                 "/dubbo/com.a.B/providers/dubbo%3A%2F%2F{host}%3A1%2Fcom.a.B%3Fenv%3D{env}"
             );
             ask(&policies, &url, "10.0.0.1", &peer)
         };
-        assert_eq!(try_("10.0.0.1", "prod"), None);
-        assert_eq!(try_("10.7.1.1", "prod"), None);
+
+        assert_eq!(register("10.0.0.1", "prod"), None);
+        assert_eq!(register("10.7.1.1", "prod"), None);
         for (host, env, word) in [
             ("10.0.0.2", "prod", "10.0.0.2"),
             ("10.0.0.1", "test", "env"),
             ("name", "prod", "name"),
         ] {
-            let denied = try_(host, env).unwrap();
+            let denied = register(host, env).unwrap();
             assert!(denied.why.contains(word) && denied.why.contains("prod-only"), "{denied:?}");
         }
+
         let opaque = ask(&policies, "/dubbo/com.a.B/providers/x", "", &peer).unwrap();
         assert!(opaque.why.contains("no host"), "{opaque:?}");
+
         let path = "/dubbo/com.a.B/providers/x";
-        let folder = Proposed { path, data: None, is_ephemeral: false, authority: &peer };
-        assert_eq!(denial(&policies, &folder), None, "a parent znode registers no instance");
+        let parent = Proposed { path, data: None, is_ephemeral: false, authority: &peer };
+        assert_eq!(denial(&policies, &parent), None, "a parent znode registers no instance");
     }
 
     #[test]
-    fn a_rule_that_denies_some_registrations_lets_folders_be() {
+    fn conditional_deny_rule_does_not_affect_parent_znodes() {
         let data = br#"{"host":"10.9.0.1","port":1,"metadata":{"env":"test"}}"#;
         for (rest, denies_folders) in [
             (r#""host":["10.9.0.0/16"]"#, false),
@@ -320,23 +357,25 @@ mod tests {
         ] {
             let rules = format!(r#""pattern":"/**","deny":[{{"who":["anyone"],{rest}}}]"#);
             let policies = policies(&[("lab", &rules)]);
+
             let proposed =
                 |is_ephemeral, data| Proposed { path: PATH, data, is_ephemeral, authority: &[] };
             let is_denied = |proposed| denial(&policies, &proposed).is_some();
             assert_eq!(is_denied(proposed(false, None)), denies_folders, "{rest}");
             assert!(is_denied(proposed(true, Some(&data[..]))), "{rest}");
-            // With an address in its data, a permanent znode is a registration too.
+            // A persistent znode with an address in its data is also a registration.
             assert!(is_denied(proposed(false, Some(&data[..]))), "{rest}");
         }
     }
 
     #[test]
-    fn a_policy_for_everything_is_about_registrations_wherever_they_are() {
+    fn catch_all_policy_applies_only_to_registrations() {
         let deny =
             |pattern: &str| format!(r#""pattern":"{pattern}","deny":[{{"who":["anyone"]}}]"#);
         let everything = policies(&[("all", &deny("/**"))]);
         let config = policies(&[("all", &deny("/config/**"))]);
         let data = Some(&br#"{"host":"10.9.0.1","port":1}"#[..]);
+
         for (path, is_ephemeral, is_denied) in [
             (PATH, true, true),
             ("/dubbo/com.a.B/providers", false, true),
@@ -349,13 +388,14 @@ mod tests {
             let proposed = Proposed { path, data, is_ephemeral, authority: &[] };
             assert_eq!(denial(&everything, &proposed).is_some(), is_denied, "{path}");
         }
+
         let path = "/config/db";
         let named = Proposed { path, data, is_ephemeral: false, authority: &[] };
         assert!(denial(&config, &named).is_some(), "the pattern names it");
     }
 
     #[test]
-    fn a_rule_that_denies_hosts_is_not_got_around_by_naming_another_one_too() {
+    fn denied_host_cannot_be_bypassed_by_adding_another_endpoint() {
         let rules = r#""pattern":"/**","deny":[{"id":"lab","who":["anyone"],"host":["10.9.0.0/16"]},
             {"id":"self","who":["10.8.0.1"],"host":["peer"]}]"#;
         let policies = policies(&[("all", rules)]);
@@ -369,6 +409,7 @@ mod tests {
                     "additionalEndpoints":{{"admin":{{"host":"{second}","port":2}}}},"status":"ALIVE"}}"#
             )
         };
+
         for data in [both("10.9.0.1", "10.7.0.1"), both("10.7.0.1", "10.9.0.1")] {
             assert_eq!(registers(&data).as_deref(), Some("all/lab"), "{data}");
         }
@@ -377,12 +418,13 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_that_denies_comes_before_those_that_allow_and_is_named() {
+    fn deny_rules_take_precedence_and_are_named_in_the_denial() {
         let rules = r#""pattern":"/**","allow":[{"who":["anyone"]}],
             "deny":[{"id":"lab","who":["10.9.0.0/16"]},{"who":["anyone"],"labels":{"env":"test"}}]"#;
         let policies = policies(&[("all", rules)]);
         let from =
             |text, data| ask(&policies, PATH, data, &[id("ip", text)]).map(|denial| denial.rule);
+
         assert_eq!(from("10.9.1.1", "{}").as_deref(), Some("all/lab"));
         assert_eq!(from("10.8.1.1", "{}"), None);
         let test = r#"{"metadata":{"env":"test"}}"#;
@@ -390,11 +432,12 @@ mod tests {
     }
 
     #[test]
-    fn what_only_observes_is_told_last_and_what_is_off_not_at_all() {
+    fn enforced_denial_wins_over_observed_and_disabled_policies_are_ignored() {
         let deny = |mode: &str| {
             format!(r#""mode":"{mode}","pattern":"/**","deny":[{{"who":["anyone"]}}]"#)
         };
         let (observe, enforce, off) = (deny("observe"), deny("enforce"), deny("off"));
+
         let observed = ask(&policies(&[("a", &observe)]), PATH, "", &[]).unwrap();
         assert!(!observed.is_enforced);
         let both = ask(&policies(&[("a", &observe), ("b", &enforce)]), PATH, "", &[]).unwrap();
@@ -403,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_mean_nothing_are_refused_with_their_place() {
+    fn invalid_rules_are_rejected_with_their_field_path() {
         for (rest, field) in [
             (r#""deny":[]"#, "allow"),
             (r#""allow":[{"who":[]}]"#, "allow[0].who"),
@@ -416,8 +459,8 @@ mod tests {
             (r#""allow":[{"who":["anyone"],"what":"subscribe","host":["peer"]}]"#, "allow[0].host"),
         ] {
             let json = format!(r#"{{"set_by":"a","reason":"b","pattern":"/**",{rest}}}"#);
-            let wrong = Policy::parse(Kind::Admission, json.as_bytes()).unwrap_err();
-            assert_eq!(wrong.field, field, "{rest}");
+            let err = Policy::parse(Kind::Admission, json.as_bytes()).unwrap_err();
+            assert_eq!(err.field, field, "{rest}");
         }
     }
 
@@ -426,38 +469,44 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_speaks_of_registering_or_of_subscribing_and_never_of_the_other() {
+    fn register_and_subscribe_rules_are_independent() {
         let rules = r#""pattern":"/services/*/providers/*","allow":[{"who":["10.0.0.0/8"]},
             {"what":"subscribe","who":["10.1.0.0/16"]}],"deny":[{"id":"lab","what":"subscribe","who":["10.1.9.9"]}]"#;
         let both = policies(&[("prod", rules)]);
         let list = "/services/web/providers";
         let denied = |from| follow(&both, list, Reach::Children, from).map(|denial| denial.rule);
+
         assert_eq!(denied("10.1.0.1"), None);
         assert_eq!(denied("10.2.0.1").as_deref(), Some("prod"));
         assert_eq!(denied("10.1.9.9").as_deref(), Some("prod/lab"));
+
         for (from, names) in [("10.1.0.1", vec![]), ("10.2.0.1", vec!["prod"])] {
             let authority = [id("ip", from)];
             let denying = denying_following(&both, &authority).map(|name| &**name);
             assert_eq!(denying.collect::<Vec<_>>(), names);
         }
+
         assert_eq!(ask(&both, PATH, "", &[id("ip", "10.2.0.1")]), None, "it may register");
         assert!(ask(&both, PATH, "", &[id("ip", "11.0.0.1")]).is_some());
+
         assert_eq!(follow(&both, "/services/web", Reach::Children, "10.2.0.1"), None);
         let subtree = follow(&both, "/services", Reach::Subtree, "10.2.0.1");
         assert!(subtree.is_some(), "who follows all of it follows what is below");
         let superuser = [id("super", "")];
         assert_eq!(following_denial(&both, list, Reach::Entries, &superuser), None);
 
-        // Rules about one thing alone leave the other open.
-        let of = |rule: &str| policies(&[("a", &format!(r#""pattern":"/**","allow":[{rule}]"#))]);
-        let registering = of(r#"{"who":["10.0.0.1"]}"#);
+        // A policy with rules for only one action does not restrict the other.
+        let allowing =
+            |rule: &str| policies(&[("a", &format!(r#""pattern":"/**","allow":[{rule}]"#))]);
+        let registering = allowing(r#"{"who":["10.0.0.1"]}"#);
         assert_eq!(follow(&registering, list, Reach::Subtree, "10.9.9.9"), None);
-        let subscribing = of(r#"{"what":"subscribe","who":["10.0.0.1"]}"#);
+        let subscribing = allowing(r#"{"what":"subscribe","who":["10.0.0.1"]}"#);
         assert_eq!(ask(&subscribing, PATH, "", &[id("ip", "10.9.9.9")]), None);
-        assert!(ask(&of(""), PATH, "", &[id("ip", "10.9.9.9")]).is_some(), "an empty list");
+        assert!(ask(&allowing(""), PATH, "", &[id("ip", "10.9.9.9")]).is_some(), "an empty list");
     }
 
-    /// How many comparisons a write to the service `svc-7` and one to no service cost from 10.3.7.7.
+    /// Counts the comparisons needed for two writes from 10.3.7.7: one to the service `svc-7`, and
+    /// one to a service without its own policy.
     fn compared(policies: &Policies) -> [usize; 2] {
         ["/services/svc-7/providers/a", "/services/other/providers/a"].map(|path| {
             let authority = [id("ip", "10.3.7.7"), id("digest", "u:h")];
@@ -470,34 +519,38 @@ mod tests {
     #[test]
     fn ten_thousand_rules_are_not_compared_one_by_one() {
         let allow = r#""allow":[{"who":["10.0.0.0/8"],"host":["peer"]}]"#;
-        let of_services = |count: u32, pattern: &dyn Fn(u32) -> String| {
+        let per_service = |count: u32, pattern: &dyn Fn(u32) -> String| {
             let mut policies = policies(&[]);
-            for at in 0..count {
-                let pattern = pattern(at);
+            for index in 0..count {
+                let pattern = pattern(index);
                 let json =
                     format!(r#"{{"set_by":"a","reason":"b","pattern":"{pattern}",{allow}}}"#);
                 let policy = Policy::parse(Kind::Admission, json.as_bytes()).unwrap();
-                policies.set(Kind::Admission, &format!("p{at}"), policy);
+                policies.set(Kind::Admission, &format!("p{index}"), policy);
             }
             policies
         };
-        // Whether the service is named at the end of the pattern's literal beginning or behind a wildcard.
-        let literal: fn(u32) -> String = |at| format!("/services/svc-{at}/providers/*");
-        let behind: fn(u32) -> String = |at| format!("/*/svc-{at}/**");
-        for pattern in [literal, behind] {
-            let few = compared(&of_services(10, &pattern));
-            assert_eq!(compared(&of_services(10_000, &pattern)), few);
+
+        // The cost must not grow, whether the service name is in the pattern's literal prefix or
+        // after a wildcard.
+        let literal: fn(u32) -> String = |index| format!("/services/svc-{index}/providers/*");
+        let after_wildcard: fn(u32) -> String = |index| format!("/*/svc-{index}/**");
+        for pattern in [literal, after_wildcard] {
+            let few = compared(&per_service(10, &pattern));
+            assert_eq!(compared(&per_service(10_000, &pattern)), few);
             assert!(few[0] <= 8 && few[1] <= 4, "{few:?}");
         }
-        // Many rules in one policy, each for somebody else.
-        let of_clients = |count: u32| {
+
+        // The same holds for a single policy with one rule per client.
+        let per_client = |count: u32| {
             let rules: Vec<String> = (0..count)
-                .map(|at| format!(r#"{{"who":["10.{}.{}.7"]}}"#, at / 250, at % 250))
+                .map(|index| format!(r#"{{"who":["10.{}.{}.7"]}}"#, index / 250, index % 250))
                 .collect();
             let rest = format!(r#""pattern":"/services/**","allow":[{}]"#, rules.join(","));
             policies(&[("all", &rest)])
         };
-        let (few, many) = (compared(&of_clients(800)), compared(&of_clients(2_500)));
+
+        let (few, many) = (compared(&per_client(800)), compared(&per_client(2_500)));
         assert_eq!(many, few);
         assert!(many[0] <= 8, "{many:?}");
     }

@@ -6,17 +6,17 @@ use serde_json::{Map, Value};
 
 use crate::types::map_of;
 
-/// An error in a field of a policy.
+/// A validation error in one field of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldError {
-    /// The field; within a list with its index: `allow[2].who`.
+    /// The path of the field, including list indexes, such as `allow[2].who`.
     pub field: String,
-    /// The reason, for people.
+    /// A human-readable explanation.
     pub reason: String,
 }
 
 impl FieldError {
-    /// Returns the error of a field.
+    /// Creates an error for `field`.
     pub fn new(field: impl Into<String>, reason: impl Into<String>) -> FieldError {
         FieldError { field: field.into(), reason: reason.into() }
     }
@@ -28,10 +28,11 @@ impl fmt::Display for FieldError {
     }
 }
 
-/// The fields of a JSON object that have not been read yet. Each kind takes its own, and the rest is unknown.
+/// The fields of a JSON object that have not been consumed yet. Each parser takes the fields that
+/// it knows, and any that remain are unknown.
 #[derive(Clone, Debug)]
 pub struct Fields {
-    /// The prefix of the names in errors; empty for the policy itself.
+    /// The prefix for field names in errors. Empty for the top-level object.
     place: String,
     left: Map<String, Value>,
 }
@@ -42,26 +43,26 @@ impl Fields {
         match serde_json::from_slice(bytes) {
             Ok(Value::Object(left)) => Ok(Fields { place: String::new(), left }),
             Ok(_) => Err(FieldError::new("the policy", "it must be a JSON object")),
-            Err(why) => Err(FieldError::new("the policy", format!("it is not JSON: {why}"))),
+            Err(err) => Err(FieldError::new("the policy", format!("it is not JSON: {err}"))),
         }
     }
 
-    /// Returns the error of the field with this name.
+    /// Creates an error for the field `name` of this object.
     pub fn wrong(&self, name: &str, reason: impl Into<String>) -> FieldError {
         FieldError::new(format!("{}{name}", self.place), reason)
     }
 
-    /// Returns whether there is such a field. Null counts as missing.
+    /// Returns whether the field `name` is present and not null.
     pub fn has(&self, name: &str) -> bool {
         self.left.get(name).is_some_and(|value| !value.is_null())
     }
 
-    /// Takes a field. Null counts as missing.
+    /// Removes and returns the field `name`. A null value is treated as missing.
     pub fn take(&mut self, name: &str) -> Option<Value> {
         self.left.remove(name).filter(|value| !value.is_null())
     }
 
-    /// Takes a text.
+    /// Takes an optional string.
     pub fn text(&mut self, name: &str) -> Result<Option<String>, FieldError> {
         match self.take(name) {
             None => Ok(None),
@@ -70,7 +71,7 @@ impl Fields {
         }
     }
 
-    /// Takes a required text that is not empty.
+    /// Takes a required string that must not be blank.
     pub fn need_text(&mut self, name: &str) -> Result<String, FieldError> {
         match self.text(name)? {
             Some(text) if !text.trim().is_empty() => Ok(text),
@@ -79,7 +80,7 @@ impl Fields {
         }
     }
 
-    /// Takes a whole number within a range.
+    /// Takes an optional integer that must lie within `range`.
     pub fn whole(
         &mut self,
         name: &str,
@@ -90,13 +91,13 @@ impl Fields {
             Some(number) => Ok(Some(number)),
             None => {
                 let (least, most) = (range.start(), range.end());
-                let why = format!("{value} is not a whole number from {least} to {most}");
-                Err(self.wrong(name, why))
+                let reason = format!("{value} is not a whole number from {least} to {most}");
+                Err(self.wrong(name, reason))
             }
         }
     }
 
-    /// Takes `true` or `false`.
+    /// Takes an optional boolean.
     pub fn flag(&mut self, name: &str) -> Result<Option<bool>, FieldError> {
         match self.take(name) {
             None => Ok(None),
@@ -105,8 +106,11 @@ impl Fields {
         }
     }
 
-    /// Takes a ratio from 0 to 1 with at most three decimals, such as 0.2, in thousandths. It is read from its digits, because nothing
-    /// replicated may depend on floating-point numbers.
+    /// Takes an optional ratio between 0 and 1 with at most three decimals, such as 0.2, and
+    /// returns it in thousandths.
+    ///
+    /// The ratio is parsed from its digits, because replicated state must not depend on
+    /// floating-point arithmetic.
     pub fn permille(&mut self, name: &str) -> Result<Option<u32>, FieldError> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let digits = match &value {
@@ -114,14 +118,16 @@ impl Fields {
             Value::String(text) => text.clone(),
             _ => return Err(self.wrong(name, "it must be a number")),
         };
-        let why = || format!("{digits} is not a ratio from 0 to 1 with at most three decimals");
-        permille(&digits).map(Some).ok_or_else(|| self.wrong(name, why()))
+
+        let reason = || format!("{digits} is not a ratio from 0 to 1 with at most three decimals");
+        permille(&digits).map(Some).ok_or_else(|| self.wrong(name, reason()))
     }
 
-    /// Takes a list of texts.
+    /// Takes an optional list of strings.
     pub fn texts(&mut self, name: &str) -> Result<Option<Vec<String>>, FieldError> {
         let Some(value) = self.take(name) else { return Ok(None) };
         let Value::Array(items) = value else { return Err(self.wrong(name, "it must be a list")) };
+
         let text = |item: Value| match item {
             Value::String(text) => Ok(text),
             other => Err(self.wrong(name, format!("{other} is not a string"))),
@@ -129,12 +135,13 @@ impl Fields {
         items.into_iter().map(text).collect::<Result<_, _>>().map(Some)
     }
 
-    /// Takes an object whose values are texts.
+    /// Takes an object with string values. A missing field yields an empty map.
     pub fn labels(&mut self, name: &str) -> Result<BTreeMap<String, String>, FieldError> {
         let Some(value) = self.take(name) else { return Ok(BTreeMap::new()) };
         let Value::Object(items) = value else {
             return Err(self.wrong(name, "it must be an object"));
         };
+
         let label = |(key, item): (String, Value)| match item {
             Value::String(text) => Ok((key, text)),
             other => Err(self.wrong(name, format!("{key} is {other}, not a string"))),
@@ -142,20 +149,21 @@ impl Fields {
         items.into_iter().map(label).collect::<Result<Vec<_>, _>>().map(map_of)
     }
 
-    /// Takes a list of objects.
+    /// Takes a list of objects. A missing field yields an empty list.
     pub fn objects(&mut self, name: &str) -> Result<Vec<Fields>, FieldError> {
         let Some(value) = self.take(name) else { return Ok(Vec::new()) };
         let Value::Array(items) = value else { return Err(self.wrong(name, "it must be a list")) };
-        let object = |(at, item): (usize, Value)| match item {
+
+        let object = |(index, item): (usize, Value)| match item {
             Value::Object(left) => {
-                Ok(Fields { place: format!("{}{name}[{at}].", self.place), left })
+                Ok(Fields { place: format!("{}{name}[{index}].", self.place), left })
             }
-            _ => Err(self.wrong(name, format!("item {at} must be an object"))),
+            _ => Err(self.wrong(name, format!("item {index} must be an object"))),
         };
         items.into_iter().enumerate().map(object).collect()
     }
 
-    /// Checks that all fields have been taken. Error: one is unknown.
+    /// Fails if any field has not been taken, which means that it is unknown.
     pub fn finish(self) -> Result<(), FieldError> {
         match self.left.keys().next() {
             None => Ok(()),
@@ -171,6 +179,7 @@ fn permille(digits: &str) -> Option<u32> {
     if decimals.len() > 3 || !decimals.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
+
     let thousandths: u32 = format!("{decimals:0<3}").parse().ok()?;
     match whole {
         "" | "0" => Some(thousandths),
@@ -184,7 +193,7 @@ mod tests {
     use super::{Fields, permille};
 
     #[test]
-    fn a_ratio_is_read_from_its_digits() {
+    fn ratio_is_parsed_from_its_digits() {
         for (digits, expected) in [
             ("0.2", Some(200)),
             ("0.20", Some(200)),
@@ -203,7 +212,8 @@ mod tests {
         ] {
             assert_eq!(permille(digits), expected, "{digits}");
         }
-        // Every ratio that can be written survives the way through a JSON number.
+
+        // Every valid ratio survives the round trip through a JSON number.
         for thousandths in 0..=1000 {
             let json = format!(r#"{{"r":{}.{:03}}}"#, thousandths / 1000, thousandths % 1000);
             let mut fields = Fields::parse(json.as_bytes()).unwrap();
@@ -212,11 +222,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named_with_its_place() {
+    fn errors_include_the_field_path() {
         let json =
             br#"{"list":[{"who":1}],"n":9,"flag":"x","texts":[1],"labels":{"a":1},"left":1}"#;
         let mut fields = Fields::parse(json).unwrap();
         let mut items = fields.objects("list").unwrap();
+
         assert_eq!(items[0].text("who").unwrap_err().field, "list[0].who");
         assert!(fields.whole("n", 0..=8).unwrap_err().reason.contains("0 to 8"));
         assert_eq!(fields.flag("flag").unwrap_err().field, "flag");

@@ -1,4 +1,5 @@
-//! Finds the policies for a path by walking its elements, however many other policies there are.
+//! A trie of policy patterns. A lookup walks the segments of a path, so its cost does not depend on
+//! the number of unrelated policies.
 
 use std::sync::Arc;
 
@@ -7,20 +8,20 @@ use imbl::OrdMap;
 use super::pattern::{PathElement, Pattern};
 use super::{Named, Policy};
 
-/// The changes that a client gets that follows a path.
+/// The scope of the changes that a subscriber to a path receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// Changes of the znode.
+    /// Changes to the znode itself.
     Znode,
-    /// Also changes of the list of its children.
+    /// Changes to the znode and to its list of children.
     Children,
-    /// Also changes of their data.
+    /// Changes to the znode, its list of children, and the children's data.
     Entries,
-    /// All changes in its subtree.
+    /// All changes in the znode's subtree.
     Subtree,
 }
 
-/// The policies that were found, and the number of visited index nodes.
+/// The result of a lookup: the matching policies, and the number of trie nodes visited.
 #[derive(Debug, Default)]
 pub(super) struct Matches<'a> {
     pub(super) policies: Vec<Named<'a>>,
@@ -29,82 +30,107 @@ pub(super) struct Matches<'a> {
 
 pub(super) type ByName = OrdMap<Arc<str>, Arc<Policy>>;
 
-/// The number of elements by which the index divides patterns, because recursion over two thousand elements needs more stack than the thread
-/// that applies the log has.
+/// The maximum depth of the trie. Recursing over the two thousand segments of the longest pattern
+/// would overflow the stack of the thread that applies the log.
 const DEPTH_MAX: usize = 32;
 
-/// A node of the index: the policies whose patterns begin with the same elements. A clone is O(1).
+/// A trie node, which holds the policies whose patterns start with the same segments. Cloning is
+/// O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct PatternNode {
-    /// Patterns without further elements, apart from `**`, and all with more than [`DEPTH_MAX`].
+    /// The policies whose patterns end at this node, apart from a trailing `**`, or are longer than
+    /// [`DEPTH_MAX`].
     here: ByName,
-    /// Patterns that continue with a name.
+    /// The children for patterns that continue with a literal segment.
     names: OrdMap<Arc<str>, Arc<PatternNode>>,
-    /// Patterns that continue with any one name.
+    /// The child for patterns that continue with `*`.
     any: Option<Arc<PatternNode>>,
 }
 
 impl PatternNode {
-    /// Adds a policy by its pattern. Cost: O(elements · log n).
+    /// Inserts a policy under its pattern. Runs in O(segments · log n).
     pub(super) fn enter(&mut self, name: &Arc<str>, policy: &Arc<Policy>) {
-        self.change(leading(&policy.pattern), &|here: &mut ByName| {
-            here.insert(Arc::clone(name), Arc::clone(policy));
+        self.change(leading(&policy.pattern), &|policies: &mut ByName| {
+            policies.insert(Arc::clone(name), Arc::clone(policy));
         });
     }
 
-    /// Removes a policy. Cost: like adding it.
+    /// Removes the policy `name`, which was inserted under `pattern`. Runs in O(segments · log n).
     pub(super) fn leave(&mut self, name: &str, pattern: &Pattern) {
-        self.change(leading(pattern), &|here: &mut ByName| {
-            here.remove(name);
+        self.change(leading(pattern), &|policies: &mut ByName| {
+            policies.remove(name);
         });
     }
 
-    /// Changes the policies at the end of a pattern, of which these elements follow. Removes empty nodes.
+    /// Applies `change` to the policies of the node reached by following `parts`, and prunes nodes
+    /// that become empty.
     fn change(&mut self, parts: &[PathElement], change: &dyn Fn(&mut ByName)) {
-        let changed = |node: Option<&Arc<PatternNode>>, rest: &[PathElement]| {
-            let mut node = node.map(|node| PatternNode::clone(node)).unwrap_or_default();
-            node.change(rest, change);
-            (node != PatternNode::default()).then(|| Arc::new(node))
-        };
         match parts {
             [] => change(&mut self.here),
-            [PathElement::One, rest @ ..] => self.any = changed(self.any.as_ref(), rest),
-            [PathElement::Name(name), rest @ ..] => match changed(self.names.get(name), rest) {
-                Some(node) => drop(self.names.insert(Arc::clone(name), node)),
-                None => drop(self.names.remove(name)),
-            },
+            [PathElement::One, rest @ ..] => {
+                self.any = PatternNode::update_child(self.any.as_ref(), rest, change);
+            }
+            [PathElement::Name(name), rest @ ..] => {
+                if let Some(node) = PatternNode::update_child(self.names.get(name), rest, change) {
+                    self.names.insert(Arc::clone(name), node);
+                } else {
+                    self.names.remove(name);
+                }
+            }
         }
     }
 
-    /// Finds the policies that concern a client that follows a path. For a list of children, these are the patterns that match
-    /// *all* of them, and for their data the patterns that match any. Cost: O(nodes that match the path), and for a subtree everything
-    /// in it.
+    /// Returns an updated copy of `child`, or `None` if the copy is empty.
+    fn update_child(
+        child: Option<&Arc<PatternNode>>,
+        parts: &[PathElement],
+        change: &dyn Fn(&mut ByName),
+    ) -> Option<Arc<PatternNode>> {
+        let mut node = child.map(|node| PatternNode::clone(node)).unwrap_or_default();
+        node.change(parts, change);
+        if node == PatternNode::default() { None } else { Some(Arc::new(node)) }
+    }
+
+    /// Collects the policies that apply to a subscriber of `path` with the given `reach`.
+    ///
+    /// For a child list, a pattern must match *all* children. For the children's data, it only has
+    /// to match one of them. Runs in O(trie nodes that match the path), plus the size of the
+    /// subtree for `Reach::Subtree`.
     pub(super) fn find<'a>(&'a self, path: &str, reach: Reach, found: &mut Matches<'a>) {
         self.visit(path, Some(path), reach, found);
     }
 
-    /// Looks at this node and those after it. `rest` is what follows of the path, and `None` below it.
+    /// Collects matches from this node and its descendants. `rest` is the unconsumed part of
+    /// `path`, or `None` once the walk has descended below `path`.
     fn visit<'a>(&'a self, path: &str, rest: Option<&str>, reach: Reach, found: &mut Matches<'a>) {
         found.steps += 1;
-        let concerned =
+        let applicable =
             self.here.iter().filter(|(_, policy)| concerns(&policy.pattern, path, reach));
-        found.policies.extend(concerned.map(|(name, policy)| (name, policy.as_ref())));
+        found.policies.extend(applicable.map(|(name, policy)| (name, policy.as_ref())));
+
         if let Some((name, rest)) = rest.and_then(first) {
             let next = [self.names.get(name), self.any.as_ref()];
-            next.into_iter().flatten().for_each(|node| node.visit(path, Some(rest), reach, found));
+            for node in next.into_iter().flatten() {
+                node.visit(path, Some(rest), reach, found);
+            }
         } else if reach == Reach::Subtree || rest.is_some() && reach != Reach::Znode {
+            // The path is used up, but the subscription reaches below it. Only a wildcard can match
+            // all children.
             let names = self.names.values().filter(|_| reach != Reach::Children);
-            names.chain(self.any.as_ref()).for_each(|node| node.visit(path, None, reach, found));
+            for node in names.chain(self.any.as_ref()) {
+                node.visit(path, None, reach, found);
+            }
         }
     }
 }
 
-/// Returns the elements of a pattern by which the index divides it.
+/// Returns the leading segments of `pattern` that the trie indexes.
 fn leading(pattern: &Pattern) -> &[PathElement] {
     &pattern.parts[..pattern.parts.len().min(DEPTH_MAX)]
 }
 
-/// Returns whether a pattern concerns a client that follows a path, as [`PatternNode::find`] defines it. Cost: O(length).
+/// Returns whether `pattern` applies to a subscriber of `path`, as defined by
+/// [`PatternNode::find`]. Runs in O(length).
 fn concerns(pattern: &Pattern, path: &str, reach: Reach) -> bool {
     match (pattern.rest_after(path), reach) {
         (None, _) => false,
@@ -114,7 +140,7 @@ fn concerns(pattern: &Pattern, path: &str, reach: Reach) -> bool {
     }
 }
 
-/// Returns the first element of a path and the rest. `None` if it is empty.
+/// Splits `path` into its first segment and the rest. Returns `None` if there are no segments.
 fn first(path: &str) -> Option<(&str, &str)> {
     let path = path.strip_prefix('/').unwrap_or(path);
     let end = path.find('/').unwrap_or(path.len());
@@ -136,20 +162,23 @@ mod tests {
 
     fn index(patterns: &[&str]) -> PatternNode {
         let mut index = PatternNode::default();
-        patterns.iter().for_each(|it| index.enter(&Arc::from(*it), &policy(it)));
+        for pattern in patterns {
+            index.enter(&Arc::from(*pattern), &policy(pattern));
+        }
         index
     }
 
     fn find(index: &PatternNode, path: &str, reach: Reach) -> Vec<String> {
         let mut found = Matches::default();
         index.find(path, reach, &mut found);
-        let mut names: Vec<String> = found.policies.iter().map(|(it, _)| it.to_string()).collect();
+        let mut names: Vec<String> =
+            found.policies.iter().map(|(name, _)| name.to_string()).collect();
         names.sort();
         names
     }
 
     #[test]
-    fn what_is_found_is_what_matches_and_nothing_is_left_of_what_went() {
+    fn lookup_finds_exactly_the_matches_and_removal_prunes_the_trie() {
         let index = index(&PATTERNS);
         for path in ["/", "/a", "/b", "/a/b", "/x/b", "/a/b/c", "/a/secret", "/a/secret/x/y"] {
             let mut matching: Vec<String> = PATTERNS.map(str::to_owned).to_vec();
@@ -157,6 +186,7 @@ mod tests {
             matching.sort();
             assert_eq!(find(&index, path, Reach::Znode), matching, "{path}");
         }
+
         let mut emptied = index;
         for pattern in PATTERNS {
             emptied.leave(pattern, &Pattern::parse(pattern).unwrap());
@@ -164,21 +194,28 @@ mod tests {
         assert_eq!(emptied, PatternNode::default());
     }
 
-    /// It makes no difference whether the index divides a pattern or compares it.
+    /// The result must be the same whether a segment is indexed or lies beyond `DEPTH_MAX` and is
+    /// compared.
     #[test]
-    fn long_patterns_speak_of_the_same_as_short_ones() {
+    fn long_patterns_match_like_short_ones() {
         let above = "/x".repeat(DEPTH_MAX - 1);
-        for beginning in ["", &above, &"/x".repeat(1_000)] {
+        for prefix in ["", &above, &"/x".repeat(1_000)] {
             let patterns =
-                PATTERNS.map(|pattern| format!("{beginning}{}", pattern.trim_end_matches('/')));
-            let patterns: Vec<&str> =
-                patterns.iter().map(String::as_str).filter(|it| !it.is_empty()).collect();
+                PATTERNS.map(|pattern| format!("{prefix}{}", pattern.trim_end_matches('/')));
+            let patterns: Vec<&str> = patterns
+                .iter()
+                .map(String::as_str)
+                .filter(|candidate| !candidate.is_empty())
+                .collect();
             let index = index(&patterns);
+
             for path in ["", "/a", "/b", "/a/b", "/x/b", "/a/b/c", "/a/secret", "/a/secret/x/y"] {
                 for reach in [Reach::Znode, Reach::Children, Reach::Entries, Reach::Subtree] {
-                    let path = format!("{beginning}{path}");
+                    let path = format!("{prefix}{path}");
                     let mut expected = patterns.clone();
-                    expected.retain(|it| concerns(&Pattern::parse(it).unwrap(), &path, reach));
+                    expected.retain(|candidate| {
+                        concerns(&Pattern::parse(candidate).unwrap(), &path, reach)
+                    });
                     expected.sort();
                     assert_eq!(find(&index, &path, reach), expected, "{path} {reach:?}");
                 }
@@ -196,25 +233,27 @@ mod tests {
             index.leave(&longest, &Pattern::parse(&longest).unwrap());
             assert_eq!(index, PatternNode::default());
         };
+
         let small = std::thread::Builder::new().stack_size(256 << 10);
         small.spawn(work).unwrap().join().unwrap();
     }
 
     #[test]
-    fn who_follows_a_list_meets_what_means_all_of_it_and_who_follows_data_what_means_any() {
+    fn child_list_needs_a_pattern_for_all_children_and_data_for_any() {
         let index = index(&PATTERNS);
-        let more = |path: &str, reach: Reach| {
-            let less = find(&index, path, Reach::Znode);
-            let mut more = find(&index, path, reach);
-            more.retain(|one| !less.contains(one));
-            more
+        let additional = |path: &str, reach: Reach| {
+            let base = find(&index, path, Reach::Znode);
+            let mut additional = find(&index, path, reach);
+            additional.retain(|name| !base.contains(name));
+            additional
         };
-        assert_eq!(more("/a", Reach::Children), ["/a/*"]);
-        assert_eq!(more("/a", Reach::Entries), ["/*/b", "/a/*", "/a/b", "/a/secret/**"]);
+
+        assert_eq!(additional("/a", Reach::Children), ["/a/*"]);
+        assert_eq!(additional("/a", Reach::Entries), ["/*/b", "/a/*", "/a/b", "/a/secret/**"]);
         let below = ["/*/b", "/a/*", "/a/*/c", "/a/b", "/a/b/c/d", "/a/secret/**"];
-        assert_eq!(more("/a", Reach::Subtree), below);
-        assert_eq!(more("/a/b", Reach::Children), [""; 0]);
-        assert_eq!(more("/a/b", Reach::Subtree), ["/a/*/c", "/a/b/c/d"]);
-        assert_eq!(more("/a/x", Reach::Entries), ["/a/*/c"]);
+        assert_eq!(additional("/a", Reach::Subtree), below);
+        assert_eq!(additional("/a/b", Reach::Children), [""; 0]);
+        assert_eq!(additional("/a/b", Reach::Subtree), ["/a/*/c", "/a/b/c/d"]);
+        assert_eq!(additional("/a/x", Reach::Entries), ["/a/*/c"]);
     }
 }

@@ -3,9 +3,11 @@ use std::sync::Arc;
 use super::{FieldError, Fields};
 use crate::registry::{CustomLayout, JsonFields, Keys, Reading, Template, ValueSource};
 
-/// Parses the layout of a framework that is not built in. `pattern` is a template of the paths of its registrations, with captures.
+/// Parses a layout policy, which describes a framework that is not built in. `pattern` is a
+/// template with captures for the paths of the framework's registrations.
 pub(super) fn parse(pattern: &str, fields: &mut Fields) -> Result<CustomLayout, FieldError> {
-    let template = Template::parse(pattern).map_err(|why| FieldError::new("pattern", why))?;
+    let template = Template::parse(pattern).map_err(|reason| FieldError::new("pattern", reason))?;
+
     let reading = match fields.need_text("read")?.as_str() {
         "url_name" => Reading::Url(ValueSource::Name),
         "url_data" => Reading::Url(ValueSource::Data),
@@ -16,26 +18,30 @@ pub(super) fn parse(pattern: &str, fields: &mut Fields) -> Result<CustomLayout, 
         "kratos" => Reading::Kratos,
         "serverset" => Reading::Serverset,
         other => {
-            let why = format!(
+            let reason = format!(
                 "{other:?} is not one of url_name, url_data, address_name, address_data, json, curator, kratos, serverset"
             );
-            return Err(fields.wrong("read", why));
+            return Err(fields.wrong("read", reason));
         }
     };
     Ok(CustomLayout { name: Arc::default(), template, reading })
 }
 
-/// Parses the names of the JSON fields. `/net/port` is the field `port` of the object `net`.
+/// Parses the mapping from instance attributes to JSON fields. For example, `/net/port` refers to
+/// the field `port` of the object `net`.
 fn json(fields: &mut Fields) -> Result<JsonFields, FieldError> {
     let mut json = JsonFields::default();
-    for (name, place) in fields.labels("fields")? {
-        let keys: Keys = match place.strip_prefix('/') {
+    for (name, location) in fields.labels("fields")? {
+        let keys: Keys = match location.strip_prefix('/') {
             Some(rest) => rest.split('/').map(str::to_owned).collect(),
-            None => vec![place.clone()],
+            None => vec![location.clone()],
         };
         if keys.iter().any(String::is_empty) {
-            return Err(fields.wrong(&format!("fields.{name}"), format!("{place:?} has no name")));
+            return Err(
+                fields.wrong(&format!("fields.{name}"), format!("{location:?} has no name"))
+            );
         }
+
         match name.as_str() {
             "address" => json.address = Some(keys),
             "host" => json.host = keys,
@@ -58,11 +64,11 @@ mod tests {
 
     fn parse(rest: &str) -> Result<Policy, String> {
         let json = format!(r#"{{"set_by":"a","reason":"b",{rest}}}"#);
-        Policy::parse(Kind::Layout, json.as_bytes()).map_err(|wrong| wrong.field)
+        Policy::parse(Kind::Layout, json.as_bytes()).map_err(|err| err.field)
     }
 
     #[test]
-    fn a_layout_says_where_its_entries_are_and_how_they_are_read() {
+    fn layout_policy_defines_entry_paths_and_format() {
         let whole = r#""pattern":"/our/{service}/nodes/{id}","read":"json","fields":{"port":"/net/port","host":"ip"}"#;
         let policy = parse(whole).unwrap();
         assert_eq!(policy.pattern.as_str(), "/our/*/nodes/*");
@@ -74,12 +80,14 @@ mod tests {
             (fields.port, fields.host),
             (vec!["net".into(), "port".into()], vec!["ip".into()])
         );
+
         let plain = ["url_name", "url_data", "address_name", "address_data"];
         for read in plain.iter().chain(&["json", "curator", "kratos", "serverset"]) {
             assert!(
                 parse(&format!(r#""pattern":"/our/{{service}}/{{id}}","read":"{read}""#)).is_ok()
             );
         }
+
         for (rest, field) in [
             (r#""pattern":"/our/*/nodes/*","read":"json""#, "pattern"),
             (r#""pattern":"/our/{service}/{id}""#, "read"),

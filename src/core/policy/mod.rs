@@ -1,23 +1,31 @@
-//! Policies: settings for parts of the tree.
+//! Policies, which are settings that apply to parts of the tree.
 //!
-//! A policy is a znode, `/roost/policies/<kind>/<name>`, whose data is a JSON object. So policies are replicated, can be watched
-//! and read by any client, and are protected by an access control list. A policy that ends by itself is a TTL znode.
+//! A policy is a znode at `/roost/policies/<kind>/<name>` whose data is a JSON object. Policies are
+//! therefore replicated, can be read and watched by any client, and are protected by an ACL. A
+//! policy that expires is a TTL znode.
 //!
-//! All policies have these fields: `set_by` and `reason`, texts that must not be empty; `set_at_ms` and `expires_at_ms`, which are only
-//! shown; a `pattern` of the paths that the policy applies to; and a `mode`. The others depend on the kind, which has one variant of
-//! [`Kind`] and of [`Terms`].
+//! All policies have the following fields: `set_by` and `reason`, which are non-empty strings;
+//! `set_at_ms` and `expires_at_ms`, which are for display only; a `pattern` that selects the paths
+//! to which the policy applies; and a `mode`. The remaining fields depend on the kind. Each kind
+//! has one variant in [`Kind`] and one in `PolicySpec`.
 //!
 //! Rules:
 //!
-//! - [`Policy::parse`] alone reads policies. It refuses unknown fields and says which field is wrong and why. Interfaces check a policy
-//!   before it reaches the log ([`check_write`]). The tree ignores policies that do not parse, so it needs no such check.
-//! - Ratios are read from their decimal digits into thousandths. There are no floating-point numbers.
-//! - [`Policies`] is a persistent value that the tree updates with the znodes. It depends only on them and on the built-in
-//!   policies. A policy replaces the built-in one of the same kind and name.
+//! - [`Policy::parse`] is the only parser for policies. It rejects unknown fields, and its errors
+//!   name the invalid field and the reason. The protocols validate a policy before it reaches the
+//!   log ([`check_write`]). The tree ignores policies that fail to parse, so it does not need to
+//!   validate them.
+//! - Ratios are parsed from their decimal digits into thousandths. Floating-point numbers are never
+//!   used.
+//! - [`Policies`] is a persistent data structure that the tree keeps in sync with the znodes. It
+//!   depends only on those znodes and on the built-in policies. A stored policy replaces the
+//!   built-in policy of the same kind and name.
 //!
-//! To add a kind, write a file with its terms and their `parse`, add variants to [`Kind`] and [`Terms`], and follow the compiler.
+//! To add a kind, create a file with its fields and their `parse` function, add variants to
+//! [`Kind`] and `PolicySpec`, and fix the resulting compiler errors.
 //!
-//! This module does not act on policies: the tree applies removal policies, nodes check admission.
+//! This module does not enforce policies. The tree applies removal policies, and the nodes check
+//! admission.
 
 mod admission;
 mod fields;
@@ -51,47 +59,49 @@ pub use probe::{Manner, Probing, Rounds};
 pub use removal::Removal;
 pub use set::{Named, Policies, built_in_data};
 
-/// The znode below which each child is a kind.
+/// The root znode of all policies. It has one child per kind.
 pub const ROOT: &str = "/roost/policies";
 
 table! {
-    /// What a policy is about.
+    /// The aspect of the registry that a policy controls.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Kind {
-        /// How many providers a service may lose at once by silence.
+        /// How many unresponsive providers a service may lose at the same time.
         Removal = "removal",
         /// Which clients may register what, and which may subscribe.
         Admission = "admission",
-        /// How soon a session ends after its connection has closed.
+        /// How soon a session expires after its connection closes.
         Disconnect = "disconnect",
         /// The weight, status and labels of instances.
         Overrides = "overrides",
-        /// Health probes: of silent providers, or continuous.
+        /// Health probes, either of unresponsive providers or continuous.
         Probe = "probe",
         /// When clients are notified of changes.
         Notify = "notify",
-        /// How to read the registrations of another framework.
+        /// How to parse the registrations of another framework.
         Layout = "layout",
-        /// Whether consumers that use Curator see the providers in roost's own layout.
+        /// Whether Curator consumers see the providers that are registered in roost's own layout.
         Curator = "curator",
     }
 
-    /// Returns the name of the kind: the element of the path.
+    /// Returns the name of the kind, as used in policy paths.
     pub fn name(self) -> &'static str;
 }
 
 impl Kind {
-    /// Returns whether a policy of this kind and mode must have a TTL, because it would do harm if it were forgotten.
+    /// Returns whether a policy of this kind and `mode` must have a TTL, because it would be
+    /// harmful if forgotten.
     pub fn must_expire(self, mode: Mode) -> bool {
         self == Kind::Notify || self == Kind::Removal && mode == Mode::Off
     }
 
-    /// Returns whether a policy of this kind can observe: record what it would do, without doing it.
+    /// Returns whether this kind supports observe mode, in which a policy records its effects
+    /// without applying them.
     fn can_observe(self) -> bool {
         matches!(self, Kind::Removal | Kind::Admission | Kind::Disconnect | Kind::Overrides)
     }
 
-    /// Returns the kind of this name, or what is wrong with it.
+    /// Parses the name of a kind. Fails with an error that lists the valid kinds.
     pub fn parse(name: &str) -> Result<Kind, FieldError> {
         Kind::ALL.into_iter().find(|kind| kind.name() == name).ok_or_else(|| {
             let known = Kind::ALL.map(Kind::name).join(", ");
@@ -107,15 +117,15 @@ table! {
     /// Whether a policy is enforced.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Mode {
-        /// It is enforced.
+        /// The policy is enforced.
         Enforce = "enforce",
-        /// It is not enforced, but its effects are recorded.
+        /// The policy is not enforced, but the effects that it would have are recorded.
         Observe = "observe",
-        /// It has no effect, and neither have the policies over which it takes precedence.
+        /// The policy has no effect, and also disables the policies over which it takes precedence.
         Off = "off",
     }
 
-    /// Returns its name.
+    /// Returns the name of the mode, as used in policies.
     pub fn name(self) -> &'static str;
 }
 
@@ -126,40 +136,43 @@ impl Mode {
             let names = Mode::ALL.map(Mode::name).join(", ");
             FieldError::new("mode", format!("{name:?} is not one of {names}"))
         })?;
+
         if mode == Mode::Observe && !kind.can_observe() {
-            let why = "policies of this kind cannot observe: POST /v1/policies/test shows what one would do";
-            return Err(FieldError::new("mode", why));
+            let reason = "policies of this kind cannot observe: POST /v1/policies/test shows what one would do";
+            return Err(FieldError::new("mode", reason));
         }
         Ok(mode)
     }
 }
 
-/// The fields that depend on the kind of the policy.
+/// The kind-specific fields of a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Terms {
-    /// Of [`Kind::Removal`].
+    /// The fields of a [`Kind::Removal`] policy.
     Removal(Removal),
-    /// Of [`Kind::Admission`].
+    /// The fields of a [`Kind::Admission`] policy.
     Admission(Box<Admission>),
-    /// Of [`Kind::Disconnect`]. The pattern matches ephemeral znodes of the session.
+    /// The fields of a [`Kind::Disconnect`] policy, whose pattern is matched against a session's
+    /// ephemeral znodes.
     Disconnect {
-        /// How long the session stays open if its client closes the connection and does not return, ms.
+        /// How long the session stays open if its client disconnects and does not reconnect, in ms.
         grace_ms: u32,
     },
-    /// Of [`Kind::Overrides`].
+    /// The fields of a [`Kind::Overrides`] policy.
     Overrides(Overrides),
-    /// Of [`Kind::Probe`].
+    /// The fields of a [`Kind::Probe`] policy.
     Probe(Probing),
-    /// Of [`Kind::Notify`].
+    /// The fields of a [`Kind::Notify`] policy.
     Notify(Notify),
-    /// Of [`Kind::Layout`].
+    /// The fields of a [`Kind::Layout`] policy.
     Layout(CustomLayout),
-    /// Of [`Kind::Curator`], which has only the common fields.
+    /// A [`Kind::Curator`] policy, which has only the common fields.
     Curator,
 }
 
 impl Terms {
-    /// Parses the fields. `pattern` is the text of the pattern.
+    /// Parses the fields that are specific to `kind`. `pattern` is the pattern as written in the
+    /// policy.
     fn parse(kind: Kind, pattern: &str, fields: &mut Fields) -> Result<Terms, FieldError> {
         Ok(match kind {
             Kind::Removal => Terms::Removal(Removal::parse(fields)?),
@@ -179,40 +192,47 @@ impl Terms {
     }
 }
 
-/// A policy.
+/// A parsed policy of any kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Who set it.
+    /// Who set the policy.
     pub set_by: String,
-    /// The reason.
+    /// Why the policy was set.
     pub reason: String,
-    /// When it was set, ms since 1970, by the clock of the client's node.
+    /// When the policy was set, in ms since the Unix epoch, according to the node that received the
+    /// request.
     pub set_at_ms: u64,
-    /// When it expires, ms since 1970. The TTL of the znode decides.
+    /// When the policy expires, in ms since the Unix epoch. For display only: the znode's TTL
+    /// determines the actual expiry.
     pub expires_at_ms: Option<u64>,
-    /// The paths to which it applies. The kind determines which znodes these are.
+    /// The paths to which the policy applies. Which znodes it is matched against depends on the
+    /// kind.
     pub pattern: Pattern,
-    /// Whether it is enforced.
+    /// Whether the policy is enforced.
     pub mode: Mode,
-    /// The other fields.
+    /// The kind-specific fields.
     pub terms: Terms,
-    /// Whether it is built in, so that it has no znode.
+    /// Whether the policy is built in, and therefore has no znode.
     pub is_built_in: bool,
 }
 
 impl Policy {
-    /// Parses the data of a policy's znode. The error names the field. Cost: O(length), at most [`POLICY_BYTES_MAX`].
+    /// Parses the data of a policy znode. Fails with an error that names the invalid field.
+    ///
+    /// Runs in time linear in the length of `data`, which is limited to [`POLICY_BYTES_MAX`].
     pub fn parse(kind: Kind, data: &[u8]) -> Result<Policy, FieldError> {
         if data.len() > POLICY_BYTES_MAX {
-            let why = format!("it has {} bytes: the limit is {POLICY_BYTES_MAX}", data.len());
-            return Err(FieldError::new("the policy", why));
+            let reason = format!("it has {} bytes: the limit is {POLICY_BYTES_MAX}", data.len());
+            return Err(FieldError::new("the policy", reason));
         }
+
         let mut fields = Fields::parse(data)?;
-        let written = fields.need_text("pattern")?;
+        let raw_pattern = fields.need_text("pattern")?;
         let pattern = match kind {
-            Kind::Layout => Template::parse(&written).map(|template| template.pattern()),
-            _ => Ok(written.clone()),
+            Kind::Layout => Template::parse(&raw_pattern).map(|template| template.pattern()),
+            _ => Ok(raw_pattern.clone()),
         };
+
         let policy = Policy {
             set_by: fields.need_text("set_by")?,
             reason: fields.need_text("reason")?,
@@ -220,39 +240,44 @@ impl Policy {
             expires_at_ms: fields.whole("expires_at_ms", 0..=u64::MAX)?,
             pattern: pattern
                 .and_then(|text| Pattern::parse(&text))
-                .map_err(|why| FieldError::new("pattern", why))?,
+                .map_err(|reason| FieldError::new("pattern", reason))?,
             mode: Mode::parse(kind, fields.text("mode")?)?,
-            terms: Terms::parse(kind, &written, &mut fields)?,
+            terms: Terms::parse(kind, &raw_pattern, &mut fields)?,
             is_built_in: false,
         };
+
         fields.finish()?;
         Ok(policy)
     }
 
-    /// Returns whether it has rules about following.
+    /// Returns whether the policy has subscription rules.
     fn is_about_following(&self) -> bool {
         matches!(&self.terms, Terms::Admission(admission) if admission.is_about_following())
     }
 }
 
-/// Checks that a policy that expires, or must expire, is in a TTL znode (`is_ttl`). Otherwise an exception would stay for ever.
+/// Checks that a policy that expires, or is required to, is stored in a TTL znode (`is_ttl`).
+/// Otherwise a temporary exception would stay in effect forever.
 pub fn check_end(kind: Kind, policy: &Policy, is_ttl: bool) -> Result<(), FieldError> {
     if is_ttl {
         return Ok(());
     }
+
     if policy.expires_at_ms.is_some() {
-        let why =
+        let reason =
             "a policy that expires must be a TTL znode: create it as one, or set ttl_s over HTTP";
-        return Err(FieldError::new("expires_at_ms", why));
+        return Err(FieldError::new("expires_at_ms", reason));
     }
+
     if kind.must_expire(policy.mode) {
-        let why = "such a policy must expire: set ttl_s over HTTP, or create a TTL znode";
-        return Err(FieldError::new("ttl_s", why));
+        let reason = "such a policy must expire: set ttl_s over HTTP, or create a TTL znode";
+        return Err(FieldError::new("ttl_s", reason));
     }
     Ok(())
 }
 
-/// Checks a new policy for valid values that are probably mistakes. Stored policies may have them.
+/// Checks a new policy for values that parse but are probably mistakes. Policies that are already
+/// stored may contain such values.
 pub fn check_sense(kind: Kind, name: &str, data: &[u8]) -> Result<(), FieldError> {
     let mut fields = Fields::parse(data)?;
     match kind {
@@ -265,8 +290,8 @@ pub fn check_sense(kind: Kind, name: &str, data: &[u8]) -> Result<(), FieldError
         Kind::Overrides => overrides::check_sense(&mut fields),
         Kind::Admission => admission::check_sense(&mut fields),
         Kind::Layout if LayoutKind::BUILT_IN.iter().any(|layout| layout.name() == name) => {
-            let why = format!("{name} is the name of a built-in layout: choose another");
-            Err(FieldError::new("name", why))
+            let reason = format!("{name} is the name of a built-in layout: choose another");
+            Err(FieldError::new("name", reason))
         }
         _ => Ok(()),
     }
@@ -277,24 +302,26 @@ pub fn path_of(kind: Kind, name: &str) -> String {
     format!("{}/{name}", folder_of(kind))
 }
 
-/// Returns the path of the znode whose children are the policies of a kind.
+/// Returns the path of the parent znode of all policies of `kind`.
 pub fn folder_of(kind: Kind) -> String {
     format!("{ROOT}/{}", kind.name())
 }
 
-/// Returns the kind and the name of the policy whose znode this is; `None` for any other path.
+/// Returns the kind and name of the policy stored at `path`, or `None` if `path` is not a policy
+/// znode.
 pub fn at(path: &str) -> Option<(Kind, &str)> {
     let (kind, name) = below_root(path)?.split_once('/')?;
     let kind = Kind::parse(kind).ok()?;
     (!name.is_empty() && !name.contains('/')).then_some((kind, name))
 }
 
-/// Returns what follows the root's slash.
+/// Returns `path` relative to the policy root, or `None` if it is not under the root.
 fn below_root(path: &str) -> Option<&str> {
     path.strip_prefix(ROOT)?.strip_prefix('/')
 }
 
-/// Checks that a znode at a path may get these data: below [`ROOT`], only a valid policy, in a TTL znode (`is_ttl`) if it expires.
+/// Checks whether `data` may be written to `path`. Under [`ROOT`], only valid policies may be
+/// written, and one that expires must be a TTL znode (`is_ttl`).
 pub fn check_write(path: &str, data: Option<&[u8]>, is_ttl: bool) -> Result<(), FieldError> {
     let Some(rest) = below_root(path) else { return Ok(()) };
     let (kind, name) = match rest.split_once('/') {
@@ -304,6 +331,7 @@ pub fn check_write(path: &str, data: Option<&[u8]>, is_ttl: bool) -> Result<(), 
     if name.contains('/') {
         return Err(FieldError::new("path", "a policy has no children"));
     }
+
     let data = data.unwrap_or_default();
     let policy = Policy::parse(kind, data)?;
     check_sense(kind, name, data)?;
@@ -318,9 +346,10 @@ mod tests {
         r#"{"set_by":"a","reason":"b","set_at_ms":1,"pattern":"/services/**","max_ratio":0.25}"#;
 
     #[test]
-    fn an_envelope_has_a_setter_a_reason_and_a_pattern_and_nothing_that_is_not_known() {
+    fn common_fields_are_validated_and_unknown_fields_are_rejected() {
         let policy = Policy::parse(Kind::Removal, GOOD.as_bytes()).unwrap();
         assert_eq!((policy.mode, policy.expires_at_ms), (Mode::Enforce, None));
+
         for (from, to, field) in [
             ("\"set_by\":\"a\",", "", "set_by"),
             ("\"a\"", "\"\"", "set_by"),
@@ -332,23 +361,25 @@ mod tests {
             ("\"set_at_ms\":1", "\"ratio\":1", "ratio"),
             ("0.25", "1.5", "max_ratio"),
         ] {
-            let wrong =
-                Policy::parse(Kind::Removal, GOOD.replace(from, to).as_bytes()).unwrap_err();
-            assert_eq!(wrong.field, field, "{wrong}");
+            let err = Policy::parse(Kind::Removal, GOOD.replace(from, to).as_bytes()).unwrap_err();
+            assert_eq!(err.field, field, "{err}");
         }
+
         let observing = r#"{"set_by":"a","reason":"b","pattern":"/**","mode":"observe","networks":["::1"],"probe":"tcp"}"#;
         assert_eq!(Policy::parse(Kind::Probe, observing.as_bytes()).unwrap_err().field, "mode");
+
         for bytes in [&b""[..], b"[]", b"{", b"\xff", &[b' '; 70_000]] {
             assert_eq!(Policy::parse(Kind::Removal, bytes).unwrap_err().field, "the policy");
         }
     }
 
     #[test]
-    fn below_the_root_only_policies_may_be_written() {
+    fn only_policies_may_be_written_under_the_root() {
         let data = Some(GOOD.as_bytes());
         for path in ["/roost", "/roost/policies", "/roost/policies/removal", "/roost/policiesx/y"] {
             assert!(check_write(path, None, false).is_ok(), "{path}");
         }
+
         assert!(check_write("/roost/policies/removal/a", data, false).is_ok());
         assert_eq!(
             check_write("/roost/policies/removal/a", None, false).unwrap_err().field,
@@ -358,27 +389,30 @@ mod tests {
             check_write("/roost/policies/removal/a/b", data, false).unwrap_err().field,
             "path"
         );
+
         for path in ["/roost/policies/colour", "/roost/policies/colour/a"] {
             assert_eq!(check_write(path, data, false).unwrap_err().field, "kind");
         }
     }
 
     #[test]
-    fn a_policy_that_ends_by_itself_or_has_to_is_a_ttl_znode() {
+    fn expiring_policy_must_be_a_ttl_znode() {
         let off = GOOD.replace("\"max_ratio\":0.25", "\"mode\":\"off\"");
         let path = "/roost/policies/removal/a";
         assert_eq!(check_write(path, Some(off.as_bytes()), false).unwrap_err().field, "ttl_s");
-        for brief in [off, GOOD.to_owned()] {
-            let brief = brief.replace("\"set_at_ms\":1", "\"expires_at_ms\":9");
-            assert!(check_write(path, Some(brief.as_bytes()), true).is_ok());
-            let wrong = check_write(path, Some(brief.as_bytes()), false).unwrap_err();
-            assert_eq!(wrong.field, "expires_at_ms");
+
+        for expiring in [off, GOOD.to_owned()] {
+            let expiring = expiring.replace("\"set_at_ms\":1", "\"expires_at_ms\":9");
+            assert!(check_write(path, Some(expiring.as_bytes()), true).is_ok());
+            let err = check_write(path, Some(expiring.as_bytes()), false).unwrap_err();
+            assert_eq!(err.field, "expires_at_ms");
         }
+
         assert!(check_write(path, Some(GOOD.as_bytes()), true).is_ok());
     }
 
     #[test]
-    fn a_path_names_a_policy_by_its_kind_and_name() {
+    fn policy_path_is_parsed_into_kind_and_name() {
         assert_eq!(at("/roost/policies/removal/a"), Some((Kind::Removal, "a")));
         for path in ["/roost/policies/removal", "/roost/policies/colour/a", "/a/removal/b", "/"] {
             assert_eq!(at(path), None, "{path}");

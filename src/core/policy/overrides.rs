@@ -6,39 +6,41 @@ use super::{FieldError, Fields, Pattern};
 use crate::registry::{Claim, STATUSES};
 use crate::types::{parse_address, says_ip};
 
-/// The maximum weight: the greatest that clients of Nacos can register.
+/// The maximum weight, which is the highest that Nacos clients can register.
 const WEIGHT_MAX: u64 = 1_000_000;
 
-/// The instances below a pattern that a policy or an operator selects.
+/// Narrows down which of the instances that match a pattern a policy or an operator selects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// All of them.
+    /// All instances.
     All,
-    /// The instance with this id or this `host:port`.
+    /// The instance with this ID or `host:port`.
     Instance(String),
-    /// The instances at this address, in its normal form, and at this port if there is one.
+    /// The instances at this canonical address and, if given, this port.
     Address(String, Option<u16>),
-    /// The instances with these labels.
+    /// The instances that have all of these labels.
     Selector(BTreeMap<String, String>),
 }
 
 impl Target {
-    /// Reads an IP address, with or without a port. `None` if it is something else.
+    /// Parses an IP address with an optional port. Returns `None` for anything else, including host
+    /// names.
     pub fn at(ip: &str) -> Option<Target> {
         let (host, port) = parse_address(ip).filter(|_| says_ip(ip))?;
         Some(Target::Address(host, port))
     }
 
-    /// Returns whether it selects the instance at this path, which has these addresses and labels.
+    /// Returns whether the target selects the instance at `path`, whose addresses and labels are in
+    /// `claim`.
     pub fn selects(&self, path: &str, claim: &Claim) -> bool {
         let name = path.rsplit('/').next().unwrap_or(path);
         match self {
             Target::All => true,
             Target::Instance(id) => {
-                let says = |(host, port): &(String, Option<u16>)| {
+                let is_same_address = |(host, port): &(String, Option<u16>)| {
                     port.is_some_and(|port| *id == format!("{host}:{port}"))
                 };
-                name == id || claim.addresses.iter().any(says)
+                name == id || claim.addresses.iter().any(is_same_address)
             }
             Target::Address(host, port) => claim.is_at(host, *port),
             Target::Selector(labels) => claim.has(labels),
@@ -46,26 +48,27 @@ impl Target {
     }
 }
 
-/// The status, weight and labels of instances, instead of their own. The pattern matches their znodes.
+/// Replaces the status, weight and labels that instances have registered. The pattern is matched
+/// against the instances' znodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Overrides {
     /// The selected instances.
     pub target: Target,
     /// `up`, `starting`, `draining` or `out_of_service`.
     pub status: Option<String>,
-    /// The share of traffic; 0 for none.
+    /// The instances' share of traffic. A weight of 0 means no traffic.
     pub weight: Option<u32>,
     /// Additional labels.
     pub labels: BTreeMap<String, String>,
 }
 
 impl Overrides {
-    /// Returns whether the instances get no traffic.
+    /// Returns whether the override stops traffic to its instances.
     pub fn take_traffic_away(&self) -> bool {
         self.weight == Some(0) || self.status.as_deref().is_some_and(|status| status != "up")
     }
 
-    /// Returns the values that a drain gives to its instance.
+    /// Returns the override that a drain applies to its instance.
     pub fn draining() -> Overrides {
         Overrides {
             target: Target::All,
@@ -75,9 +78,9 @@ impl Overrides {
         }
     }
 
-    /// Returns a rank for the override with this name and pattern. If several overrides set the same
-    /// value, the one with the highest rank wins: an override for a single instance, then the more
-    /// specific pattern, then the later name.
+    /// Returns a rank for the override with this name and pattern. If several overrides set the
+    /// same value, the one with the highest rank wins: an override for a single instance, then the
+    /// more specific pattern, then the later name.
     pub fn precedence<'a>(&self, name: &'a str, pattern: &Pattern) -> impl Ord + use<'a> {
         let is_for_one_instance = pattern.as_str() == &*pattern.prefix
             || matches!(self.target, Target::Instance(_) | Target::Address(_, Some(_)));
@@ -91,28 +94,30 @@ impl Overrides {
         let mut patch = BTreeMap::new();
 
         let class = json.pointer("/payload/@class").and_then(Value::as_str);
-        let labels_at = match class {
+        let labels_parent = match class {
             Some(class) if class.contains("springframework") => {
                 patch.extend(self.status_in_payload());
                 Some("/payload/metadata")
             }
-            // Dubbo's consumers get labels from configurators. They would not notice when a label
-            // is removed from the payload again.
+            // Dubbo consumers get labels from configurators instead, because they would not notice
+            // a label being removed from the payload again.
             Some(class) if class.contains("dubbo") => {
                 patch.extend(self.status_in_payload());
                 None
             }
             _ if json.get("host").is_some_and(Value::is_string) && json.get("port").is_some() => {
-                patch.extend(
-                    self.status.as_ref().map(|status| ("/status".to_owned(), json!(status))),
-                );
-                patch.extend(self.weight.map(|weight| ("/weight".to_owned(), json!(weight))));
+                if let Some(status) = &self.status {
+                    patch.insert("/status".to_owned(), json!(status));
+                }
+                if let Some(weight) = self.weight {
+                    patch.insert("/weight".to_owned(), json!(weight));
+                }
                 Some("/metadata")
             }
             _ => return None,
         };
 
-        if let Some(parent) = labels_at {
+        if let Some(parent) = labels_parent {
             for (key, value) in &self.labels {
                 patch.insert(pointer_to(parent, key), json!(value));
             }
@@ -120,10 +125,11 @@ impl Overrides {
         Some(patch).filter(|patch| !patch.is_empty())
     }
 
-    /// Returns the status as Spring Cloud writes it into the payload of a Curator instance.
+    /// Returns the patch entry for the status, in the form that Spring Cloud uses in the payload of
+    /// a Curator instance.
     fn status_in_payload(&self) -> Option<(String, Value)> {
-        let word = if self.status.as_deref()? == "up" { "UP" } else { "OUT_OF_SERVICE" };
-        Some(("/payload/metadata/instance_status".to_owned(), json!(word)))
+        let status = if self.status.as_deref()? == "up" { "UP" } else { "OUT_OF_SERVICE" };
+        Some(("/payload/metadata/instance_status".to_owned(), json!(status)))
     }
 
     pub(super) fn parse(fields: &mut Fields) -> Result<Overrides, FieldError> {
@@ -147,35 +153,40 @@ impl Overrides {
                 return Err(FieldError::new("instance", "it is empty".to_owned()));
             }
             _ => {
-                let why = "only one of instance, ip and selector can be set";
-                return Err(FieldError::new("instance", why.to_owned()));
+                let reason = "only one of instance, ip and selector can be set";
+                return Err(FieldError::new("instance", reason.to_owned()));
             }
         };
+
         let status = fields.text("status")?;
         if let Some(status) = status.as_deref().filter(|status| !STATUSES.contains(status)) {
-            let why = format!("{status:?} is not one of {}", STATUSES.join(", "));
-            return Err(FieldError::new("status", why));
+            let reason = format!("{status:?} is not one of {}", STATUSES.join(", "));
+            return Err(FieldError::new("status", reason));
         }
+
         let weight = fields.whole("weight", 0..=WEIGHT_MAX)?.map(|weight| weight as u32);
         let labels = fields.labels("labels")?;
         if status.is_none() && weight.is_none() && labels.is_empty() {
-            let why = "at least one of status, weight and labels is required";
-            return Err(FieldError::new("status", why.to_owned()));
+            let reason = "at least one of status, weight and labels is required";
+            return Err(FieldError::new("status", reason.to_owned()));
         }
+
         Ok(Overrides { target, status, weight, labels })
     }
 }
 
-/// Returns the JSON pointer to a field of the object at `parent`.
+/// Returns the JSON pointer to the field `key` of the object at `parent`, escaping `key` as RFC
+/// 6901 requires.
 pub fn pointer_to(parent: &str, key: &str) -> String {
     format!("{parent}/{}", key.replace('~', "~0").replace('/', "~1"))
 }
 
-/// Does the part of [`check_sense`](super::check_sense) for this kind.
+/// Rejects an empty selector, and a host name in `ip`, in a new override policy.
 pub(super) fn check_sense(fields: &mut Fields) -> Result<(), FieldError> {
     if fields.has("selector") && fields.labels("selector")?.is_empty() {
         return Err(FieldError::new("selector", "it is empty, which would select all instances"));
     }
+
     match fields.text("ip")? {
         Some(ip) if !says_ip(&ip) => Err(FieldError::new(
             "ip",
@@ -199,18 +210,19 @@ mod tests {
         match Policy::parse(Kind::Overrides, json.as_bytes()) {
             Ok(Policy { terms: Terms::Overrides(overrides), .. }) => Ok(overrides),
             Ok(other) => panic!("{other:?}"),
-            Err(wrong) => Err(wrong.field),
+            Err(err) => Err(err.field),
         }
     }
 
     #[test]
-    fn an_override_needs_a_valid_target_and_a_change_or_the_error_names_the_field() {
-        let whole =
+    fn override_requires_a_valid_target_and_at_least_one_change() {
+        let full =
             parse(r#","ip":"10.0.0.5:80","status":"out_of_service","weight":0,"labels":{"a":"b"}"#)
                 .unwrap();
-        assert_eq!(whole.target, Target::Address("10.0.0.5".to_owned(), Some(80)));
-        assert_eq!((whole.weight, whole.status.as_deref()), (Some(0), Some("out_of_service")));
+        assert_eq!(full.target, Target::Address("10.0.0.5".to_owned(), Some(80)));
+        assert_eq!((full.weight, full.status.as_deref()), (Some(0), Some("out_of_service")));
         assert_eq!(parse(r#","weight":5"#).unwrap().target, Target::All);
+
         for (terms, field) in [
             ("", "status"),
             (r#","status":"gone""#, "status"),
@@ -226,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_all_or_one_or_those_of_an_address_or_with_labels() {
+    fn target_selects_by_id_address_or_labels() {
         let labels = |key: &str| BTreeMap::from([(key.to_owned(), "v".to_owned())]);
         let claim = Claim {
             addresses: vec![("10.0.0.5".to_owned(), Some(80))],
@@ -234,6 +246,7 @@ mod tests {
             is_no_instance: false,
         };
         let host = |host: &str, port| Target::Address(host.to_owned(), port);
+
         for (target, expected) in [
             (Target::All, true),
             (Target::Instance("a".to_owned()), true),

@@ -5,39 +5,47 @@ use std::sync::Arc;
 use crate::limits::PARENT_PATH_BYTES_MAX;
 use crate::types::{ZnodePath, ensure};
 
+/// One segment of a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum PathElement {
     Name(Arc<str>),
+
+    /// `*`, which matches any single segment.
     One,
 }
 
-/// A pattern of paths: `*` matches any one element, and `**` at the end any rest, which may be empty. So `/services/*/providers/**`
-/// matches `/services/web/providers` and everything below it, and `/**` matches everything.
+/// A path pattern, in which `*` matches any single segment and a trailing `**` matches zero or more
+/// segments.
+///
+/// For example, `/services/*/providers/**` matches `/services/web/providers` and all of its
+/// descendants, and `/**` matches everything.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     text: Arc<str>,
-    /// The path before the first wildcard. All matching paths are there or below.
+    /// The literal path before the first wildcard. Every matching path is this path or a descendant
+    /// of it.
     pub prefix: Arc<str>,
-    /// The elements without `**`.
+    /// The segments, excluding a trailing `**`.
     pub(super) parts: Vec<PathElement>,
-    /// Whether it ends with `**`.
+    /// Whether the pattern ends with `**`.
     pub has_rest: bool,
 }
 
 impl Pattern {
-    /// Parses a pattern. Error: the reason, as a sentence for people.
+    /// Parses a pattern. Fails with a human-readable reason.
     pub fn parse(text: &str) -> Result<Pattern, String> {
-        // Patterns have the same valid characters as paths.
-        ZnodePath::parse(text).map_err(|why| why.reason)?;
+        // Patterns allow the same characters as paths.
+        ZnodePath::parse(text).map_err(|err| err.reason)?;
         let length = text.len();
         ensure!(
             length <= PARENT_PATH_BYTES_MAX,
             "it is {length} bytes long, the limit is {PARENT_PATH_BYTES_MAX}"
         );
+
         let mut elements: Vec<&str> =
-            text[1..].split('/').filter(|part| !part.is_empty()).collect();
+            text[1..].split('/').filter(|parse_element| !parse_element.is_empty()).collect();
         let has_rest = elements.pop_if(|last| *last == "**").is_some();
-        let part = |element: &&str| match *element {
+        let parse_element = |element: &&str| match *element {
             "*" => Ok(PathElement::One),
             "**" => Err("** is only allowed at the end".to_owned()),
             name if name.contains('*') => {
@@ -45,19 +53,23 @@ impl Pattern {
             }
             name => Ok(PathElement::Name(Arc::from(name))),
         };
-        let parts = elements.iter().map(part).collect::<Result<Vec<PathElement>, String>>()?;
+        let parts =
+            elements.iter().map(parse_element).collect::<Result<Vec<PathElement>, String>>()?;
+
         let literal = elements.iter().take_while(|element| **element != "*");
         let prefix: String = literal.flat_map(|name| ["/", name]).collect();
         let prefix = if prefix.is_empty() { "/" } else { &prefix };
+
         Ok(Pattern { text: Arc::from(text), prefix: Arc::from(prefix), parts, has_rest })
     }
 
-    /// Returns the text.
+    /// Returns the pattern as it was written.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// Returns the elements after the matching ones of a path. `None` if it does not match. Cost: O(length).
+    /// Matches `path` against the start of the pattern and returns the remaining segments. Returns
+    /// `None` on a mismatch. Runs in O(length).
     pub(super) fn rest_after(&self, path: &str) -> Option<&[PathElement]> {
         let mut parts = &self.parts[..];
         for name in path.split('/').filter(|name| !name.is_empty()) {
@@ -70,36 +82,38 @@ impl Pattern {
         Some(parts)
     }
 
-    /// Returns whether a path matches the pattern. Cost: O(length).
+    /// Returns whether `path` matches the pattern. Runs in O(length).
     pub fn matches(&self, path: &str) -> bool {
         self.rest_after(path).is_some_and(<[PathElement]>::is_empty)
     }
 
-    /// Returns whether it can match paths below this one. Cost: O(length).
+    /// Returns whether the pattern can match descendants of `path`. Runs in O(length).
     pub fn is_below(&self, path: &str) -> bool {
         self.rest_after(path).is_some_and(|rest| self.has_rest || !rest.is_empty())
     }
 
-    /// Returns whether the pattern starts with the name of a folder instead of a wildcard.
+    /// Returns whether the pattern starts with a literal segment rather than a wildcard.
     pub fn names_folder(&self) -> bool {
         &*self.prefix != "/"
     }
 
-    /// Returns a rank by which patterns that match the same path are compared: the more specific one has the greater rank.
+    /// Returns a sort key for patterns that match the same path. A more specific pattern has a
+    /// greater key.
     pub fn specificity(&self) -> (usize, usize, bool) {
         let names = self.parts.iter().filter(|part| matches!(part, PathElement::Name(_))).count();
         (names, self.parts.len(), !self.has_rest)
     }
 }
 
-/// Returns paths that contain everything that one of these patterns matches. No path is below another.
+/// Returns the roots of disjoint subtrees that together contain every path that `patterns` can
+/// match.
 pub fn tops<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> Vec<&'a str> {
     let prefixes: BTreeSet<&str> = patterns.map(|pattern| &*pattern.prefix).collect();
-    let is_within = |path: &str| {
-        let mut above = path.match_indices('/').map(|(at, _)| &path[..at.max(1)]);
-        above.any(|above| above != path && prefixes.contains(above))
+    let is_nested = |path: &str| {
+        let mut ancestors = path.match_indices('/').map(|(index, _)| &path[..index.max(1)]);
+        ancestors.any(|ancestor| ancestor != path && prefixes.contains(ancestor))
     };
-    prefixes.iter().copied().filter(|path| !is_within(path)).collect()
+    prefixes.iter().copied().filter(|path| !is_nested(path)).collect()
 }
 
 impl fmt::Display for Pattern {
@@ -113,20 +127,21 @@ mod tests {
     use super::{Pattern, tops};
 
     #[test]
-    fn tops_hold_all_that_patterns_match_and_no_two_hold_the_same() {
-        let of = |texts: &[&str]| {
+    fn covering_roots_are_complete_and_disjoint() {
+        let roots = |texts: &[&str]| {
             let patterns: Vec<Pattern> =
                 texts.iter().map(|text| Pattern::parse(text).unwrap()).collect();
             tops(patterns.iter()).into_iter().map(str::to_owned).collect::<Vec<_>>()
         };
-        assert_eq!(of(&["/a/**", "/a/x", "/a/*", "/a-b", "/c/*/d"]), ["/a", "/a-b", "/c"]);
-        assert_eq!(of(&["/a/b/c", "/a", "/ab"]), ["/a", "/ab"]);
-        assert_eq!(of(&["/a", "/**"]), ["/"]);
-        assert!(of(&[]).is_empty());
+
+        assert_eq!(roots(&["/a/**", "/a/x", "/a/*", "/a-b", "/c/*/d"]), ["/a", "/a-b", "/c"]);
+        assert_eq!(roots(&["/a/b/c", "/a", "/ab"]), ["/a", "/ab"]);
+        assert_eq!(roots(&["/a", "/**"]), ["/"]);
+        assert!(roots(&[]).is_empty());
     }
 
     #[test]
-    fn a_pattern_is_below_what_leads_to_its_paths() {
+    fn pattern_can_match_below_the_ancestors_of_its_paths() {
         for (pattern, path, expected) in [
             ("/services/*/providers/*", "/", true),
             ("/services/*/providers/*", "/services/web", true),
@@ -146,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_is_one_element_and_two_are_any_rest() {
+    fn star_matches_one_segment_and_double_star_any_suffix() {
         for (pattern, path, expected) in [
             ("/services/*/providers/**", "/services/web/providers", true),
             ("/services/*/providers/**", "/services/web/providers/a", true),
@@ -173,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused() {
+    fn invalid_patterns_are_rejected() {
         for bad in ["", "a", "/a/", "//", "/**/a", "/a*", "/a/b**", "/../a", "/a\0"] {
             assert!(Pattern::parse(bad).is_err(), "{bad:?}");
         }
@@ -192,10 +207,13 @@ mod tests {
     }
 
     #[test]
-    fn more_names_and_then_more_elements_are_more_special() {
-        let of = |text| Pattern::parse(text).unwrap().specificity();
-        assert!(of("/services/web/providers") > of("/services/*/providers"));
-        assert!(of("/services/*/providers") > of("/services/*/providers/**"));
-        assert!(of("/services/*/providers") > of("/services/*") && of("/services/*") > of("/**"));
+    fn specificity_ranks_by_literals_and_then_by_length() {
+        let rank = |text| Pattern::parse(text).unwrap().specificity();
+        assert!(rank("/services/web/providers") > rank("/services/*/providers"));
+        assert!(rank("/services/*/providers") > rank("/services/*/providers/**"));
+        assert!(
+            rank("/services/*/providers") > rank("/services/*")
+                && rank("/services/*") > rank("/**")
+        );
     }
 }

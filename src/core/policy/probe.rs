@@ -7,34 +7,35 @@ use crate::limits::{
     PROBE_TIMEOUT_MS_MAX, PROBE_TIMEOUT_MS_MIN,
 };
 
-/// The default time limit of a probe, ms.
+/// The default probe timeout, in ms.
 const TIMEOUT_MS_DEFAULT: u64 = 500;
-/// The default time between two probes, ms.
+/// The default interval between probes, in ms.
 const INTERVAL_MS_DEFAULT: u64 = 5_000;
-/// The default number of successful probes in a row after which an instance is healthy.
+/// The default number of consecutive successful probes after which an instance becomes healthy.
 const RISE_DEFAULT: u64 = 2;
-/// The default number of failed probes in a row after which it is unhealthy.
+/// The default number of consecutive failed probes after which an instance becomes unhealthy.
 const FALL_DEFAULT: u64 = 3;
 
-/// What a probe checks.
+/// The check that a probe performs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// Whether the port accepts a connection.
+    /// Succeeds if the port accepts a connection.
     Tcp,
-    /// Whether the answer to a GET of this path has a status 2xx.
+    /// Succeeds if a GET request for this path returns a 2xx status.
     Http(String),
-    /// Whether the gRPC health service answers `SERVING` for this service, or for the whole server if it is empty.
+    /// Succeeds if the gRPC health service reports `SERVING` for this service. An empty name refers
+    /// to the whole server.
     Grpc(String),
 }
 
-/// The settings of continuous probes.
+/// The schedule and thresholds of continuous probes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rounds {
-    /// Time between two probes, ms.
+    /// The interval between probes, in ms.
     pub interval_ms: u64,
-    /// The number of successful probes in a row after which an instance is healthy.
+    /// The number of consecutive successful probes after which an instance becomes healthy.
     pub rise: u64,
-    /// The number of failed probes in a row after which it is unhealthy.
+    /// The number of consecutive failed probes after which an instance becomes unhealthy.
     pub fall: u64,
 }
 
@@ -44,6 +45,7 @@ impl Rounds {
             fields.whole("interval_ms", PROBE_INTERVAL_MS_MIN..=PROBE_INTERVAL_MS_MAX)?;
         let rise = fields.whole("rise", 1..=PROBE_ROW_MAX)?;
         let fall = fields.whole("fall", 1..=PROBE_ROW_MAX)?;
+
         Ok(Rounds {
             interval_ms: interval_ms.unwrap_or(INTERVAL_MS_DEFAULT),
             rise: rise.unwrap_or(RISE_DEFAULT),
@@ -52,15 +54,15 @@ impl Rounds {
     }
 }
 
-/// Probes of providers by the registry: of silent ones before they expire, or of all, continuously. The pattern matches the parent of
-/// the providers.
+/// Configures the registry to probe providers: either unresponsive ones before they expire, or all
+/// of them continuously. The pattern is matched against the providers' parent znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probing {
-    /// What a probe checks.
+    /// The check that each probe performs.
     pub manner: Manner,
-    /// The time limit of a probe, ms.
+    /// The probe timeout, in ms.
     pub timeout_ms: u64,
-    /// The settings of continuous probes; `None` if only silent providers are probed.
+    /// The schedule of continuous probes, or `None` if only unresponsive providers are probed.
     pub rounds: Option<Rounds>,
     /// The networks whose addresses may be probed.
     pub networks: Vec<Network>,
@@ -70,8 +72,8 @@ impl Probing {
     pub(super) fn parse(fields: &mut Fields) -> Result<Probing, FieldError> {
         let rounds = match fields.text("on")?.as_deref() {
             None | Some("expiry") => {
-                let of_rounds = ["interval_ms", "rise", "fall"];
-                if let Some(name) = of_rounds.into_iter().find(|name| fields.has(name)) {
+                let schedule_fields = ["interval_ms", "rise", "fall"];
+                if let Some(name) = schedule_fields.into_iter().find(|name| fields.has(name)) {
                     return Err(
                         fields.wrong(name, "only a probe with \"on\": \"continuous\" can have it")
                     );
@@ -80,10 +82,11 @@ impl Probing {
             }
             Some("continuous") => Some(Rounds::parse(fields)?),
             Some(other) => {
-                let why = format!("{other:?} is neither expiry nor continuous");
-                return Err(fields.wrong("on", why));
+                let reason = format!("{other:?} is neither expiry nor continuous");
+                return Err(fields.wrong("on", reason));
             }
         };
+
         let (path, service) = (fields.text("path")?, fields.text("service")?);
         let manner = match (fields.need_text("probe")?.as_str(), path, service) {
             ("tcp", None, None) => Manner::Tcp,
@@ -116,17 +119,20 @@ impl Probing {
                 );
             }
         };
+
         let timeout_ms = fields.whole("timeout_ms", PROBE_TIMEOUT_MS_MIN..=PROBE_TIMEOUT_MS_MAX)?;
         let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT);
         if rounds.is_some_and(|rounds| rounds.interval_ms < timeout_ms) {
             return Err(fields.wrong("timeout_ms", "it must not be longer than interval_ms"));
         }
+
         let texts = fields.texts("networks")?.unwrap_or_default();
         if texts.is_empty() || texts.len() > PROBE_NETWORKS_MAX {
-            let why = format!("list 1 to {PROBE_NETWORKS_MAX} networks that may be probed");
-            return Err(fields.wrong("networks", why));
+            let reason = format!("list 1 to {PROBE_NETWORKS_MAX} networks that may be probed");
+            return Err(fields.wrong("networks", reason));
         }
-        let network = |text: &String| {
+
+        let parse_network = |text: &String| {
             Network::parse(text).ok_or_else(|| {
                 fields.wrong(
                     "networks",
@@ -134,15 +140,16 @@ impl Probing {
                 )
             })
         };
+
         Ok(Probing {
             manner,
             timeout_ms,
             rounds,
-            networks: texts.iter().map(network).collect::<Result<_, _>>()?,
+            networks: texts.iter().map(parse_network).collect::<Result<_, _>>()?,
         })
     }
 
-    /// Returns whether an address may be probed.
+    /// Returns whether `ip` is in one of the networks that may be probed.
     pub fn allows(&self, ip: IpAddr) -> bool {
         self.networks.iter().any(|network| network.contains(ip))
     }
@@ -154,7 +161,7 @@ mod tests {
 
     fn parse(json: &str) -> Result<Probing, String> {
         let mut fields = Fields::parse(json.as_bytes()).unwrap();
-        Probing::parse(&mut fields).map_err(|wrong| wrong.field)
+        Probing::parse(&mut fields).map_err(|err| err.field)
     }
 
     #[test]
@@ -164,12 +171,15 @@ mod tests {
         assert_eq!((&http.manner, http.timeout_ms), (&Manner::Http("/health?x=1".to_owned()), 500));
         assert!(http.allows("10.9.9.9".parse().unwrap()));
         assert!(!http.allows("11.0.0.1".parse().unwrap()));
+
         let grpc = parse(r#"{"probe":"grpc","service":"a.B","timeout_ms":50,"networks":["::1"]}"#);
         let grpc = grpc.unwrap();
         assert_eq!((&grpc.manner, grpc.rounds), (&Manner::Grpc("a.B".to_owned()), None));
+
         let always = parse(r#"{"probe":"tcp","on":"continuous","networks":["::1"]}"#).unwrap();
         let rounds = Rounds { interval_ms: 5_000, rise: 2, fall: 3 };
         assert_eq!((always.timeout_ms, always.rounds), (500, Some(rounds)));
+
         for (json, field) in [
             (r#"{"networks":["10.0.0.0/8"]}"#, "probe"),
             (r#"{"probe":"udp","networks":["10.0.0.0/8"]}"#, "probe"),

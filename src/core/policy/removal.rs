@@ -3,24 +3,26 @@ use crate::limits::{PROTECTION_HOLD_S_MAX, PROTECTION_WINDOW_S_MAX};
 
 /// The default share of a service's providers that may expire within the window: 20 %.
 const MAX_PERMILLE_DEFAULT: u32 = 200;
-/// The default window, s.
+/// The default window, in seconds.
 const WINDOW_S_DEFAULT: u64 = 300;
-/// The default limit of a hold, s.
+/// The default maximum duration of a hold, in seconds.
 const MAX_HOLD_S_DEFAULT: u64 = 600;
 
-/// A service with fewer providers is small.
+/// A service with fewer providers than this counts as small.
 const SMALL_SERVICE_MAX: u64 = 10;
 
-/// How many providers of a service may expire together. The pattern matches the parent of the providers. All numbers are whole.
+/// Limits how many providers of a service may expire within a time window. The pattern is matched
+/// against the providers' parent znode. All arithmetic uses integers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Removal {
     /// The maximum share of the providers that may expire within the window, in thousandths.
     pub max_permille: u32,
-    /// The window, in ms of the cluster clock.
+    /// The length of the window, in ms on the cluster clock.
     pub window_ms: u64,
-    /// How long a silent session is kept at most, ms, because protection must not last for ever.
+    /// The maximum time for which an unresponsive session is held, in ms. Protection must not last
+    /// forever.
     pub max_hold_ms: u64,
-    /// The number of providers that are always kept.
+    /// The minimum number of providers to keep.
     pub min_keep: u64,
 }
 
@@ -38,14 +40,15 @@ impl Default for Removal {
 impl Removal {
     pub(super) fn parse(fields: &mut Fields) -> Result<Removal, FieldError> {
         let default = Removal::default();
-        let seconds = |found: Option<u64>, default_ms: u64| found.map_or(default_ms, |s| s * 1000);
+        let to_ms = |value: Option<u64>, default_ms: u64| value.map_or(default_ms, |s| s * 1000);
+
         Ok(Removal {
             max_permille: fields.permille("max_ratio")?.unwrap_or(default.max_permille),
-            window_ms: seconds(
+            window_ms: to_ms(
                 fields.whole("window_s", 1..=PROTECTION_WINDOW_S_MAX)?,
                 default.window_ms,
             ),
-            max_hold_ms: seconds(
+            max_hold_ms: to_ms(
                 fields.whole("max_hold_s", 1..=PROTECTION_HOLD_S_MAX)?,
                 default.max_hold_ms,
             ),
@@ -53,28 +56,34 @@ impl Removal {
         })
     }
 
-    /// Returns how many of `providers` may expire within the window: at least one. The first session of a window may have more
-    /// ([`Removal::allows`]).
+    /// Returns how many of `providers` may expire within the window, which is at least one. The
+    /// first session in a window may exceed the budget (see [`Removal::allows`]).
     ///
-    /// A fifth of a small service is none, so dead instances would stay listed until an operator confirms them. Therefore a small service
-    /// keeps only a third of its providers if `spares_small` is set and the policy permits the default share: that is enough to reach it,
-    /// whether the others are dead or only cut off from the registry. Versions before 0.4.0 do not have this rule.
+    /// A fifth of a small service rounds down to nothing, so its dead instances would stay listed
+    /// until an operator confirmed them. If `spares_small` is set and the policy allows at least
+    /// the default share, a small service therefore only keeps a third of its providers. That is
+    /// enough to keep it reachable, whether the other providers are dead or just partitioned from
+    /// the registry. Versions before 0.4.0 do not have this rule.
     pub fn budget(&self, providers: u64, spares_small: bool) -> u64 {
         let share = u128::from(providers) * u128::from(self.max_permille) / 1000;
         let share = u64::try_from(share).unwrap_or(u64::MAX).max(1);
+
         let is_small = spares_small
             && providers < SMALL_SERVICE_MAX
             && self.max_permille >= MAX_PERMILLE_DEFAULT;
-        let spared = if is_small { providers - providers.div_ceil(3) } else { 0 };
-        share.max(spared)
+        let small_budget = if is_small { providers - providers.div_ceil(3) } else { 0 };
+        share.max(small_budget)
     }
 
-    /// Returns whether a service with `present` providers, which has lost `lost` others within the window, may lose `more` with one
-    /// session. The first session of a window may always expire: one silent client is no outage.
+    /// Returns whether a service may lose `more` providers by expiring one session, given that it
+    /// has `present` providers and has lost `lost` within the window.
+    ///
+    /// The first session in a window is exempt from the budget, because a single unresponsive
+    /// client is not an outage.
     pub fn allows(&self, (present, lost): (u64, u64), more: u64, spares_small: bool) -> bool {
         let budget = self.budget(present.saturating_add(lost), spares_small);
-        let is_within = lost.saturating_add(more) <= budget;
-        (lost == 0 || is_within) && present.saturating_sub(more) >= self.min_keep
+        let is_within_budget = lost.saturating_add(more) <= budget;
+        (lost == 0 || is_within_budget) && present.saturating_sub(more) >= self.min_keep
     }
 }
 
@@ -83,7 +92,7 @@ mod tests {
     use super::Removal;
 
     #[test]
-    fn a_fifth_may_go_and_at_least_one() {
+    fn budget_is_a_fifth_and_at_least_one() {
         let removal = Removal::default();
         for (providers, budget, spared) in [
             (0, 1, 1),
@@ -99,6 +108,7 @@ mod tests {
             assert_eq!(removal.budget(providers, false), budget, "{providers}");
             assert_eq!(removal.budget(providers, true), spared, "{providers}");
         }
+
         assert_eq!(Removal { max_permille: 1000, ..removal }.budget(u64::MAX, true), u64::MAX);
         assert_eq!(
             Removal { max_permille: 100, ..removal }.budget(9, true),
@@ -108,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_counts_for_the_share_and_against_it() {
+    fn lost_providers_count_towards_the_total_and_use_up_the_budget() {
         let removal = Removal::default();
         let allows = |present, lost, more| removal.allows((present, lost), more, true);
         assert!(allows(90, 10, 10) && !allows(90, 10, 11));
@@ -118,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn one_session_may_go_in_a_window_however_many_providers_it_has() {
+    fn first_session_in_a_window_may_expire_regardless_of_its_size() {
         let removal = Removal::default();
         let allows = |present, lost, more| removal.allows((present, lost), more, false);
         assert!(allows(6, 0, 2) && !allows(4, 2, 2));

@@ -6,39 +6,45 @@ use crate::identity::{Network, fix_up};
 use crate::registry::Claim;
 use crate::types::{Acl, AclId, Perms};
 
-/// Rules in their order, with indexes by client.
+/// An ordered list of admission rules, indexed by the clients that they apply to. The indexes store
+/// positions in `rules`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rules {
     rules: Vec<Rule>,
     anyone: Vec<usize>,
     ids: HashMap<AclId, Vec<usize>>,
     networks: HashMap<Network, Vec<usize>>,
-    /// The lengths of the prefixes of the networks, in bits.
+    /// The distinct prefix lengths in `networks`. A lookup tries each of them.
     widths: Vec<u32>,
 }
 
-/// A rule for the clients in `who`. It matches a registration that has the hosts and labels.
+/// An admission rule. It applies to the clients in `who`, and matches registrations that have the
+/// given hosts and labels.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Rule {
     pub(super) id: String,
     who: Vec<Who>,
-    /// If not empty: an allow rule needs all registered hosts here, a deny rule one of them, so that a further host evades no rule.
+    /// If not empty, an allow rule requires all registered hosts to match, and a deny rule requires
+    /// only one. Registering an extra host therefore cannot evade a rule.
     hosts: Vec<Host>,
     labels: BTreeMap<String, String>,
 }
 
+/// Whether a rule is in the allow list or the deny list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Side {
     Allow,
     Deny,
 }
 
+/// The kind of request that a rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
     Register,
     Subscribe,
 }
 
+/// The clients that a rule applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Who {
     Anyone,
@@ -46,49 +52,54 @@ enum Who {
     Identity(AclId),
 }
 
+/// A condition on the hosts that a client registers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Host {
-    /// The address of the client.
+    /// The host must be the client's own address.
     Peer,
     Network(Network),
 }
 
 impl Rules {
     pub(super) fn push(&mut self, rule: Rule) {
-        let at = self.rules.len();
+        let index = self.rules.len();
         for who in &rule.who {
             match who {
-                Who::Anyone => self.anyone.push(at),
-                Who::Identity(id) => self.ids.entry(id.clone()).or_default().push(at),
+                Who::Anyone => self.anyone.push(index),
+                Who::Identity(id) => self.ids.entry(id.clone()).or_default().push(index),
                 Who::Network(network) => {
                     if !self.widths.contains(&network.bits) {
                         self.widths.push(network.bits);
                     }
-                    self.networks.entry(*network).or_default().push(at);
+                    self.networks.entry(*network).or_default().push(index);
                 }
             }
         }
+
         self.rules.push(rule);
     }
 
-    /// Returns the rules that apply to a client, in their order. Adds the number of comparisons to `compared`.
+    /// Returns the rules that apply to a client, in order. Adds the number of comparisons to
+    /// `compared`.
     pub(super) fn of<'a>(&'a self, authority: &[AclId], compared: &mut usize) -> Vec<&'a Rule> {
-        let mut found: Vec<usize> = self.anyone.clone();
+        let mut indexes: Vec<usize> = self.anyone.clone();
         if !self.ids.is_empty() {
             for id in authority {
                 *compared += 1;
-                found.extend(self.ids.get(id).into_iter().flatten());
+                indexes.extend(self.ids.get(id).into_iter().flatten());
             }
         }
+
         for address in addresses(authority) {
             for network in self.widths.iter().filter_map(|bits| Network::around(address, *bits)) {
                 *compared += 1;
-                found.extend(self.networks.get(&network).into_iter().flatten());
+                indexes.extend(self.networks.get(&network).into_iter().flatten());
             }
         }
-        found.sort_unstable();
-        found.dedup();
-        found.into_iter().filter_map(|at| self.rules.get(at)).collect()
+
+        indexes.sort_unstable();
+        indexes.dedup();
+        indexes.into_iter().filter_map(|index| self.rules.get(index)).collect()
     }
 }
 
@@ -98,75 +109,84 @@ impl Rule {
         mut fields: Fields,
     ) -> Result<(What, Rule), FieldError> {
         let id = fields.text("id")?.unwrap_or(default_id);
-        let what = match fields.text("what")?.as_deref() {
+        let action = match fields.text("what")?.as_deref() {
             None | Some("register") => What::Register,
             Some("subscribe") => What::Subscribe,
             Some(other) => {
-                let why = format!("{other:?} is neither register nor subscribe");
-                return Err(fields.wrong("what", why));
+                let reason = format!("{other:?} is neither register nor subscribe");
+                return Err(fields.wrong("what", reason));
             }
         };
+
         let texts = fields.texts("who")?.unwrap_or_default();
         let who = texts.iter().map(|text| Who::parse(text));
-        let who =
-            who.collect::<Result<Vec<Who>, String>>().map_err(|why| fields.wrong("who", why))?;
+        let who = who
+            .collect::<Result<Vec<Who>, String>>()
+            .map_err(|reason| fields.wrong("who", reason))?;
         if who.is_empty() {
             return Err(
                 fields.wrong("who", "it is missing: list networks, identities or \"anyone\"")
             );
         }
-        if what == What::Subscribe
+
+        if action == What::Subscribe
             && let Some(name) = ["host", "labels"].into_iter().find(|name| fields.has(name))
         {
-            let why =
+            let reason =
                 "only rules about registering can have it, because subscribers register nothing";
-            return Err(fields.wrong(name, why));
+            return Err(fields.wrong(name, reason));
         }
+
         let texts = fields.texts("host")?.unwrap_or_default();
         let hosts = texts.iter().map(|text| Host::parse(text));
         let hosts = hosts
             .collect::<Result<Vec<Host>, String>>()
-            .map_err(|why| fields.wrong("host", why))?;
+            .map_err(|reason| fields.wrong("host", reason))?;
+
         let labels = fields.labels("labels")?;
         fields.finish()?;
-        Ok((what, Rule { id, who, hosts, labels }))
+        Ok((action, Rule { id, who, hosts, labels }))
     }
 
-    /// Returns whether it has conditions for the registration, and not only for the client.
+    /// Returns whether the rule has conditions on the registration, in addition to the client.
     pub(super) fn is_of_registrations(&self) -> bool {
         !self.hosts.is_empty() || !self.labels.is_empty()
     }
 
-    /// Returns why a registration does not match the rule; `None` if it matches.
-    pub(super) fn misfit(&self, side: Side, authority: &[AclId], said: &Claim) -> Option<String> {
+    /// Returns the reason that the registration in `claim` does not match the rule, or `None` if it
+    /// matches.
+    pub(super) fn misfit(&self, side: Side, authority: &[AclId], claim: &Claim) -> Option<String> {
         if !self.hosts.is_empty() {
-            if said.addresses.is_empty() {
+            if claim.addresses.is_empty() {
                 return Some("it registers no host that can be read".to_owned());
             }
-            let fits = |(host, _): &&(String, Option<u16>)| {
+
+            let is_match = |(host, _): &&(String, Option<u16>)| {
                 self.hosts.iter().any(|rule| rule.fits(host, authority))
             };
-            let mut hosts = said.addresses.iter();
-            let other = match side {
-                Side::Allow => hosts.find(|host| !fits(host)),
-                Side::Deny if hosts.any(|host| fits(&host)) => None,
-                Side::Deny => said.addresses.first(),
+            let mut hosts = claim.addresses.iter();
+            let mismatched = match side {
+                Side::Allow => hosts.find(|host| !is_match(host)),
+                Side::Deny if hosts.any(|host| is_match(&host)) => None,
+                Side::Deny => claim.addresses.first(),
             };
-            if let Some((host, _)) = other {
+            if let Some((host, _)) = mismatched {
                 return Some(format!("it registers the host {host}"));
             }
         }
-        let wrong = |(key, wanted): &(&String, &String)| said.labels.get(*key) != Some(*wanted);
-        self.labels.iter().find(wrong).map(|(key, wanted)| {
-            let found =
-                said.labels.get(key).map_or("missing".to_owned(), |found| format!("{found:?}"));
-            format!("its label {key} is {found}, not {wanted:?}")
+
+        let differs =
+            |(key, expected): &(&String, &String)| claim.labels.get(*key) != Some(*expected);
+        self.labels.iter().find(differs).map(|(key, expected)| {
+            let actual =
+                claim.labels.get(key).map_or("missing".to_owned(), |actual| format!("{actual:?}"));
+            format!("its label {key} is {actual}, not {expected:?}")
         })
     }
 }
 
 impl Who {
-    /// Parses `anyone`, a network, or `scheme:id` as in access control lists.
+    /// Parses `anyone`, a network, or `scheme:id` as in an ACL.
     fn parse(text: &str) -> Result<Who, String> {
         if text == "anyone" {
             return Ok(Who::Anyone);
@@ -174,6 +194,8 @@ impl Who {
         if let Some(network) = Network::parse(text) {
             return Ok(Who::Network(network));
         }
+
+        // Reuse the ACL validation to check that the identity is well formed.
         let (scheme, id) = text.split_once(':').unwrap_or(("", text));
         let scheme = if scheme == "user" { "sasl" } else { scheme };
         let id = AclId::new(scheme, id);
@@ -199,7 +221,8 @@ impl Host {
     }
 
     fn fits(&self, host: &str, authority: &[AclId]) -> bool {
-        // The address of a name can change after the registration.
+        // A host name never matches, because it could resolve to a different address after
+        // registration.
         let Ok(host) = host.parse::<IpAddr>() else { return false };
         match self {
             Host::Peer => addresses(authority).any(|address| address == host.to_canonical()),
@@ -208,7 +231,7 @@ impl Host {
     }
 }
 
-/// Yields the addresses among the identities of a client.
+/// Iterates over the IP addresses among a client's identities.
 fn addresses(authority: &[AclId]) -> impl Iterator<Item = IpAddr> {
     let ids = authority.iter().filter(|id| id.scheme == "ip");
     ids.filter_map(|id| id.id.parse::<IpAddr>().ok()).map(|address| address.to_canonical())

@@ -6,10 +6,11 @@ use crate::limits::LAYOUTS_MAX;
 use crate::registry::{CustomLayout, Layouts};
 use crate::types::Zxid;
 
-/// A policy and its name.
+/// A policy paired with its name.
 pub type Named<'a> = (&'a Arc<str>, &'a Policy);
 
-/// The names and patterns of the built-in removal policies: the paths whose children are providers, in all namespaces.
+/// The names and patterns of the built-in removal policies. They cover the provider lists of each
+/// built-in layout, in all namespaces.
 const PROTECTED: [(&str, &str); 13] = [
     ("default-services", "/services/*/providers"),
     ("default-dubbo", "/dubbo/*/providers"),
@@ -25,35 +26,38 @@ const PROTECTED: [(&str, &str); 13] = [
     ("default-namespaces-serverset", "/ns/*/serverset/**"),
     (OF_KEYS, "/etcd/**"),
 ];
-/// The one for etcd's clients. It is valid as soon as their registrations are services.
+/// The name of the built-in removal policy for etcd clients. It takes effect once etcd
+/// registrations are treated as services.
 const OF_KEYS: &str = "default-etcd";
 
-/// The policies of one kind.
+/// The policies of one kind, indexed by name and by pattern.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct OfKind {
     by_name: ByName,
     by_pattern: PatternNode,
 }
 
-/// All policies, including the built-in ones. A clone is O(1).
+/// All policies, including the built-in ones. Cloning is O(1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policies {
-    /// In the order of [`Kind::ALL`].
+    /// One index per kind, in the order of [`Kind::ALL`].
     kinds: Arc<[OfKind; Kind::ALL.len()]>,
-    /// Policies that decide who may follow a path.
+    /// The admission policies that have subscription rules.
     about_following: PatternNode,
-    /// The layouts that policies of the kind `layout` describe, and since when.
+    /// The layouts defined by `layout` policies, and the zxid at which they last changed.
     layouts: Layouts,
 }
 
 impl Default for Policies {
-    /// Returns the built-in policies.
+    /// Creates a set that contains only the built-in policies.
     fn default() -> Policies {
         let mut policies = Policies {
             kinds: Arc::default(),
             about_following: PatternNode::default(),
             layouts: Layouts::default(),
         };
+
+        // Removing a policy installs the built-in one of the same name.
         for (name, _) in PROTECTED.into_iter().filter(|(name, _)| *name != OF_KEYS) {
             policies.remove(Kind::Removal, name);
         }
@@ -62,19 +66,22 @@ impl Default for Policies {
 }
 
 impl Policies {
-    /// Adds a policy, or replaces the one with its kind and name. Cost: O(log n).
+    /// Adds a policy, replacing any existing one with the same kind and name. Runs in O(log n).
     pub fn set(&mut self, kind: Kind, name: &str, policy: Policy) {
         self.take_out(kind, name);
+
         let (name, policy): (Arc<str>, _) = (Arc::from(name), Arc::new(policy));
         if policy.is_about_following() {
             self.about_following.enter(&name, &policy);
         }
+
         let OfKind { by_name, by_pattern } = &mut Arc::make_mut(&mut self.kinds)[kind as usize];
         by_pattern.enter(&name, &policy);
         by_name.insert(name, policy);
     }
 
-    /// Removes a policy. A built-in one with its kind and name becomes valid again. Cost: O(log n).
+    /// Removes a policy, and restores the built-in policy with the same kind and name if there is
+    /// one. Runs in O(log n).
     pub fn remove(&mut self, kind: Kind, name: &str) {
         self.take_out(kind, name);
         if let Some(built_in) = built_in(kind, name) {
@@ -82,9 +89,11 @@ impl Policies {
         }
     }
 
+    /// Removes a policy from all indexes, without restoring a built-in one.
     fn take_out(&mut self, kind: Kind, name: &str) {
         let OfKind { by_name, by_pattern } = &mut Arc::make_mut(&mut self.kinds)[kind as usize];
         let Some(policy) = by_name.remove(name) else { return };
+
         by_pattern.leave(name, &policy.pattern);
         if policy.is_about_following() {
             self.about_following.leave(name, &policy.pattern);
@@ -95,7 +104,8 @@ impl Policies {
         &self.kinds[kind as usize]
     }
 
-    /// Updates the layouts from the policies of their kind, which have last changed at this zxid. `has_keys`: whether etcd's are services.
+    /// Rebuilds the layouts from the `layout` policies, which last changed at zxid `changed`.
+    /// `has_keys` is whether etcd registrations are treated as services.
     pub fn follow_layouts(&mut self, changed: Zxid, has_keys: bool) {
         let all = self.of_kind(Kind::Layout).by_name.iter();
         let layouts = all.filter_map(|(name, policy)| match &policy.terms {
@@ -104,23 +114,26 @@ impl Policies {
             }
             _ => None,
         });
+
         self.layouts = Layouts::new(layouts.take(LAYOUTS_MAX), changed).with_keys(has_keys);
+
+        // Install the built-in etcd policy, unless an operator has replaced it.
         if has_keys && self.get(Kind::Removal, OF_KEYS).is_none() {
             self.remove(Kind::Removal, OF_KEYS);
         }
     }
 
-    /// Returns the layouts, as of the last [`Policies::follow_layouts`].
+    /// Returns the layouts as of the last call to `rebuild_layouts`.
     pub fn layouts(&self) -> &Layouts {
         &self.layouts
     }
 
-    /// Returns a policy by its kind and name.
+    /// Looks up a policy by kind and name.
     pub fn get(&self, kind: Kind, name: &str) -> Option<&Policy> {
         self.of_kind(kind).by_name.get(name).map(Arc::as_ref)
     }
 
-    /// Yields all policies, by kind and name.
+    /// Iterates over all policies, ordered by kind and then by name.
     pub fn iter(&self) -> impl Iterator<Item = (Kind, Named<'_>)> {
         Kind::ALL.into_iter().flat_map(move |kind| {
             let policies = self.of_kind(kind).by_name.iter();
@@ -128,17 +141,18 @@ impl Policies {
         })
     }
 
-    /// Returns whether there is no policy of a kind.
+    /// Returns whether there are no policies of `kind`.
     pub fn has_none(&self, kind: Kind) -> bool {
         self.of_kind(kind).by_name.is_empty()
     }
 
-    /// Returns whether no policy decides who may follow a path.
+    /// Returns whether no policy restricts subscriptions.
     pub fn has_none_about_following(&self) -> bool {
         self.about_following == PatternNode::default()
     }
 
-    /// Yields the policies of a kind whose pattern matches a path. Cost: O(nodes of the index that match the path).
+    /// Iterates over the policies of `kind` whose pattern matches `path`. Runs in O(trie nodes that
+    /// match the path).
     pub fn matching<'a>(&'a self, kind: Kind, path: &str) -> impl Iterator<Item = Named<'a>> {
         self.find(kind, path).policies.into_iter()
     }
@@ -149,15 +163,18 @@ impl Policies {
         found
     }
 
-    /// Finds the policies that decide whether a client may follow a path.
+    /// Finds the policies that decide whether a client may subscribe to `path`.
     pub(super) fn find_about_following<'a>(&'a self, path: &str, reach: Reach) -> Matches<'a> {
         let mut found = Matches::default();
         self.about_following.find(path, reach, &mut found);
         found
     }
 
-    /// Returns the policy of a kind that applies to a path if only one can apply: a temporary one before permanent ones, a custom
-    /// one before built-in ones, then the one with the most specific pattern, and of equal ones the first by name.
+    /// Returns the policy of `kind` that takes precedence at `path`, for kinds of which only one
+    /// policy can apply.
+    ///
+    /// Temporary policies win over permanent ones, and custom policies over built-in ones. Ties go
+    /// to the most specific pattern, and then to the first name.
     pub fn prevailing<'a>(&'a self, kind: Kind, path: &str) -> Option<Named<'a>> {
         self.matching(kind, path).max_by(|(a_name, a), (b_name, b)| {
             let rank = |policy: &Policy| {
@@ -167,13 +184,15 @@ impl Policies {
         })
     }
 
-    /// Returns the terms of the prevailing policy of a kind, if it is enforced.
+    /// Returns the kind-specific fields of the effective policy at `path`, if that policy is
+    /// enforced.
     pub fn enforced(&self, kind: Kind, path: &str) -> Option<&Terms> {
         let (_, policy) = self.prevailing(kind, path)?;
         (policy.mode == Mode::Enforce).then_some(&policy.terms)
     }
 
-    /// Returns the removal policy for the service with this list of providers: its name, fields and mode. `None` if it is off.
+    /// Returns the name, fields and mode of the removal policy for the provider list at `parent`.
+    /// Returns `None` if there is no such policy or it is turned off.
     pub fn removal<'a>(&'a self, parent: &str) -> Option<(&'a str, &'a Removal, Mode)> {
         let (name, policy) = self.prevailing(Kind::Removal, parent)?;
         match &policy.terms {
@@ -185,7 +204,7 @@ impl Policies {
     }
 }
 
-/// Returns the data of the built-in policy with this name, as its znode would have them.
+/// Returns the JSON of a built-in policy, as it would be stored in a znode.
 pub fn built_in_data(kind: Kind, name: &str) -> Option<String> {
     let (_, pattern) =
         PROTECTED.iter().find(|(known, _)| kind == Kind::Removal && *known == name)?;
@@ -218,20 +237,23 @@ mod tests {
     }
 
     #[test]
-    fn services_are_protected_from_the_start_and_what_is_set_comes_first() {
+    fn services_are_protected_by_default_and_custom_policies_take_precedence() {
         let path = "/services/web/providers";
         let mut policies = Policies::default();
         assert_eq!(holds(&policies, path), Some("default-services"));
         assert_eq!(holds(&policies, "/locks/a"), None);
         let built_in = built_in(Kind::Removal, PROTECTED[0].0).unwrap();
         assert_eq!(built_in.terms, Terms::Removal(Removal::default()));
+
         policies.set(Kind::Removal, "all", policy("/**", Mode::Observe, None));
         assert_eq!(holds(&policies, path), Some("all"));
         policies.set(Kind::Removal, "web", policy("/services/web/**", Mode::Enforce, None));
         assert_eq!(holds(&policies, path), Some("web"));
+
         policies.set(Kind::Removal, "pause", policy("/**", Mode::Off, Some(1)));
         assert_eq!(holds(&policies, path), Some("pause"), "what ends by itself is an exception");
         assert_eq!(policies.removal(path), None);
+
         for name in ["pause", "web", "all"] {
             policies.remove(Kind::Removal, name);
         }
@@ -239,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn each_layout_is_protected_from_the_start_in_every_namespace() {
+    fn each_layout_is_protected_by_default_in_every_namespace() {
         let (policies, layouts) = (Policies::default(), Layouts::default());
         for (layout, list) in [
             ("services", "/services/web/providers"),
@@ -250,20 +272,24 @@ mod tests {
             ("serverset", "/serverset/role/env/job"),
         ] {
             assert_eq!(holds(&policies, list), Some(&*format!("default-{layout}")));
+
             let below = format!("/ns/red{list}");
             let expected = match layout {
                 "services" => "default-namespaces".to_owned(),
                 layout => format!("default-namespaces-{layout}"),
             };
             assert_eq!(holds(&policies, &below), Some(&*expected));
+
             for list in [list, &below] {
                 let list = layouts.list_at(list).map(|list| list.category);
                 assert_eq!(list, Some(Category::Provider), "{layout}");
             }
         }
+
         for path in ["/motan/group/web/client", "/dubbo/com.a.B/consumers", "/ns/red/locks/a"] {
             assert_eq!(holds(&policies, path), None, "{path}");
         }
+
         let (mut policies, keys) = (policies, "/etcd/service/web");
         assert_eq!(holds(&policies, keys), None, "earlier versions do not know these services");
         policies.follow_layouts(Zxid(0), true);
@@ -271,13 +297,15 @@ mod tests {
     }
 
     #[test]
-    fn a_built_in_policy_is_replaced_by_name_and_comes_back() {
+    fn built_in_policy_is_replaced_by_name_and_restored_on_removal() {
         let mut policies = Policies::default();
         let name = PROTECTED[0].0;
         policies.set(Kind::Removal, name, policy("/services/*/providers", Mode::Off, None));
         assert_eq!(policies.removal("/services/web/providers"), None);
+
         policies.remove(Kind::Removal, name);
         assert_eq!(policies, Policies::default());
+
         policies.remove(Kind::Admission, name);
         assert_eq!(policies, Policies::default());
     }

@@ -1,99 +1,112 @@
-//! The one place that decides what happens to a session that was silent for its timeout.
+//! The single place that decides what happens to a session whose timeout has passed without a
+//! heartbeat.
 //!
-//! The leader collects what is known of the client ([`Silence`]), and the tree adds what is replicated when it applies the leader's proposal.
+//! The leader gathers what it knows about the client ([`Silence`]). The tree adds the replicated
+//! facts when it applies the leader's proposal.
 
 use super::{Mode, Removal};
 use crate::registry::Stay;
 use crate::types::Silence;
 
-/// The longest time until a session whose instance stays is examined again, ms.
+/// The maximum delay before re-examining a session whose instance outlives its timeout, in ms.
 const EXAMINED_AFTER_MS: u64 = 30_000;
 
-/// All that is known about a session that was silent for its timeout.
+/// Everything that is known about a session that has timed out.
 #[derive(Clone, Debug)]
 pub struct Evidence<'a> {
-    /// What is known of its client: its connection, and the answers of its port.
+    /// What the leader observed about the client's connection and port.
     pub silence: Silence,
-    /// How long its end has been put off, ms.
+    /// How long the session has been held so far, in ms.
     pub held_ms: u64,
-    /// If its only instance stays when its program is silent.
+    /// Set if the session's only instance stays registered when its provider stops sending
+    /// heartbeats.
     pub stay: Option<Stay>,
-    /// The time of the cluster clock, ms.
+    /// The current time on the cluster clock, in ms.
     pub now_ms: u64,
-    /// The services that would lose providers and have a removal policy, each with the number of providers of the session.
+    /// The services with a removal policy that would lose providers, each with the number of its
+    /// providers that the session owns.
     pub services: Vec<(ProtectionState<'a>, u64)>,
 }
 
-/// A service with a removal policy.
+/// The state of removal protection for one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProtectionState<'a> {
-    /// The path of its list.
+    /// The path of the service's provider list.
     pub service: &'a str,
-    /// The name of the policy.
+    /// The name of the removal policy.
     pub policy: &'a str,
-    /// Its fields.
+    /// The fields of the removal policy.
     pub removal: &'a Removal,
-    /// Whether it is enforced or only observes.
+    /// Whether the policy is enforced or only observed.
     pub mode: Mode,
-    /// Providers whose programs are not known to be dead.
+    /// The number of providers that are not known to be dead.
     pub present: u64,
-    /// Providers that it has lost by silence within the window.
+    /// The number of providers that have expired within the window.
     pub lost: u64,
-    /// How many it may lose within the window.
+    /// The number of providers that may expire within the window.
     pub budget: u64,
 }
 
-/// What happens to the session.
+/// The decision about a session that has timed out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It ends. If the policy of this service were enforced, it would be held.
+    /// The session expires. Contains the service whose policy would have held the session, had it
+    /// not been in observe mode.
     Ends(Option<String>),
-    /// It is held, because services would lose too many providers.
+    /// The session is held, because services would otherwise lose too many providers.
     Held {
-        /// For how long at most, ms.
+        /// The maximum remaining duration of the hold, in ms.
         for_ms: u64,
-        /// These services.
+        /// The services that would lose too many providers.
         services: Vec<String>,
-        /// The policy of the first of them.
+        /// The removal policy of the first of those services.
         policy: String,
     },
-    /// Its instance stays, and counts as gone.
+    /// The session's instance stays registered, but is marked as dead.
     Fails,
-    /// Its instance stays as it is, and is examined again after this time, ms.
+    /// The session's instance is left as it is, and is re-examined after this many ms.
     Stays(u64),
-    /// It goes on as if its client had been heard from: nobody has to report.
+    /// The session continues as if it had sent a heartbeat, because its instance is not required to
+    /// send any.
     Lives,
 }
 
-/// Decides what happens to a session. `spares_small` says whether a small service may lose more than its share, see [`Removal::budget`].
+/// Decides what happens to a session that has timed out. `spares_small` is whether a small service
+/// may lose more than its share (see [`Removal::budget`]).
 pub fn judge(evidence: &Evidence<'_>, spares_small: bool) -> Fate {
     let Evidence { silence, held_ms, stay, now_ms, services } = evidence;
     if *silence == Silence::Confirmed {
         return Fate::Ends(None);
     }
+
+    // An instance that outlives its session timeout is first marked as dead, and removed later.
     if let Some(stay) = stay {
-        let left_ms = stay.removed_at_ms.map(|at_ms| at_ms.saturating_sub(*now_ms));
-        match (stay.is_critical, left_ms) {
-            (true, Some(0)) => return Fate::Ends(None),
-            (true, left_ms) => {
-                let left_ms = left_ms.unwrap_or(EXAMINED_AFTER_MS);
-                return Fate::Stays(left_ms.min(EXAMINED_AFTER_MS));
+        if stay.is_critical {
+            let left_ms = stay.removed_at_ms.map(|at_ms| at_ms.saturating_sub(*now_ms));
+            if left_ms == Some(0) {
+                return Fate::Ends(None);
             }
-            (false, _) if !stay.reports && *silence != Silence::Refused => return Fate::Lives,
-            (false, _) => {}
+            return Fate::Stays(left_ms.unwrap_or(EXAMINED_AFTER_MS).min(EXAMINED_AFTER_MS));
+        }
+        if !stay.reports && *silence != Silence::Refused {
+            return Fate::Lives;
         }
     }
+
+    // Find the services that require a hold. A refused connection proves that the provider is dead,
+    // so protection does not apply.
     let (mut held, mut for_ms, mut observed) = (Vec::new(), 0, None);
-    for (state, own) in services.iter().filter(|_| *silence != Silence::Refused) {
+    for (state, owned) in services.iter().filter(|_| *silence != Silence::Refused) {
         let ProtectionState { service, removal, mode, present, lost, .. } = *state;
-        let may_go = match silence {
+        let may_expire = match silence {
             Silence::Answers => false,
-            Silence::Disconnected => present.saturating_sub(*own) >= removal.min_keep,
-            _ => removal.allows((present, lost), *own, spares_small),
+            Silence::Disconnected => present.saturating_sub(*owned) >= removal.min_keep,
+            _ => removal.allows((present, lost), *owned, spares_small),
         };
-        if may_go || *held_ms >= removal.max_hold_ms {
+        if may_expire || *held_ms >= removal.max_hold_ms {
             continue;
         }
+
         if mode == Mode::Observe {
             observed.get_or_insert(service.to_owned());
             continue;
@@ -101,6 +114,7 @@ pub fn judge(evidence: &Evidence<'_>, spares_small: bool) -> Fate {
         held.push(state);
         for_ms = for_ms.max(removal.max_hold_ms - held_ms);
     }
+
     match held.first() {
         Some(first) => {
             let services = held.iter().map(|state| state.service.to_owned()).collect();
@@ -117,7 +131,8 @@ mod tests {
 
     const NOW_MS: u64 = 1_000_000;
 
-    /// Judges a session with one provider of a service with `present` providers, which has lost `lost` others.
+    /// Decides on a session that owns one provider of a service. `counts` is the service's number
+    /// of present and lost providers.
     fn fate(silence: Silence, counts: (u64, u64), stay: Option<Stay>) -> Fate {
         let removal = Removal::default();
         let services = vec![(web(&removal, Mode::Enforce, counts), 1)];
@@ -134,18 +149,19 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_evidence_has_its_fate() {
+    fn decision_depends_on_the_evidence_and_the_budget() {
         let hold = || held(600_000);
         let ends = || Fate::Ends(None);
         for (silence, service, expected) in [
-            // One silent client is no outage.
+            // A single unresponsive client is not an outage.
             (Silence::Silent, (20, 0), ends()),
             (Silence::Silent, (17, 3), ends()),
             (Silence::Silent, (16, 4), hold()),
-            // A small service stays reachable: whether the hosts are dead or the network is broken, one of three is left.
+            // A small service stays reachable. One of three providers is kept, whether the hosts
+            // are dead or the network is broken.
             (Silence::Silent, (2, 1), ends()),
             (Silence::Silent, (1, 2), hold()),
-            // What is proven needs no protection.
+            // A provider that is proven to be dead needs no protection.
             (Silence::Refused, (1, 2), ends()),
             (Silence::Disconnected, (1, 2), ends()),
             (Silence::Confirmed, (1, 2), ends()),
@@ -156,11 +172,12 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_that_stays_fails_first_and_is_removed_after_its_time() {
+    fn lingering_instance_is_marked_dead_before_it_is_removed() {
         let stay = |reports, is_critical, left_ms: Option<u64>| {
             let removed_at_ms = left_ms.map(|left_ms| NOW_MS + left_ms);
             Some(Stay { reports, is_critical, removed_at_ms })
         };
+
         for (silence, stay, expected) in [
             (Silence::Silent, stay(true, false, None), Fate::Fails),
             (Silence::Refused, stay(true, false, None), Fate::Fails),
@@ -173,18 +190,20 @@ mod tests {
         ] {
             assert_eq!(fate(silence, (3, 0), stay), expected, "{silence:?} {stay:?}");
         }
+
         let protected = fate(Silence::Silent, (1, 2), stay(true, false, None));
         assert!(matches!(protected, Fate::Held { .. }), "protection counts them, too");
     }
 
     #[test]
-    fn a_hold_ends_and_a_policy_that_observes_holds_nobody() {
+    fn hold_is_bounded_and_observe_mode_never_holds() {
         let removal = Removal::default();
         let judged = |mode, held_ms| {
             let (silence, now_ms) = (Silence::Silent, NOW_MS);
             let services = vec![(web(&removal, mode, (16, 4)), 1)];
             judge(&Evidence { silence, held_ms, stay: None, now_ms, services }, true)
         };
+
         assert_eq!(judged(Mode::Enforce, 599_000), held(1_000));
         assert_eq!(judged(Mode::Enforce, 600_000), Fate::Ends(None));
         assert_eq!(judged(Mode::Observe, 0), Fate::Ends(Some("web".to_owned())));

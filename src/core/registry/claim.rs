@@ -1,4 +1,4 @@
-//! Reads the addresses and labels in a znode, in the format of any framework.
+//! Extracts the addresses and labels from a znode, in any framework's format.
 //!
 //! An address does not make a znode an instance, because a lock can contain one too.
 //! [`Layouts::role`] decides that.
@@ -15,20 +15,21 @@ use super::instance::Instance;
 use super::parse::{Url, instance_by};
 use crate::types::{normal_host, parse_address};
 
-/// Schemes of URLs that are not instances: consumers and rules.
+/// The URL schemes of consumers and rules, which are not instances.
 const NO_INSTANCE: [&str; 8] =
     ["consumer", "override", "route", "router", "condition", "script", "tag", "absent"];
-/// Names of JSON fields with the host.
+/// The JSON fields that can contain a host.
 const HOSTS: [&str; 3] = ["host", "address", "ip"];
 
-/// The addresses of a registration, and its labels, by which traffic can be chosen.
+/// The addresses and labels that a registration claims, which policies use to select it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Claim {
-    /// Host (see [`normal_host`]) and port, if there is one. Every address that the registration contains, without duplicates.
+    /// Every distinct address in the registration, as a normalized host (see [`normal_host`]) and
+    /// an optional port.
     pub addresses: Vec<(String, Option<u16>)>,
-    /// Its metadata and the parameters of its URL, as texts.
+    /// The metadata and URL parameters, as strings.
     pub labels: BTreeMap<String, String>,
-    /// Whether it is a consumer or a rule instead of an instance.
+    /// Whether the znode is a consumer or a rule rather than an instance.
     pub is_no_instance: bool,
 }
 
@@ -39,14 +40,17 @@ impl Layouts {
         self.claim_by(Edition::Present, path, data)
     }
 
-    /// Like [`Layouts::claim`], by this edition.
+    /// Like [`Layouts::claim`], but parses according to `edition`.
     pub fn claim_by(&self, edition: Edition, path: &str, data: Option<&[u8]>) -> Option<Claim> {
         let claim = self.read_claim_by(edition, path, data);
         (!claim.is_no_instance && !claim.addresses.is_empty()).then_some(claim)
     }
 
-    /// Returns all addresses and the labels in a znode, whatever its path: of a URL in its name or data, of JSON, or else the address that
-    /// is its name. So no reader can find an address that this function misses. Clients see the same labels.
+    /// Returns all addresses and labels in a znode, regardless of its path.
+    ///
+    /// It looks at a URL in the name or the data, at JSON data, and finally at a name that is
+    /// itself an address. No parser can therefore find an address that this function misses. The
+    /// labels are the ones that clients see.
     pub fn read_claim(&self, path: &str, data: Option<&[u8]>) -> Claim {
         self.read_claim_by(Edition::Present, path, data)
     }
@@ -54,19 +58,25 @@ impl Layouts {
     fn read_claim_by(&self, edition: Edition, path: &str, data: Option<&[u8]>) -> Claim {
         let (parent, name) = path.rsplit_once('/').unwrap_or(("", path));
         let mut claim = read_unknown(edition, name, edition.content(data));
+
+        // If the znode is an entry of a known layout, add what that layout's parser finds.
         let list = self.list_at(parent);
-        let list = list.filter(|it| it.category.is_instances() && it.layout.is_entry(name));
+        let list = list.filter(|list_info| {
+            list_info.category.is_instances() && list_info.layout.is_entry(name)
+        });
         if let Some(Ok(instance)) = list.map(|list| instance_by(edition, &list, name, data)) {
             claim.take_instance(instance);
         }
+
         claim
     }
 }
 
-/// Reads a name and data whose layout is unknown.
+/// Extracts addresses and labels from a znode's name and data without knowing its layout.
 fn read_unknown(edition: Edition, name: &str, data: Option<&[u8]>) -> Claim {
     let mut claim = Claim::default();
     claim.take_url(Url::of_name(edition, &percent_decode_str(name).decode_utf8_lossy()));
+
     let text = data.and_then(|data| std::str::from_utf8(data).ok()).unwrap_or_default().trim();
     if text.starts_with('{') {
         if let Ok(json) = serde_json::from_slice::<Map<String, Value>>(text.as_bytes()) {
@@ -75,6 +85,7 @@ fn read_unknown(edition: Edition, name: &str, data: Option<&[u8]>) -> Claim {
     } else {
         claim.take_url(Url::parse(text));
     }
+
     if claim.addresses.is_empty()
         && let Some((host, port @ Some(_))) = parse_address(name)
         && host.parse::<IpAddr>().is_ok()
@@ -85,12 +96,14 @@ fn read_unknown(edition: Edition, name: &str, data: Option<&[u8]>) -> Claim {
 }
 
 impl Claim {
-    /// Returns whether it has this host, and this port unless it is `None`.
+    /// Returns whether the claim includes `host` with `port`, or with any port if `port` is `None`.
     pub fn is_at(&self, host: &str, port: Option<u16>) -> bool {
-        self.addresses.iter().any(|(its, at)| its == host && (port.is_none() || *at == port))
+        self.addresses.iter().any(|(claimed_host, claimed_port)| {
+            claimed_host == host && (port.is_none() || *claimed_port == port)
+        })
     }
 
-    /// Returns whether it has all of these labels.
+    /// Returns whether the claim includes all of `labels`.
     pub fn has(&self, labels: &BTreeMap<String, String>) -> bool {
         labels.iter().all(|(key, value)| self.labels.get(key) == Some(value))
     }
@@ -118,11 +131,14 @@ impl Claim {
         self.labels.extend(parameters);
     }
 
+    /// Adds the addresses and labels from the JSON fields that the supported frameworks use.
     fn take_json(&mut self, edition: Edition, json: &Map<String, Value>) {
         let object = |name: &str| json.get(name).and_then(Value::as_object);
-        let more = object("additionalEndpoints").into_iter().flatten();
-        let more = more.filter_map(|(_, value)| value.as_object());
-        for object in [Some(json), object("serviceEndpoint")].into_iter().flatten().chain(more) {
+        let additional = object("additionalEndpoints").into_iter().flatten();
+        let additional = additional.filter_map(|(_, value)| value.as_object());
+        for object in
+            [Some(json), object("serviceEndpoint")].into_iter().flatten().chain(additional)
+        {
             let port = object.get("port").and_then(|port| edition.whole(port));
             let port = port.and_then(|port| u16::try_from(port).ok());
             let hosts = HOSTS.iter().filter_map(|name| object.get(*name)?.as_str());
@@ -130,16 +146,18 @@ impl Claim {
                 self.add(normal_host(host), port);
             }
         }
+
         let endpoints = json.get("endpoints").and_then(Value::as_array);
         for url in endpoints.into_iter().flatten().filter_map(Value::as_str) {
             self.take_url(Url::parse(url));
         }
-        let inner = object("payload").and_then(|payload| payload.get("metadata"));
-        let metadata = [json.get("metadata"), inner].into_iter().flatten();
+
+        let payload_metadata = object("payload").and_then(|payload| payload.get("metadata"));
+        let metadata = [json.get("metadata"), payload_metadata].into_iter().flatten();
         let labels = metadata.filter_map(Value::as_object).flatten();
-        let text =
+        let string_label =
             |(key, value): (&String, &Value)| Some((key.clone(), value.as_str()?.to_owned()));
-        self.labels.extend(labels.filter_map(text));
+        self.labels.extend(labels.filter_map(string_label));
     }
 }
 
@@ -156,7 +174,7 @@ mod tests {
     use super::*;
     use crate::types::Zxid;
 
-    /// Reads a znode that is in no layout.
+    /// Extracts the claim of a znode outside of any layout.
     fn read(name: &str, data: Option<&[u8]>) -> Claim {
         Layouts::default().read_claim(&format!("/x/{name}"), data)
     }
@@ -170,7 +188,7 @@ mod tests {
         application%3Ddemo-provider%26timestamp%3D1673276136517";
 
     #[test]
-    fn every_way_to_say_an_address_is_understood() {
+    fn addresses_are_extracted_from_every_format() {
         let spring = br#"{"name":"app","id":"x","address":"10.0.0.5","port":8080,"sslPort":null,"payload":{"@class":
             "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance","metadata":{"zone":"b"}}}"#;
         for (name, data, host, port, label) in [
@@ -216,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn who_subscribes_or_governs_and_what_says_nothing_is_no_instance() {
+    fn consumers_rules_and_znodes_without_an_address_have_no_claim() {
         for (name, data) in [
             ("consumer%3A%2F%2F10.0.0.5%2Forg.Demo%3Fcheck%3Dfalse", None),
             ("override%3A%2F%2F10.0.0.5%3A20880%2Forg.Demo%3Fweight%3D0", None),
@@ -232,18 +250,21 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_any_reader_would_take_for_an_address_is_passed_over() {
+    fn no_address_that_any_parser_would_find_is_missed() {
         let hosts = |name: &str, data: &[u8]| -> Vec<String> {
             read(name, Some(data)).addresses.into_iter().map(|(host, _)| host).collect()
         };
-        // The name has another address than the data, and the reverse.
+
+        // The name and the data contain different addresses.
         let hidden = "x%3A%2F%2F10.0.0.1%3A1";
         assert_eq!(hosts(hidden, br#"{"host":"10.9.9.9","port":1}"#), ["10.0.0.1", "10.9.9.9"]);
+
         let several = br#"{"host":"a","ip":"10.0.0.2","endpoints":["http://b","grpc://u@c:1/"],
             "serviceEndpoint":{"host":"d"},"additionalEndpoints":{"admin":{"host":"e","port":1}}}"#;
         assert_eq!(hosts("x", several), ["a", "10.0.0.2", "d", "e", "b", "c"]);
         assert_eq!(hosts("10.0.0.4:80", b"motan://10.0.0.5:80/s?a=b c"), ["10.0.0.5"]);
         assert_eq!(hosts("m", b"see http://10.0.0.1/x"), [""; 0], "a sentence is no URL");
+
         let consumer = "consumer%3A%2F%2F10.0.0.5%2Forg.Demo%3Fenv%3Dtest%2520a";
         let consumer = read(consumer, None);
         assert_eq!(consumer.addresses, [("10.0.0.5".to_owned(), None)]);
@@ -251,11 +272,12 @@ mod tests {
     }
 
     #[test]
-    fn what_the_first_edition_cannot_read_claims_no_more_by_it_than_before() {
+    fn first_edition_does_not_gain_the_formats_of_later_editions() {
         let layouts = Layouts::default();
         let text = b"motan://web:8002/s";
         let java = [&[0xAC, 0xED, 0, 5, 0x74, 0, 18][..], text].concat();
         let curator = br#"{"address":"10.0.0.5","port":"8081"}"#;
+
         for (path, data, first, present) in [
             ("/motan/g/s/server/web:8002", &java[..], None, Some(8002)),
             ("/services/web/a", &curator[..], Some(None), Some(8081)),
@@ -270,10 +292,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_listed_is_an_instance_whatever_its_name_is() {
+    fn listed_entry_is_an_instance_regardless_of_its_name() {
         let data = Some(&br#"{"host":"10.0.0.5","port":1,"metadata":{"a":"b"}}"#[..]);
         let name = "consumer%3A%2F%2F10.0.0.1%2FS%3Fa%3Dc";
         let in_list = |list: &str| Layouts::default().claim(&format!("{list}/{name}"), data);
+
         let listed = in_list("/services/web/providers").unwrap();
         assert!(listed.is_at("10.0.0.5", Some(1)) && listed.is_at("10.0.0.1", None));
         assert_eq!(listed.labels["a"], "b");
@@ -281,7 +304,8 @@ mod tests {
         assert_eq!(in_list("/dubbo/S/providers"), None);
     }
 
-    /// Layouts with all readings, and the paths of one list of each and of the built-in ones.
+    /// Returns custom layouts that cover every entry format, and the path of one list for each
+    /// custom and built-in layout.
     fn everywhere() -> (Layouts, Vec<String>) {
         let keys = |text: &str| text.split('/').map(str::to_owned).collect::<Vec<String>>();
         let named = JsonFields {
@@ -300,6 +324,7 @@ mod tests {
             Reading::Kratos,
             Reading::Serverset,
         ];
+
         let mut paths: Vec<String> = [
             "/services/web/providers",
             "/services/web",
@@ -311,13 +336,15 @@ mod tests {
         ]
         .map(str::to_owned)
         .into();
+
         let mut custom = Vec::new();
-        for (at, reading) in readings.into_iter().enumerate() {
-            let name = Arc::from(format!("l{at}"));
-            let template = Template::parse(&format!("/our{at}/{{service}}/{{id}}")).unwrap();
+        for (index, reading) in readings.into_iter().enumerate() {
+            let name = Arc::from(format!("l{index}"));
+            let template = Template::parse(&format!("/our{index}/{{service}}/{{id}}")).unwrap();
             custom.push(Arc::new(CustomLayout { name, template, reading }));
-            paths.push(format!("/our{at}/web"));
+            paths.push(format!("/our{index}/web"));
         }
+
         (Layouts::new(custom, Zxid(0)), paths)
     }
 
@@ -336,7 +363,8 @@ mod tests {
             .prop_map(|(scheme, host, port, rest)| format!("{scheme}://{host}:{port}{rest}"))
     }
 
-    /// Values that some reader accepts as an address or a label, and some that JSON readers refuse.
+    /// Generates values that some parser accepts as an address or a label, and some that JSON
+    /// parsers reject.
     fn value() -> impl Strategy<Value = String> {
         let odd: &[&str] =
             &["1e999", "null", "true", "80", "\"80\"", "\"x\"", "{", "{\"env\":true,\"zone\":1}"];
@@ -352,7 +380,7 @@ mod tests {
                 format!(r#"{{"host":{a:?},"port":{port},"addr":"{b}:1","metadata":{{"env":"e"}}}}"#)
             }),
             (host(), 0_u32..3)
-                .prop_map(|(it, port)| format!(r#"{{"x":{{"host":{it:?},"port":{port}}}}}"#)),
+                .prop_map(|(name, port)| format!(r#"{{"x":{{"host":{name:?},"port":{port}}}}}"#)),
         ]
     }
 
@@ -374,12 +402,13 @@ mod tests {
             "tags",
             "x",
         ];
+
         let field = (select(keys), value()).prop_map(|(key, value)| format!("{key:?}:{value}"));
         let space = select(&["", " ", "\n", "\u{a0}", "\u{feff}"][..]);
         prop_oneof![
             4 => (space, vec(field, 0..6), prop::option::of(host()))
                 .prop_map(|(space, mut fields, certain)| {
-                    // At least roost's own layout and Curator's can read one of them.
+                    // Add fields that at least the native and Curator layouts can parse.
                     if let Some(host) = certain {
                         fields.push(format!(r#""host":{host:?},"address":{host:?},"port":1"#));
                     }
@@ -394,14 +423,14 @@ mod tests {
     }
 
     fn name() -> impl Strategy<Value = String> {
-        let coded = |text: String| {
+        let encode = |text: String| {
             percent_encoding::utf8_percent_encode(&text, percent_encoding::NON_ALPHANUMERIC)
                 .to_string()
         };
         let plain: &[&str] = &["a", "member_1", "providers", "%ff", "x%3A%2F%2F10.7.0.5%3A1%ff"];
         prop_oneof![
-            url().prop_map(coded),
-            host().prop_map(move |host| coded(format!("{host}:1"))),
+            url().prop_map(encode),
+            host().prop_map(move |host| encode(format!("{host}:1"))),
             select(plain).prop_map(str::to_owned),
             Just("10.7.0.5:80".to_owned()),
         ]
@@ -411,18 +440,19 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(1024))]
 
         #[test]
-        fn what_the_view_lists_is_what_is_claimed(name in name(), data in data()) {
+        fn claim_covers_every_listed_address_and_label(name in name(), data in data()) {
             let (layouts, paths) = everywhere();
             let data = Some(data.as_bytes());
-            for (path, edition) in paths.iter().flat_map(|path| EDITIONS.map(|it| (path, it))) {
+            for (path, edition) in paths.iter().flat_map(|path| EDITIONS.map(|edition| (path, edition))) {
                 let list = layouts.list_at(path).unwrap();
                 let Ok(listed) = instance_by(edition, &list, &name, data) else { continue };
                 if !list.layout.is_entry(&name) {
                     continue;
                 }
+
                 let claimed = layouts.claim_by(edition, &format!("{path}/{name}"), data);
                 let claimed = claimed.expect("who is listed claims to be an instance");
-                let endpoints = listed.endpoints.iter().map(|it| (&it.host, it.port));
+                let endpoints = listed.endpoints.iter().map(|endpoint| (&endpoint.host, endpoint.port));
                 for (host, port) in endpoints.chain([(&listed.host, listed.port)]) {
                     prop_assert!(claimed.is_at(&normal_host(host), Some(port)), "{path} {claimed:?}");
                 }

@@ -1,63 +1,68 @@
-//! Shows registrations in roost's own layout as instances of Curator's service discovery.
+//! Exposes registrations in roost's native layout as Curator service discovery instances.
 //!
-//! This file says which path shows which znode, and in what format. [`Tree::client_view`](crate::tree::Tree::client_view) applies it.
+//! This module defines the mapping between the paths, and the data format.
+//! [`Tree::client_view`](crate::tree::Tree::client_view) applies it.
 
 use serde_json::{Map, Value, json};
 
 use super::instance::{Instance, WEIGHT_DEFAULT, addr};
 use super::place::{DIRECTORIES, PROVIDERS};
 
-/// Payloads that all have the fields `id`, `name` and `metadata`. Consumers of each class can read no other payload but null.
+/// The payload classes that consist of the fields `id`, `name` and `metadata`. A consumer that
+/// expects one class cannot parse any other payload except null.
 const PAYLOADS: [&str; 2] = [
     "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance",
     "org.apache.dubbo.registry.zookeeper.ZookeeperInstance",
 ];
 
-/// A path in roost's own layout: one of the directories below a service, or what is in it.
+/// A path in roost's native layout: one of a service's directories, or a znode inside one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OwnPath<'a> {
     /// The path of the service.
     pub service: &'a str,
-    /// The name of the provider, if it is one.
+    /// The name of the provider, if the path refers to one.
     pub provider: Option<&'a str>,
 }
 
 impl<'a> OwnPath<'a> {
-    /// Returns what a path is in roost's own layout; `None` if it is outside the directories of a service. Cost: O(length).
+    /// Parses a path in the native layout. Returns `None` if it is outside of a service's
+    /// directories. Runs in O(length).
     pub fn parse(path: &'a str) -> Option<OwnPath<'a>> {
         let (service, directory, entry) = below_service(path)?;
         if !DIRECTORIES.contains(&directory) {
             return None;
         }
-        let provider = entry.filter(|it| directory == PROVIDERS && !it.contains('/'));
+        let provider = entry.filter(|name| directory == PROVIDERS && !name.contains('/'));
         Some(OwnPath { service, provider })
     }
 
-    /// Returns the path at which Curator's consumers find the provider.
+    /// Returns the path at which Curator consumers see the provider.
     pub fn shown_at(&self) -> Option<String> {
         self.provider.map(|provider| format!("{}/{provider}", self.service))
     }
 }
 
-/// Returns the service of an instance of Curator, and the path of the same instance in roost's own layout.
+/// Maps the path of a Curator instance to the path of its service and its equivalent in the native
+/// layout.
 pub fn own_path_of(path: &str) -> Option<(&str, String)> {
     let (service, name, entry) = below_service(path)?;
     let is_instance = entry.is_none() && !DIRECTORIES.contains(&name);
     is_instance.then(|| (service, format!("{}/{name}", own_list_of(service))))
 }
 
-/// Returns the path whose children are the providers of the service at this path.
+/// Returns the path of the native provider list of the service at the path `service`.
 pub fn own_list_of(service: &str) -> String {
     format!("{service}/{PROVIDERS}")
 }
 
-/// Splits a path below a service into the path of the service, the next element, and the rest.
+/// Splits a path under a service into the service's path, the next segment, and the remainder.
 fn below_service(path: &str) -> Option<(&str, &str, Option<&str>)> {
-    let namespace = match path.strip_prefix("/ns/") {
+    let prefix_len = match path.strip_prefix("/ns/") {
         None => 0,
         Some(rest) => path.len() - rest.len() + rest.find('/')?,
     };
-    let (_, below) = path[namespace..].strip_prefix("/services/")?.split_once('/')?;
+
+    let (_, below) = path[prefix_len..].strip_prefix("/services/")?.split_once('/')?;
     let service = &path[..path.len() - below.len() - 1];
     Some(match below.split_once('/') {
         None => (service, below, None),
@@ -65,14 +70,16 @@ fn below_service(path: &str) -> Option<(&str, &str, Option<&str>)> {
     })
 }
 
-/// Returns the class of the payload in the data of an instance, if roost can write one like it.
+/// Returns the payload class in a Curator instance's data, if roost can generate payloads of that
+/// class.
 pub fn payload_class(data: &[u8]) -> Option<&'static str> {
     let json: Map<String, Value> = serde_json::from_slice(data).ok()?;
     let class = json.get("payload")?.get("@class")?.as_str()?;
     PAYLOADS.into_iter().find(|known| *known == class)
 }
 
-/// Returns the data of an instance as Curator writes it. Every consumer can read a null payload, which it has without a `payload` class.
+/// Serializes an instance in Curator's format. `payload` is the payload class. Without one, the
+/// payload is null, which every consumer can parse.
 pub fn curator_data(
     (service, id): (&str, &str),
     instance: &Instance,
@@ -90,9 +97,12 @@ pub fn curator_data(
         }
         json!({"@class": class, "id": id, "name": service, "metadata": metadata})
     });
-    // `[::1]` for `::1`, because consumers put the address into a URL.
+
+    // Keep the brackets around an IPv6 address (`[::1]`), because consumers put the address into a
+    // URL.
     let address = addr(&instance.host, instance.port);
     let address = address.rsplit_once(':').map_or(instance.host.as_str(), |(host, _)| host);
+
     let part = |value: &str, variable: bool| json!({"value": value, "variable": variable});
     let url = [("scheme", true), ("://", false), ("address", true), (":", false), ("port", true)];
     let mut data = json!({
@@ -106,7 +116,9 @@ pub fn curator_data(
         "serviceType": "DYNAMIC",
         "uriSpec": {"parts": url.map(|(value, variable)| part(value, variable))},
     });
-    // Old versions of Curator do not know the field, and true is its default.
+
+    // Only write the field when it is false, because old Curator versions do not know it and it
+    // defaults to true.
     if !is_up {
         data["enabled"] = Value::Bool(false);
     }
@@ -125,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn each_provider_has_a_path_among_the_instances_of_curator_and_the_reverse() {
+    fn native_and_curator_paths_map_to_each_other() {
         for service in ["/services/web", "/ns/red/services/web"] {
             let own = format!("{service}/providers/a");
             let found = OwnPath::parse(&own).unwrap();
@@ -133,6 +145,7 @@ mod tests {
             let shown = found.shown_at().unwrap();
             assert_eq!(shown, format!("{service}/a"));
             assert_eq!(own_path_of(&shown), Some((service, own)));
+
             for directory in
                 ["providers", "consumers", "consumers/c", "metadata/1", "providers/a/b"]
             {
@@ -142,6 +155,7 @@ mod tests {
                 assert_eq!(own_path_of(&path), None, "{path}");
             }
         }
+
         for path in ["/services/web", "/services", "/", "/ns/red", "/dubbo/x/providers/a"] {
             assert_eq!((OwnPath::parse(path), own_path_of(path)), (None, None), "{path}");
         }
@@ -149,13 +163,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_to_curator_is_the_same_instance() {
+    fn curator_data_describes_the_same_instance() {
         let own = provider(r#"{"host":"::1","port":80,"metadata":{"zone":"b"}}"#);
         let data = curator_data(("web", "a"), &own, 7, None);
         let json: Value = serde_json::from_slice(&data).unwrap();
+
         assert_eq!((&json["name"], &json["id"]), (&json!("web"), &json!("a")));
         assert_eq!((&json["address"], &json["port"]), (&json!("[::1]"), &json!(80)));
         assert_eq!((&json["payload"], json.get("enabled")), (&Value::Null, None));
+
         let read = instance(&list_at("/services/web").unwrap(), "a", Some(&data)).unwrap();
         assert_eq!((read.addr(), read.status), (own.addr(), own.status));
     }
@@ -170,6 +186,7 @@ mod tests {
             let expected = json!({"zone": "b", "instance_status": "UP", "weight": "3"});
             assert_eq!(json["payload"]["metadata"], expected);
         }
+
         for other in
             [&br#"{"payload":"zone=a"}"#[..], br#"{"payload":{"@class":"x.Y"}}"#, b"", b"{}"]
         {

@@ -1,46 +1,41 @@
 use serde_json::Value;
 
-/// How registrations are read.
+/// The version of the rules for parsing registrations.
 ///
-/// The tree uses what it reads to count providers and to enforce blocks, so all nodes must read
-/// alike. It therefore uses the edition of the cluster's feature level. Everything else uses the
-/// present edition.
+/// The tree parses registrations to count providers and to enforce blocks, so all nodes must parse
+/// them identically. It therefore uses the edition that belongs to the cluster's feature level. All
+/// other code uses the current edition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edition {
-    /// That of version 0.1.0.
+    /// The rules of version 0.1.0.
     First,
-    /// That of versions 0.2 to 0.5. It also accepts ports that are strings, and data that Java has
-    /// serialized. It reads Dubbo's rules as Dubbo does.
+    /// The rules of versions 0.2 to 0.5. They also accept ports given as strings and
+    /// Java-serialized data, and interpret Dubbo's rules the way Dubbo does.
     Second,
-    /// The present one. It knows more formats of etcd keys, can index into JSON arrays, and does
-    /// not read the znode of a lock as an instance.
+    /// The current rules. They support more etcd key formats, can index into JSON arrays, and do
+    /// not mistake a lock znode for an instance.
     Present,
 }
 
-/// What Java writes before the text of a serialized string: magic number, version, and the type of a short string.
+/// The header of a Java-serialized string: the magic number, the version, and the type code of a
+/// short string.
 const JAVA_STRING: [u8; 5] = [0xAC, 0xED, 0, 5, 0x74];
-/// The same for a string of 64 KiB or more.
+/// The header of a Java-serialized string of 64 KiB or more.
 const JAVA_LONG_STRING: [u8; 5] = [0xAC, 0xED, 0, 5, 0x7C];
 
 impl Edition {
-    /// Returns the text in data that are a string as Java serializes it, and all other data unchanged.
+    /// Unwraps `data` if it is a Java-serialized string and this edition supports that. Other data
+    /// is returned unchanged.
     pub(super) fn content(self, data: Option<&[u8]>) -> Option<&[u8]> {
         let data = data?;
-        let text = || {
-            if let Some(rest) = data.strip_prefix(&JAVA_STRING) {
-                let (length, text) = rest.split_first_chunk::<2>()?;
-                return (usize::from(u16::from_be_bytes(*length)) == text.len()).then_some(text);
-            }
-            let (length, text) = data.strip_prefix(&JAVA_LONG_STRING)?.split_first_chunk::<8>()?;
-            (u64::from_be_bytes(*length) == text.len() as u64).then_some(text)
-        };
         match self {
             Edition::First => Some(data),
-            Edition::Second | Edition::Present => Some(text().unwrap_or(data)),
+            Edition::Second | Edition::Present => Some(decode_java_string(data).unwrap_or(data)),
         }
     }
 
-    /// Returns a whole number from JSON. Later editions also accept `"80"` and `80.0`, as Java's JSON readers do.
+    /// Parses a JSON value as an unsigned integer. Editions after the first also accept `"80"` and
+    /// `80.0`, as Java's JSON parsers do.
     pub(super) fn whole(self, value: &Value) -> Option<u64> {
         let digits = match value {
             Value::Number(number) if number.is_u64() => return number.as_u64(),
@@ -49,10 +44,24 @@ impl Edition {
             Value::String(text) => text.trim().to_owned(),
             _ => return None,
         };
-        let (whole, decimals) = digits.split_once('.').unwrap_or((&digits, ""));
-        let is_whole = whole.bytes().all(|byte| byte.is_ascii_digit());
-        (is_whole && decimals.bytes().all(|byte| byte == b'0')).then(|| whole.parse().ok())?
+
+        let (integer, decimals) = digits.split_once('.').unwrap_or((&digits, ""));
+        let is_integer = integer.bytes().all(|byte| byte.is_ascii_digit())
+            && decimals.bytes().all(|byte| byte == b'0');
+        if is_integer { integer.parse().ok() } else { None }
     }
+}
+
+/// Returns the text of a Java-serialized string, or `None` if `data` is not exactly one such
+/// string.
+fn decode_java_string(data: &[u8]) -> Option<&[u8]> {
+    if let Some(rest) = data.strip_prefix(&JAVA_STRING) {
+        let (length, text) = rest.split_first_chunk::<2>()?;
+        return (usize::from(u16::from_be_bytes(*length)) == text.len()).then_some(text);
+    }
+
+    let (length, text) = data.strip_prefix(&JAVA_LONG_STRING)?.split_first_chunk::<8>()?;
+    (u64::from_be_bytes(*length) == text.len() as u64).then_some(text)
 }
 
 #[cfg(test)]
@@ -62,14 +71,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_string_that_java_has_serialized_is_its_text() {
+    fn java_serialized_strings_are_unwrapped() {
         let text = b"motan://10.0.0.8:8002/s";
         let short = [&JAVA_STRING[..], &(text.len() as u16).to_be_bytes(), text].concat();
         let long = [&JAVA_LONG_STRING[..], &(text.len() as u64).to_be_bytes(), text].concat();
+
         for data in [&text[..], &short, &long] {
             assert_eq!(Edition::Present.content(Some(data)), Some(&text[..]));
             assert_eq!(Edition::First.content(Some(data)), Some(data));
         }
+
         // Other objects and incomplete strings are unchanged.
         for data in [&short[..short.len() - 1], &JAVA_STRING[..], b"\xAC\xED\x00\x05sr", b""] {
             assert_eq!(Edition::Present.content(Some(data)), Some(data));
@@ -78,12 +89,13 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_number_may_be_text_or_end_in_zero_decimals() {
+    fn integer_may_be_a_string_or_have_zero_decimals() {
         for value in [json!(80), json!("80"), json!(" 80 "), json!(80.0), json!("80.00")] {
             assert_eq!(Edition::Present.whole(&value), Some(80), "{value}");
             let is_number = value.is_u64();
             assert_eq!(Edition::First.whole(&value), is_number.then_some(80), "{value}");
         }
+
         for value in [
             json!(80.5),
             json!(-80),

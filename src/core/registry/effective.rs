@@ -9,56 +9,63 @@ use super::instance::Instance;
 /// Who determines the status of an instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatusSource {
-    /// Its program.
+    /// The provider itself.
     Program,
-    /// Its checks.
+    /// The instance's health checks.
     Checks,
-    /// An operator, with an override, a drain or a rule.
+    /// An operator, through an override, a drain or a rule.
     Operator,
 }
 
 /// An instance as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effective {
-    /// The values of its program, those of operators over them, and the status that its checks leave it.
+    /// The registered values with operator overrides applied, and the status adjusted for health
+    /// checks.
     pub instance: Instance,
-    /// Who determines its status.
+    /// Who determines the status.
     pub status_by: StatusSource,
-    /// What only Consul's clients know about it, with the present status of each check. `None` if it has no checks.
+    /// The Consul-specific fields, with the current status of each check. `None` if the instance
+    /// has none.
     pub checked: Option<CheckedService>,
 }
 
-/// The places of the status in the data of a registration, as JSON pointers: in roost's own layout and in that of Spring Cloud.
+/// The JSON pointers to the status in a registration's data, in the native layout and in Spring
+/// Cloud's.
 const STATUS: [&str; 2] = ["/status", "/payload/metadata/instance_status"];
 
-/// Returns the instance that clients see.
+/// Computes the instance that clients see.
 ///
-/// `registered` is what its program has registered under this name, with the values of operators over it. `hidden` are the values of the
-/// program beneath these, by JSON pointer. `health` says whether the program is alive.
+/// `registered` is the instance stored in the znode `name`, with operator overrides already
+/// applied. `hidden` contains the provider's original values for the overridden fields, keyed by
+/// JSON pointer. `health` is whether the provider is alive.
 ///
-/// No operator can make a failing check pass, but one can take a working instance out of service.
+/// An operator can take a healthy instance out of service, but cannot make a failing check pass.
 pub fn effective(
     name: &str,
     registered: Instance,
     hidden: &BTreeMap<String, Value>,
     health: Health,
 ) -> Effective {
-    let is_set = STATUS.iter().any(|status| hidden.contains_key(*status));
-    let source = if is_set { StatusSource::Operator } else { StatusSource::Program };
+    let is_overridden = STATUS.iter().any(|status| hidden.contains_key(*status));
+    let source = if is_overridden { StatusSource::Operator } else { StatusSource::Program };
     let (mut instance, mut status_by) = (registered, source);
+
     let mut checked = CheckedService::of(&instance.metadata);
     if let Some(checked) = &mut checked {
         let hidden = hidden.get("/status").and_then(Value::as_str);
         let stored = hidden.unwrap_or(&instance.status).to_owned();
-        let own = checked.own_status(name, &stored);
-        let said = if is_set { instance.status.as_str() } else { own };
-        let status = checked.status(said);
-        if status != said {
+        let registered_status = checked.own_status(name, &stored);
+        let declared = if is_overridden { instance.status.as_str() } else { registered_status };
+
+        let status = checked.status(declared);
+        if status != declared {
             status_by = StatusSource::Checks;
         }
         instance.status = status.to_owned();
         checked.follow(health);
     }
+
     Effective { instance, status_by, checked }
 }
 
@@ -76,66 +83,76 @@ mod tests {
         HealthCheck { id: "a".to_owned(), status, ttl_ms, ..HealthCheck::default() }
     }
 
-    /// Returns the status that clients see, and who determines it. The third one is that of an operator.
+    /// Returns the status that clients see, and who determines it. `overridden` is the status set
+    /// by an operator.
     fn shown(
         name: &str,
         stored: &str,
-        said: Option<&str>,
+        overridden: Option<&str>,
         check: Option<&HealthCheck>,
     ) -> (String, StatusSource) {
         let mut registered = Instance::at("roost", "h", 80).unwrap();
-        said.unwrap_or(stored).clone_into(&mut registered.status);
+        overridden.unwrap_or(stored).clone_into(&mut registered.status);
         if let Some(check) = check {
             let checks = vec![check.clone()];
             CheckedService { checks, ..CheckedService::default() }.store(&mut registered.metadata);
         }
-        let hidden = said.map(|_| ("/status".to_owned(), json!(stored))).into_iter().collect();
+
+        let hidden =
+            overridden.map(|_| ("/status".to_owned(), json!(stored))).into_iter().collect();
         let shown = effective(name, registered, &hidden, Health::Healthy);
         (shown.instance.status, shown.status_by)
     }
 
     #[test]
-    fn an_instance_gets_traffic_if_its_program_its_checks_and_operators_want_it() {
+    fn status_combines_provider_checks_and_operator() {
         use StatusSource::{Checks, Operator, Program};
         let (failing, pending) =
             (check(CRITICAL, true), HealthCheck { pending: true, ..check(CRITICAL, true) });
         let (passing, probe) = (check(CheckStatus::Passing, true), check(CRITICAL, false));
-        for (stored, said, check, expected) in [
+
+        for (stored, overridden, check, expected) in [
             ("up", None, None, ("up", Program)),
             ("starting", None, None, ("starting", Program)),
             ("starting", Some("up"), None, ("up", Operator)),
             ("up", None, Some(&passing), ("up", Program)),
             ("up", None, Some(&failing), ("out_of_service", Checks)),
             ("up", None, Some(&pending), ("starting", Checks)),
-            // Its health shows the check.
+            // A failing probe affects the instance's health, not its status.
             ("up", None, Some(&probe), ("up", Program)),
             ("up", Some("draining"), Some(&failing), ("draining", Operator)),
             ("up", Some("out_of_service"), Some(&passing), ("out_of_service", Operator)),
-            // No operator can make a failing check pass.
+            // An operator cannot make a failing check pass.
             ("up", Some("up"), Some(&failing), ("out_of_service", Checks)),
         ] {
             let expected = (expected.0.to_owned(), expected.1);
-            assert_eq!(shown("a@h", stored, said, check), expected, "{stored} {said:?} {check:?}");
+            assert_eq!(
+                shown("a@h", stored, overridden, check),
+                expected,
+                "{stored} {overridden:?} {check:?}"
+            );
         }
     }
 
     #[test]
-    fn what_earlier_versions_have_stored_is_not_what_the_program_says() {
+    fn status_stored_by_earlier_versions_is_not_the_providers_own() {
         let (failing, passing) = (check(CRITICAL, true), check(CheckStatus::Passing, true));
         let status = |name, stored, check| shown(name, stored, None, Some(check)).0;
         assert_eq!(status("a@h", "out_of_service", &passing), "up");
         assert_eq!(status("a@h", "starting", &passing), "up");
         assert_eq!(status("a@h", "starting", &failing), "starting", "it has never worked");
+
         let (name, probe) = ("10.0.0.7#80#DEFAULT#G@persistent", check(CRITICAL, false));
         assert_eq!(status(name, "out_of_service", &probe), "out_of_service", "it is disabled");
         assert_eq!(status(name, "starting", &probe), "starting");
     }
 
     #[test]
-    fn a_program_that_is_gone_passes_no_check() {
+    fn dead_provider_fails_all_checks() {
         let mut registered = Instance::at("roost", "h", 80).unwrap();
         let checks = vec![check(CheckStatus::Passing, true), check(CheckStatus::Passing, false)];
         CheckedService { checks, ..CheckedService::default() }.store(&mut registered.metadata);
+
         for (health, expected) in [
             (Health::Healthy, [CheckStatus::Passing, CheckStatus::Passing]),
             (Health::Unhealthy, [CRITICAL, CheckStatus::Passing]),

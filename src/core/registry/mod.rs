@@ -1,18 +1,21 @@
-//! Finds services in the tree: which znodes are instances, and what they say.
+//! Interprets the tree as a service registry: which znodes are instances, and what their data
+//! means.
 //!
-//! This module stores nothing. A service named `web` is the znode `/services/web`. Its providers are the children of
-//! `/services/web/providers`: ephemeral znodes whose names are the ids and whose data is JSON. Its consumers are the children of
-//! `/services/web/consumers`. Any client that writes such znodes, over HTTP or ZooKeeper's protocol, takes part in the service
-//! until its session ends.
+//! This module has no state of its own. A service named `web` is the znode `/services/web`. Its
+//! providers are the children of `/services/web/providers`, which are ephemeral znodes named after
+//! the instance ID and containing JSON. Its consumers are the children of
+//! `/services/web/consumers`. Any client that creates such a znode, over HTTP or the ZooKeeper
+//! protocol, is part of the service until its session ends.
 //!
-//! That is roost's own layout. Frameworks that were written for ZooKeeper have other layouts, and their instances belong to the
-//! same services.
+//! That is roost's native layout. Frameworks written for ZooKeeper use other layouts, and their
+//! instances belong to the same services.
 //!
 //! Rules:
 //!
-//! - Reading is lenient, because other programs write these znodes. Unknown fields are ignored, optional fields have defaults, and
-//!   an entry that cannot be read is reported with the reason and does not affect the others.
-//! - Writing is strict: a provider that registers over HTTP needs a valid name, host and port.
+//! - Parsing is lenient, because other software writes these znodes. Unknown fields are ignored,
+//!   and optional fields have defaults. An unparsable entry is reported with the reason and does
+//!   not affect the other entries.
+//! - Writing is strict. A provider that registers over HTTP needs a valid name, host and port.
 
 mod checks;
 mod claim;
