@@ -1,4 +1,5 @@
-//! Packs many reads or writes into few requests, which costs a server a fraction of the time.
+//! Batches reads and writes into multi requests, which are much cheaper for a server than
+//! individual requests.
 
 use std::slice;
 
@@ -7,10 +8,11 @@ use super::{Result, unexpected};
 use crate::jute::{OpResult, Ops, PathWatch, ReadOp, Request, Response, WriteOp};
 
 const OPS_MAX: usize = 500;
-/// Most bytes in one request for writes. Servers accept a megabyte by default.
+/// The maximum size of a batch of writes. Servers accept 1 MB per request by default.
 const WRITE_BYTES_MAX: usize = 400_000;
 
-/// Reads the data at these paths. The answers are those to single requests.
+/// Reads the data of the znodes at `paths`. Each result is what an individual request would have
+/// returned.
 pub(super) async fn read_data(
     connection: &Connection,
     paths: Vec<String>,
@@ -19,27 +21,30 @@ pub(super) async fn read_data(
     let groups = paths.chunks(OPS_MAX);
     let requests =
         groups.clone().map(|group| Request::MultiRead(Ops(group.iter().map(read).collect())));
-    let mut answers = Vec::with_capacity(paths.len());
-    for (group, answer) in groups.zip(connection.ask_all(requests.collect()).await?) {
-        let Ok(Response::Results(Ops(results))) = answer else {
-            // All of it together may be too much.
+
+    let mut responses = Vec::with_capacity(paths.len());
+    for (group, response) in groups.zip(connection.ask_all(requests.collect()).await?) {
+        let Ok(Response::Results(Ops(results))) = response else {
+            // The combined response may be too large, so fall back to individual reads.
             let single = group.iter().map(|path| Request::Read(read(path)));
-            answers.extend(connection.ask_all(single.collect()).await?);
+            responses.extend(connection.ask_all(single.collect()).await?);
             continue;
         };
+
         if results.len() != group.len() {
             return Err(unexpected());
         }
-        answers.extend(results.into_iter().map(|result| match result {
+        responses.extend(results.into_iter().map(|result| match result {
             OpResult::Data(data) => Ok(Response::Data(data)),
             OpResult::Failed(code) => Err(code),
             _ => Ok(Response::Empty),
         }));
     }
-    Ok(answers)
+    Ok(responses)
 }
 
-/// Carries writes out in this order. Returns the number of the error of each that was refused.
+/// Executes the writes in order. Returns one result per request, with the error code if it was
+/// rejected.
 pub(super) async fn write(
     connection: &Connection,
     requests: Vec<Request>,
@@ -49,21 +54,22 @@ pub(super) async fn write(
         [single] => single.clone(),
         group => Request::Multi(Ops(group.iter().flat_map(ops).cloned().collect())),
     });
-    let answers = connection.ask_all(sent.collect()).await?;
-    let mut done = Vec::new();
-    for (group, answer) in groups.into_iter().zip(answers) {
-        let result = outcome(answer);
+    let responses = connection.ask_all(sent.collect()).await?;
+
+    let mut results = Vec::new();
+    for (group, response) in groups.into_iter().zip(responses) {
+        let result = outcome(response);
         if result.is_ok() || group.len() == 1 {
-            done.extend(group.iter().map(|_| result));
+            results.extend(group.iter().map(|_| result));
         } else {
-            // Nothing of it was done, because one of them is refused.
-            done.extend(connection.ask_all(group).await?.into_iter().map(outcome));
+            // One rejected write rolled back the whole batch, so retry them individually.
+            results.extend(connection.ask_all(group).await?.into_iter().map(outcome));
         }
     }
-    Ok(done)
+    Ok(results)
 }
 
-/// Returns the changes of a request that can be a part of a transaction.
+/// Returns the write ops of `request`, or nothing if it cannot be part of a multi.
 fn ops(request: &Request) -> &[WriteOp] {
     match request {
         Request::Write(op) => slice::from_ref(op),
@@ -72,24 +78,31 @@ fn ops(request: &Request) -> &[WriteOp] {
     }
 }
 
-/// Divides requests into groups of which each can be one transaction.
+/// Splits `requests` into batches that each fit into one multi.
 fn groups(requests: Vec<Request>) -> Vec<Vec<Request>> {
-    let (mut groups, mut count, mut bytes): (Vec<Vec<Request>>, usize, usize) = Default::default();
+    let mut groups: Vec<Vec<Request>> = Vec::new();
+    let mut count = 0;
+    let mut bytes = 0;
     for request in requests {
-        let more = (ops(&request).len(), size(&request));
-        (count, bytes) = (count + more.0, bytes + more.1);
+        let request_ops = ops(&request).len();
+        let request_bytes = size(&request);
+        count += request_ops;
+        bytes += request_bytes;
+
         match groups.last_mut() {
             Some(group) if bytes < WRITE_BYTES_MAX && count <= OPS_MAX => group.push(request),
             _ => {
                 groups.push(vec![request]);
-                (count, bytes) = more;
+                count = request_ops;
+                bytes = request_bytes;
             }
         }
     }
     groups
 }
 
-/// Returns about how many bytes a request needs in a transaction. What cannot be a part of one is sent alone.
+/// Estimates the size of `request` within a multi, in bytes. A request that cannot be batched
+/// counts as a full batch, so it is sent alone.
 pub(super) fn size(request: &Request) -> usize {
     match ops(request) {
         [] => WRITE_BYTES_MAX,
@@ -109,11 +122,12 @@ fn size_of_op(op: &WriteOp) -> usize {
     path.len() + data.as_ref().map_or(0, |data| data.len()) + 100
 }
 
-/// Returns whether a write was done. Error: the number of the refusal, also of one within a transaction.
-pub(super) fn outcome(answer: ZkResult) -> Result<(), i32> {
-    let Response::Results(Ops(results)) = answer? else { return Ok(()) };
+/// Returns whether a write succeeded. On failure, returns the error code, which for a multi is that
+/// of the rejected op.
+pub(super) fn outcome(response: ZkResult) -> Result<(), i32> {
+    let Response::Results(Ops(results)) = response? else { return Ok(()) };
     let code = results.iter().find_map(|result| match result {
-        // The operations before the refused one have 0.
+        // The ops before the rejected one report code 0.
         OpResult::Failed(code) if *code != 0 => Some(*code),
         _ => None,
     });
@@ -126,15 +140,17 @@ mod tests {
     use crate::jute::{PathVersion, SetAcl};
 
     #[test]
-    fn a_group_has_only_what_fits_into_a_transaction() {
+    fn each_batch_fits_into_one_multi() {
         let delete = |length: usize| {
             let path = "x".repeat(length);
             Request::Write(WriteOp::Delete(PathVersion { path, version: -1 }))
         };
         let acl = Request::SetAcl(SetAcl { path: String::new(), acl: Vec::new(), version: -1 });
+
         let requests = vec![delete(1), delete(1), acl, delete(1), delete(300_000), delete(200_000)];
         let sizes: Vec<usize> = groups(requests).iter().map(Vec::len).collect();
         assert_eq!(sizes, [2, 1, 2, 1]);
+
         let many = (0..=OPS_MAX).map(|_| delete(1)).collect();
         assert_eq!(groups(many).len(), 2);
     }

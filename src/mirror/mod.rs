@@ -1,18 +1,25 @@
-//! Copies a tree between servers of ZooKeeper's protocol, and reads the files of a stopped ZooKeeper server.
+//! Copies a tree between servers that speak the ZooKeeper protocol, and reads the data files of a
+//! stopped ZooKeeper server.
 //!
-//! A `walk` visits znodes, compares both sides, and corrects the target. It needs no history: the first copy, a later one, and the
-//! comparison after a lost connection are the same. To `follow` a source, a mirror watches it and visits each znode that changes.
+//! A `walk` visits znodes, compares source and target, and corrects the target. It needs no
+//! history, so the initial copy, a repeated copy and the resync after a lost connection are all the
+//! same operation. To `follow` a source, the mirror watches it and visits each znode that changes.
 //!
 //! Rules:
 //!
-//! 1. A mirror deletes only what it has copied. The `record`, which is stored in the target, says what that is.
-//! 2. A live session in the target owns what it has registered: the mirror neither changes nor deletes it.
-//! 3. Ephemeral znodes are copied as persistent ones, which the mirror deletes with their originals. So they outlive a mirror that
-//!    stops, and consumers do not lose all providers. `finish` deletes the remaining ones.
-//! 4. A sequence counter of the target is never behind that of the source, so no number is used twice.
+//! 1. The mirror only deletes what it has copied. The `record`, which is stored in the target,
+//!    tracks what that is.
+//! 2. A live session in the target owns what it has registered, and the mirror never changes or
+//!    deletes it.
+//! 3. Ephemeral znodes are copied as persistent znodes, which the mirror deletes when the originals
+//!    disappear. The copies therefore survive if the mirror stops, and consumers do not lose all
+//!    their providers. `finish` deletes those that remain.
+//! 4. The target's sequence counters are never behind the source's, so no sequence number is used
+//!    twice.
 //!
-//! `registry` compares the instances of roost and of another registry. `eureka`, `consul`, `nacos` and `etcd` read and copy them. The requests to
-//! Eureka and Consul are in `client`, because programs can use them, too.
+//! `registry` compares the instances in roost with those in another registry, and `eureka`,
+//! `consul`, `nacos` and `etcd` read and copy them. The Eureka and Consul HTTP clients are in
+//! `client`, because applications can use them too.
 
 mod batch;
 mod consul;
@@ -44,26 +51,26 @@ pub use tally::{Difference, Progress, Summary};
 
 use crate::types::Code;
 
-/// Why a mirror cannot go on.
+/// An error that stops the mirror.
 #[derive(Clone, Debug)]
 pub enum MirrorError {
-    /// A side cannot be reached, or a connection is lost. Another one may work.
+    /// The source or target is unreachable, or a connection was lost. Reconnecting may help.
     Lost(String),
-    /// Repeating does not help.
+    /// A permanent error. Retrying does not help.
     Fatal(String),
-    /// The user has stopped the mirror.
+    /// The user stopped the mirror.
     Interrupted,
 }
 
 type Result<T, E = MirrorError> = std::result::Result<T, E>;
 
-/// What to do if the target or the source does not permit something.
+/// Hints for permission errors from the target and from the source.
 const ASK_TARGET: &str =
     "set ROOST_TO_AUTH to a user who may change it; users of roost need the permission `operate`";
 const ASK_SOURCE: &str =
     "set ROOST_FROM_AUTH to a user who may read it; users of roost need the permission `follow`";
 
-/// Returns what the number of an error means.
+/// Describes a ZooKeeper error code.
 fn reason(code: i32) -> String {
     let known = Code::ALL.into_iter().find(|known| known.number() == code);
     known.map_or_else(|| format!("error {code}"), |code| code.to_string())

@@ -20,37 +20,39 @@ use crate::client::Error;
 use crate::limits::SERVICES_PER_REQUEST_MAX;
 use crate::threads::boxed;
 
-/// When lists are requested.
+/// Whether starting a subscription waits for the instance lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Discovery {
-    /// The start waits until all lists are known, at most for this long.
+    /// Wait at startup until all lists are known, for at most `wait`.
     Eager {
-        /// The time limit.
+        /// How long to wait.
         wait: Duration,
-        /// Whether the start fails if a list is still unknown then, even from the disk.
+        /// Whether startup fails if a list is still unknown after `wait`, even from the disk cache.
         fail_fast: bool,
     },
-    /// The start does not wait. Lists are requested in the background.
+    /// Do not wait. The lists are fetched in the background.
     Lazy,
 }
 
-/// How a subscription works.
+/// Settings for a subscription.
 #[derive(Clone, Debug)]
 pub struct SubscriptionOptions {
-    /// Directory for the latest lists, to start without a registry. `None` stores none.
+    /// A directory in which to cache the latest lists, so that the application can start while the
+    /// registry is down. `None` disables the cache.
     pub cache_dir: Option<PathBuf>,
-    /// When lists are requested.
+    /// Whether startup waits for the lists.
     pub discovery: Discovery,
-    /// How the lists of several registries become one.
+    /// How to merge the lists of several registries.
     pub merge: MergeRule,
-    /// How long instances stay in the list that disappeared all at once. Zero removes them immediately.
+    /// How long to keep listing instances after all of them have disappeared at once. Zero removes
+    /// them immediately.
     pub guard: Duration,
-    /// How often the lists are compared with the registry's, less a random part of up to two fifths.
+    /// How often the lists are verified against the registry. Up to 40% of jitter is subtracted.
     pub compare: Duration,
 }
 
 impl Default for SubscriptionOptions {
-    /// Returns no cache, lazy, union, 10 min, 50 s.
+    /// No cache, lazy discovery, union merging, a guard of 10 min, and a comparison every 50 s.
     fn default() -> SubscriptionOptions {
         SubscriptionOptions {
             cache_dir: None,
@@ -65,36 +67,40 @@ impl Default for SubscriptionOptions {
 /// The current providers of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Providers {
-    /// Sorted by id. Includes instances that accept no traffic.
+    /// The instances, sorted by id. Includes those that accept no traffic.
     pub instances: Vec<Arc<Instance>>,
-    /// Whether no registry currently confirms the list: it is from the disk, or the connection is interrupted.
+    /// Whether no registry currently confirms the list, because it came from the disk cache or the
+    /// connection is down.
     pub is_stale: bool,
-    /// Whether these are instances that disappeared all at once.
+    /// Whether the instances have all disappeared at once, and are only kept by the guard.
     pub is_guarded: bool,
-    /// Increases with each change.
+    /// A counter that increases with every change.
     pub revision: u64,
 }
 
 impl Providers {
-    /// Returns the instances that accept traffic, without `unhealthy` ones unless all are. For programs that
-    /// balance calls without a [`ServicePool`](super::ServicePool).
+    /// Returns the instances that accept traffic, excluding `unhealthy` ones unless all of them
+    /// are. For applications that do their own load balancing instead of using a
+    /// [`ServicePool`](super::ServicePool).
     pub fn callable(&self) -> Vec<Arc<Instance>> {
-        let wanting = || self.instances.iter().filter(|instance| instance.wants_traffic());
-        let healthy: Vec<_> = wanting().filter(|instance| instance.is_healthy()).cloned().collect();
-        if healthy.is_empty() { wanting().cloned().collect() } else { healthy }
+        let candidates = || self.instances.iter().filter(|instance| instance.wants_traffic());
+        let healthy: Vec<_> =
+            candidates().filter(|instance| instance.is_healthy()).cloned().collect();
+        if healthy.is_empty() { candidates().cloned().collect() } else { healthy }
     }
 }
 
-/// Keeps the lists of some services up to date in the background, from one or several registries. Ends with its last clone.
+/// Keeps the instance lists of a set of services up to date in the background, from one or more
+/// registries. It stops when its last clone is dropped.
 #[derive(Clone, Debug)]
 #[must_use = "the lists are only kept up to date while the subscription exists"]
 pub struct Subscription {
     shared: Arc<SubscriptionState>,
-    /// One for each registry. They end when this is dropped.
+    /// One task per registry. They are aborted when the last clone is dropped.
     _tasks: Arc<JoinSet<()>>,
 }
 
-/// Shared by the handles and the tasks.
+/// The state shared between a subscription's handles and its tasks.
 #[derive(Debug)]
 pub(super) struct SubscriptionState {
     pub(super) options: SubscriptionOptions,
@@ -102,29 +108,33 @@ pub(super) struct SubscriptionState {
     registries: Vec<Registry>,
     began: Instant,
     lists: Mutex<SubscribedLists>,
-    /// The names of the wanted services, sorted.
+    /// The names of the subscribed services, sorted.
     pub(super) wanted: watch::Sender<Vec<String>>,
-    /// Counts all changes.
+    /// A counter that is incremented on every change.
     changes: watch::Sender<u64>,
 }
 
 #[derive(Debug, Default)]
 struct SubscribedLists {
-    /// One list for each registry.
+    /// For each service, its list at each registry and the merged result.
     services: BTreeMap<String, (Vec<ServiceList>, Arc<Providers>)>,
+
+    /// The state of the connection to each registry.
     links: Vec<StreamState>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct StreamState {
     is_up: bool,
-    /// The error of the last attempt, if it is down.
+    /// The error from the last attempt, while the stream is down.
     error: Option<Error>,
 }
 
 impl Subscription {
-    /// Follows these services at these registries, the first of which has priority. Must be called within a runtime. Errors: with
-    /// eager discovery and `fail_fast`, the services whose lists are still unknown after the time limit.
+    /// Subscribes to `services` at `registries`, which are given in order of priority. Must be
+    /// called within a tokio runtime.
+    ///
+    /// With eager discovery and `fail_fast`, fails if some lists are still unknown after the wait.
     pub async fn start(
         registries: &[Registry],
         services: &[String],
@@ -141,13 +151,13 @@ impl Subscription {
         Ok(subscription)
     }
 
-    /// Like [`start`](Subscription::start), without waiting for the lists.
+    /// Like [`start`](Subscription::start), but never waits for the lists.
     pub(super) fn open(
         registries: &[Registry],
         services: &[String],
         options: SubscriptionOptions,
     ) -> Subscription {
-        // An unusable cache is ignored, because it must not prevent a start.
+        // Ignore an unusable cache, which must not prevent startup.
         let cache = options.cache_dir.as_deref().and_then(|dir| DiskCache::open(dir).ok());
         let links = vec![StreamState::default(); registries.len()];
         let shared = Arc::new(SubscriptionState {
@@ -159,6 +169,7 @@ impl Subscription {
             wanted: watch::channel(Vec::new()).0,
             changes: watch::channel(0).0,
         });
+
         shared.want(services);
         let mut tasks = JoinSet::new();
         for (index, registry) in registries.iter().enumerate() {
@@ -167,10 +178,11 @@ impl Subscription {
         Subscription { shared, _tasks: Arc::new(tasks) }
     }
 
-    /// Waits until the list of every service is known: from a registry, or from the disk if no registry can be reached. Error:
-    /// the services that are unknown after this time.
+    /// Waits until every service's list is known, either from a registry or, if none is reachable,
+    /// from the disk cache. Fails with the services that are still unknown after `within`.
     pub async fn ready(&self, within: Duration) -> Result<(), NotReady> {
         self.wait_until(within, || self.shared.is_settled()).await;
+
         let wanted = self.shared.wanted.borrow().clone();
         let missing = wanted.iter().filter_map(|service| match self.providers(service) {
             Err(error @ LookupError::NoKnownProviders { .. }) => Some(error),
@@ -180,22 +192,26 @@ impl Subscription {
         if missing.is_empty() { Ok(()) } else { Err(NotReady(missing)) }
     }
 
-    /// Also follows this service from now on. A subscription can follow 1024 services. Further ones stay unknown.
+    /// Adds `service` to the subscription. A subscription holds up to 1024 services, and the lists
+    /// of any further ones remain unknown.
     pub fn want(&self, service: &str) {
         self.shared.want(&[service.to_owned()]);
     }
 
-    /// Returns the providers of a service without waiting, and follows it from now on. Errors: the list is unknown or empty.
+    /// Returns the providers of `service` without waiting, and adds the service to the subscription
+    /// if necessary. Fails if the list is unknown or empty.
     pub fn providers(&self, service: &str) -> Result<Arc<Providers>, LookupError> {
-        if let Some(found) = self.shared.lookup(service) {
-            return found;
+        if let Some(result) = self.shared.lookup(service) {
+            return result;
         }
+
         self.want(service);
-        let nothing = LookupError::NoKnownProviders { service: service.to_owned(), why: None };
-        self.shared.lookup(service).unwrap_or(Err(nothing))
+        let unknown = LookupError::NoKnownProviders { service: service.to_owned(), why: None };
+        self.shared.lookup(service).unwrap_or(Err(unknown))
     }
 
-    /// Like [`providers`](Subscription::providers), but waits at most this long until the list is known.
+    /// Like [`providers`](Subscription::providers), but waits up to `within` for the list to become
+    /// known.
     pub async fn discover(
         &self,
         service: &str,
@@ -207,7 +223,7 @@ impl Subscription {
         self.providers(service)
     }
 
-    /// Returns when the list of a service is known or refused, or after this time.
+    /// Waits up to `within` until the list of `service` is known or has been permanently denied.
     pub(super) async fn listed(&self, service: &str, within: Duration) {
         let is_decided = || match self.providers(service) {
             Err(LookupError::NoKnownProviders { why, .. }) => {
@@ -218,22 +234,25 @@ impl Subscription {
         self.wait_until(within, is_decided).await;
     }
 
-    /// Waits until a condition holds, or for this time. No lock is held while it is checked, so it may change something.
-    async fn wait_until(&self, within: Duration, holds: impl Fn() -> bool) {
+    /// Waits up to `within` for `condition` to hold. No lock is held while it runs, so it may
+    /// modify the subscription.
+    async fn wait_until(&self, within: Duration, condition: impl Fn() -> bool) {
         let mut changes = self.shared.changes.subscribe();
         let waiting = async {
             loop {
                 changes.mark_unchanged();
-                if holds() || changes.changed().await.is_err() {
+                if condition() || changes.changed().await.is_err() {
                     return;
                 }
             }
         };
-        // The caller checks the outcome.
+
+        // Callers check the outcome themselves.
         let _ = timeout(within, waiting).await;
     }
 
-    /// Returns a number that changes with every list. A slow reader gets only the latest.
+    /// Returns a receiver for a counter that changes whenever any list changes. A slow reader only
+    /// sees the latest value.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.shared.changes.subscribe()
     }
@@ -244,6 +263,7 @@ impl SubscriptionState {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// Adds `services` to the subscription, initializing their lists from the disk cache.
     fn want(&self, services: &[String]) {
         let mut lists = self.lists.lock();
         let mut is_new = false;
@@ -252,59 +272,73 @@ impl SubscriptionState {
             if is_full || lists.services.contains_key(service) {
                 continue;
             }
+
             is_new = true;
-            let load = |registry: &Registry| {
-                let mut list = ServiceList::default();
-                let cached =
-                    self.cache.as_ref().and_then(|cache| cache.load(registry.name(), service));
-                if let Some(cached) = cached {
-                    list.restore(cached.zxid, cached.instances);
-                }
-                list
-            };
-            let all = self.registries.iter().map(load).collect();
-            lists.services.insert(service.clone(), (all, Arc::default()));
+            let cached_lists = self
+                .registries
+                .iter()
+                .map(|registry| self.load_cached(registry, service))
+                .collect();
+            lists.services.insert(service.clone(), (cached_lists, Arc::default()));
             lists.refresh(service, self.options.merge);
         }
+
         if is_new {
-            // Under the lock, so that concurrent callers cannot overwrite a newer value.
+            // Publish under the lock, so that a concurrent caller cannot overwrite a newer value.
             self.wanted.send_replace(lists.services.keys().cloned().collect());
             drop(lists);
             self.notify();
         }
     }
 
+    /// Returns the list of `service` from the disk cache, or an unknown list if there is none.
+    fn load_cached(&self, registry: &Registry, service: &str) -> ServiceList {
+        let mut list = ServiceList::default();
+        let cached = self.cache.as_ref().and_then(|cache| cache.load(registry.name(), service));
+        if let Some(cached) = cached {
+            list.restore(cached.zxid, cached.instances);
+        }
+        list
+    }
+
+    /// Returns the providers of `service`, or `None` if it is not part of the subscription.
     fn lookup(&self, service: &str) -> Option<Result<Arc<Providers>, LookupError>> {
         let lists = self.lists.lock();
-        let (all, providers) = lists.services.get(service)?;
+        let (by_registry, providers) = lists.services.get(service)?;
         let service = service.to_owned();
+
         Some(if !providers.instances.is_empty() {
             Ok(providers.clone())
-        } else if all.iter().any(|list| list.origin() != Origin::Unknown) {
+        } else if by_registry.iter().any(|list| list.origin() != Origin::Unknown) {
             Err(LookupError::Empty { service })
         } else {
-            let refusal = all.iter().find_map(|list| list.refusal().cloned());
-            let why = refusal.or_else(|| lists.links.iter().find_map(|link| link.error.clone()));
+            let refusal = by_registry.iter().find_map(|list| list.refusal().cloned());
+            let why =
+                refusal.or_else(|| lists.links.iter().find_map(|stream| stream.error.clone()));
             Err(LookupError::NoKnownProviders { service, why })
         })
     }
 
-    /// Returns whether waiting longer for a first answer is useless: each list is from a registry, or from the disk while no
-    /// registry answers, or all registries refuse it.
+    /// Returns whether there is no point in waiting longer for the first lists. That is the case
+    /// when each service has a list from a registry, or has a cached list while every registry is
+    /// failing or denying access.
     fn is_settled(&self) -> bool {
         let lists = self.lists.lock();
-        let has_failed = |(list, link): (&ServiceList, &StreamState)| {
-            link.error.is_some() || list.refusal().is_some()
+        let has_failed = |(list, stream): (&ServiceList, &StreamState)| {
+            stream.error.is_some() || list.refusal().is_some()
         };
-        lists.services.values().all(|(all, _)| {
-            let is = |origin| all.iter().any(|list| list.origin() == origin);
-            let all_failed = || all.iter().zip(&lists.links).all(has_failed);
-            is(Origin::Registry) || (is(Origin::Cache) && all_failed())
+        lists.services.values().all(|(by_registry, _)| {
+            let has_origin = |origin| by_registry.iter().any(|list| list.origin() == origin);
+            let all_failed = || by_registry.iter().zip(&lists.links).all(has_failed);
+            has_origin(Origin::Registry) || (has_origin(Origin::Cache) && all_failed())
         })
     }
 
-    /// Changes the list of a service at one registry. `change` returns whether it has changed, and so does this. `is_up` notes, together
-    /// with the change, that the stream is up. Otherwise a caller that waits for the list could find it stale.
+    /// Applies `change` to the list of `service` at the registry `index`. Both `change` and this
+    /// method return whether the list changed.
+    ///
+    /// If `is_up` is set, the stream is marked as up under the same lock. Otherwise, a caller that
+    /// is waiting for the list could see it as stale.
     pub(super) fn update(
         &self,
         index: usize,
@@ -313,19 +347,22 @@ impl SubscriptionState {
         change: impl FnOnce(&mut ServiceList) -> bool,
     ) -> bool {
         let mut lists = self.lists.lock();
-        let is_news = is_up && !lists.links[index].is_up;
+        let came_up = is_up && !lists.links[index].is_up;
         if is_up {
             lists.links[index] = StreamState { is_up, error: None };
         }
-        let found = lists.services.get_mut(service);
-        let is_changed = found.is_some_and(|(all, _)| change(&mut all[index]));
-        if is_news {
+
+        let entry = lists.services.get_mut(service);
+        let is_changed = entry.is_some_and(|(by_registry, _)| change(&mut by_registry[index]));
+
+        if came_up {
             lists.refresh_all(self.options.merge);
         } else if is_changed {
             lists.refresh(service, self.options.merge);
         }
+
         drop(lists);
-        if is_news || is_changed {
+        if came_up || is_changed {
             self.notify();
         }
         is_changed
@@ -335,16 +372,18 @@ impl SubscriptionState {
         self.lists.lock().services.get(service).map(|(all, _)| all[index].clone())
     }
 
+    /// Marks the stream of the registry `index` as down because of `error`.
     pub(super) fn lose(&self, index: usize, error: Error) {
         let mut lists = self.lists.lock();
         let down = StreamState { is_up: false, error: Some(error) };
-        let before = std::mem::replace(&mut lists.links[index], down);
-        if before.is_up {
+        let previous = std::mem::replace(&mut lists.links[index], down);
+        if previous.is_up {
             lists.refresh_all(self.options.merge);
         }
-        let is_news = before.is_up || before.error.is_none();
+
+        let is_changed = previous.is_up || previous.error.is_none();
         drop(lists);
-        if is_news {
+        if is_changed {
             self.notify();
         }
     }
@@ -357,24 +396,29 @@ impl SubscriptionState {
 impl SubscribedLists {
     fn refresh_all(&mut self, rule: MergeRule) {
         let services: Vec<String> = self.services.keys().cloned().collect();
-        services.iter().for_each(|service| self.refresh(service, rule));
+        for service in &services {
+            self.refresh(service, rule);
+        }
     }
 
+    /// Recomputes the merged providers of `service`, and bumps their revision if they changed.
     fn refresh(&mut self, service: &str, rule: MergeRule) {
         let links = &self.links;
-        let Some((all, providers)) = self.services.get_mut(service) else { return };
-        let lists: Vec<&ServiceList> = all.iter().collect();
+        let Some((by_registry, providers)) = self.services.get_mut(service) else { return };
+        let lists: Vec<&ServiceList> = by_registry.iter().collect();
         let sources = sources(&lists, rule);
-        let confirmed = |(list, link): (&&ServiceList, &StreamState)| {
-            link.is_up && list.origin() == Origin::Registry
+        let is_confirmed = |(list, stream): (&&ServiceList, &StreamState)| {
+            stream.is_up && list.origin() == Origin::Registry
         };
+
         let (lists, links) = (&lists[sources.clone()], &links[sources]);
         let next = Providers {
             instances: merged(lists, MergeRule::Union),
-            is_stale: !lists.iter().zip(links).any(confirmed),
+            is_stale: !lists.iter().zip(links).any(is_confirmed),
             is_guarded: lists.iter().any(|list| list.is_guarded()),
             revision: providers.revision,
         };
+
         if next != **providers {
             *providers = Arc::new(Providers { revision: providers.revision + 1, ..next });
         }
@@ -389,20 +433,24 @@ mod tests {
     use super::{Instance, Providers};
 
     #[test]
-    fn those_to_call_want_traffic_and_are_healthy_unless_nobody_is() {
-        let with = |id: &str, health: &str| Instance {
+    fn callable_instances_accept_traffic_and_are_healthy_unless_none_is() {
+        let with_health = |id: &str, health: &str| Instance {
             health: Some(health.to_owned()),
             ..instance(id, 1)
         };
-        let ill = |id: &str| with(id, "unhealthy");
+        let unhealthy = |id: &str| with_health(id, "unhealthy");
         let idle = Instance { weight: 0, ..instance("idle", 1) };
         let callable = |all: &[Instance]| -> Vec<String> {
             let instances = all.iter().cloned().map(Arc::new).collect();
             let providers = Providers { instances, ..Providers::default() };
-            providers.callable().iter().map(|one| one.id.clone()).collect()
+            providers.callable().iter().map(|provider| provider.id.clone()).collect()
         };
-        assert_eq!(callable(&[ill("a"), instance("b", 1), idle.clone()]), ["b"]);
-        assert_eq!(callable(&[ill("a"), with("b", "suspect"), instance("c", 1)]), ["b", "c"]);
-        assert_eq!(callable(&[ill("a"), idle, ill("c")]), ["a", "c"]);
+
+        assert_eq!(callable(&[unhealthy("a"), instance("b", 1), idle.clone()]), ["b"]);
+        assert_eq!(
+            callable(&[unhealthy("a"), with_health("b", "suspect"), instance("c", 1)]),
+            ["b", "c"]
+        );
+        assert_eq!(callable(&[unhealthy("a"), idle, unhealthy("c")]), ["a", "c"]);
     }
 }

@@ -1,4 +1,4 @@
-//! Connections to any server, whatever its certificate is.
+//! TLS connections that skip verification of the server's certificate.
 
 use std::io;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 
 use super::{Connector, Duplex, TlsFiles};
 
-/// Connects to a port with TLS and accepts any certificate. Use it only to find out which node answers.
+/// Opens a TLS connection to `addr` without verifying the certificate. Only use this to identify
+/// the node behind an address.
 pub(crate) async fn connect_to_anybody(
     addr: &str,
     identity: &TlsFiles,
@@ -21,7 +22,7 @@ pub(crate) async fn connect_to_anybody(
     connector.connect(socket, addr).await.map_err(io::Error::other)
 }
 
-/// Accepts every certificate whose key the server has.
+/// A verifier that accepts any certificate, as long as the server proves that it holds the key.
 #[derive(Debug)]
 pub(super) struct Anybody(pub(super) Arc<CryptoProvider>);
 

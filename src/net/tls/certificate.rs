@@ -1,4 +1,4 @@
-//! Reads what a certificate says, without checking it.
+//! Parses fields of X.509 certificates, without verifying them.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -10,12 +10,14 @@ use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
 
 use super::files;
 
-/// Returns a certificate from its DER. Like rustls, it allows longer serial numbers than the standard.
+/// Parses a DER certificate. Like rustls, it accepts serial numbers that are longer than the
+/// standard allows.
 pub(super) fn parse(certificate: &[u8]) -> Option<CertificateInner<Raw>> {
     CertificateInner::from_der(certificate).ok()
 }
 
-/// Returns from when to when a certificate is valid, in seconds since 1970. `None` if the bytes are not the DER of one.
+/// Returns the start and end of a certificate's validity period, in seconds since the Unix epoch.
+/// Returns `None` if `certificate` is not a DER certificate.
 pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
     let certificate = parse(certificate)?;
     let validity = certificate.tbs_certificate().validity();
@@ -24,27 +26,35 @@ pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
     Some((from.try_into().ok()?, until.try_into().ok()?))
 }
 
-/// Returns the host names and IP addresses in the first certificate of a PEM file. Error: the file cannot be read.
+/// Returns the host names and IP addresses in the first certificate of the PEM file at `path`.
+/// Fails if the file cannot be read.
 pub fn names_in(path: &Path) -> Result<Vec<String>, String> {
-    let all = files::certificates(path, &files::read(path)?)?;
-    let names = |certificate: &[u8]| -> Option<SubjectAltName> {
-        Some(parse(certificate)?.tbs_certificate().get_extension().ok()??.1)
-    };
-    let found = all.first().and_then(|first| names(first)).map_or_else(Vec::new, |found| found.0);
-    let name = |name| match name {
+    let chain = files::certificates(path, &files::read(path)?)?;
+    let alt_names = chain.first().and_then(|leaf| subject_alt_names(leaf));
+    let names = alt_names.map_or_else(Vec::new, |alt_names| alt_names.0);
+    Ok(names.into_iter().filter_map(format_host).collect())
+}
+
+fn subject_alt_names(certificate: &[u8]) -> Option<SubjectAltName> {
+    Some(parse(certificate)?.tbs_certificate().get_extension().ok()??.1)
+}
+
+/// Formats a DNS name or an IP address. Returns `None` for other kinds of names.
+fn format_host(name: GeneralName) -> Option<String> {
+    match name {
         GeneralName::DnsName(name) => Some(name.to_string()),
         GeneralName::IpAddress(bytes) => {
             let bytes = bytes.as_bytes();
-            let short = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            let ip = short.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            let ipv4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
             Some(ip.ok()?.to_string())
         }
         _ => None,
-    };
-    Ok(found.into_iter().filter_map(name).collect())
+    }
 }
 
-/// Returns the identifier of the key with which a certificate was signed, if the certificate names it.
+/// Returns the certificate's authority key identifier, which identifies the key that signed it, if
+/// it has one.
 pub(super) fn authority_key(certificate: &[u8]) -> Option<Vec<u8>> {
     let certificate = parse(certificate)?;
     let (_, key): (_, AuthorityKeyIdentifier) =
@@ -57,7 +67,7 @@ mod tests {
     use super::{authority_key, validity};
 
     #[test]
-    fn what_is_no_certificate_says_nothing() {
+    fn malformed_der_yields_none() {
         for bytes in [&b""[..], b"0", b"\x30\x80", b"\x30\x84\xFF\xFF\xFF\xFF", b"\x30\x02\x30\x00"]
         {
             assert_eq!(validity(bytes), None, "{bytes:?}");

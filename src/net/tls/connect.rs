@@ -1,4 +1,4 @@
-//! Connections to servers.
+//! Outbound TLS connections.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,28 +14,30 @@ use super::trust::all_authorities;
 use super::{Duplex, TlsFiles, why_client_failed};
 use crate::types::opaque;
 
-/// What many connections with TLS have in common. A clone is O(1).
+/// The client configuration for outbound TLS connections. Cheap to clone.
 #[derive(Clone)]
 pub struct Connector(TlsConnector);
 
 opaque!(Connector);
 
 impl Connector {
-    /// Reads the files. Error: what is wrong with which.
+    /// Creates a connector from `files`. An error names the file and what is wrong with it.
     pub fn new(files: &TlsFiles) -> Result<Connector, String> {
         files.load().map(Connector::of)
     }
 
-    /// Returns one for servers whose certificates come from an authority that the system trusts, or from one in this file. Error: there is
-    /// none.
+    /// Creates a connector that trusts the system's CAs and those in the file `ca`. Fails if there
+    /// are no CAs at all.
     pub(crate) fn to_known(ca: Option<&Path>) -> Result<Connector, String> {
         let mut config = TlsFiles::default().configure(Some(all_authorities(ca)?))?;
-        // A resumed session would not check the certificate again, and it may have expired.
+        // A resumed session would skip verification, although the certificate may have expired
+        // since.
         config.resumption = Resumption::disabled();
         Ok(Connector::of(config))
     }
 
-    /// Returns one that accepts any certificate, and identifies itself by these files.
+    /// Creates a connector that accepts any server certificate, and presents the client certificate
+    /// in `identity`.
     pub(crate) fn to_anybody(identity: &TlsFiles) -> Result<Connector, String> {
         let mut config = identity.configure(None)?;
         let verifier = Anybody(config.crypto_provider().clone());
@@ -43,10 +45,11 @@ impl Connector {
         Ok(Connector::of(config))
     }
 
-    /// Returns one for another client, which continues only its own sessions.
+    /// Returns a connector with the same settings and its own session cache, as a separate client
+    /// would have.
     pub fn of_another_client(&self) -> Connector {
         let mut config = ClientConfig::clone(self.0.config());
-        // Enough for one server.
+        // This is enough for one server.
         config.resumption = Resumption::in_memory_sessions(1);
         Connector::of(config)
     }
@@ -55,12 +58,13 @@ impl Connector {
         Connector(TlsConnector::from(Arc::new(config)))
     }
 
-    /// Continues a connection with TLS. Errors say what is wrong with the certificate or the port at this address.
+    /// Performs the TLS handshake over `socket`, which is connected to `addr`. An error explains
+    /// what is wrong with the certificate or the port.
     pub async fn connect(&self, socket: TcpStream, addr: &str) -> Result<Box<dyn Duplex>, String> {
         self.connect_for(&[], socket, addr).await
     }
 
-    /// The same for servers that have to know beforehand which protocol follows, such as `h2`.
+    /// Like `connect`, but offers `protocols`, such as `h2`, through ALPN.
     pub async fn connect_for(
         &self,
         protocols: &[&str],
@@ -69,11 +73,12 @@ impl Connector {
     ) -> Result<Box<dyn Duplex>, String> {
         let name = server_name(addr).map_err(|err| err.to_string())?;
         let protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let connecting = self.0.with_alpn(protocols).connect(name, socket).await;
-        let stream = connecting.map_err(|err| {
-            let why = why_client_failed(&err).unwrap_or_else(|| err.to_string());
-            // Only HTTP has another address for it.
-            why.trim_end_matches(": use http://").to_owned()
+
+        let result = self.0.with_alpn(protocols).connect(name, socket).await;
+        let stream = result.map_err(|err| {
+            let reason = why_client_failed(&err).unwrap_or_else(|| err.to_string());
+            // The hint to use `http://` only makes sense for HTTP clients.
+            reason.trim_end_matches(": use http://").to_owned()
         })?;
         Ok(Box::new(stream))
     }

@@ -1,4 +1,4 @@
-//! The certificate of this node, and the authorities that it trusts. A node loads them again when the files change.
+//! This node's certificate and trusted CAs, which are reloaded when their files change.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -20,32 +20,36 @@ use super::{files, validity};
 use crate::clock::Clock;
 use crate::types::ensure;
 
-/// How often the files are compared with what is in use.
+/// How often the files are checked for changes.
 const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1_000 });
-/// After this number of failed attempts to read the files, the node logs a warning.
+/// The number of consecutive read failures after which a warning is logged.
 const UNREADABLE_ROUNDS: u32 = 5;
-/// When refused files are tried again, ms: the certificate may become valid, or the present one may expire.
+/// How long to wait before retrying rejected files. The new certificate may become valid, or the
+/// current one may expire.
 const RETRY_MS: u64 = 60_000;
-/// How often the log repeats that the certificate expires soon.
+/// How often the warning about an expiring certificate is repeated.
 const REMINDER_MS: u64 = 86_400_000;
-/// A certificate that has less than this part of its time left should have been renewed.
+/// A certificate is overdue for renewal when its remaining validity is less than its lifetime
+/// divided by this value.
 const LAST_PART: i64 = 5;
 
-/// The files of a node, all in PEM format.
+/// A node's TLS configuration. All files are in PEM format.
 #[derive(Clone, Debug, Default)]
 pub struct Files {
-    /// The node's certificate, followed by the intermediate ones.
+    /// The node's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// The key of the certificate.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// The authorities of client certificates. Without them, no client is asked for a certificate.
+    /// The CAs for client certificates. Without them, no client is asked for a certificate.
     pub ca: Option<PathBuf>,
-    /// Whether clients without a certificate are refused.
+    /// Whether to reject clients that present no certificate.
     pub client_certificate_required: bool,
-    /// What only the nodes of the cluster know. With it, clients can continue a TLS session at another node.
+    /// A secret shared by the nodes of the cluster. It lets clients resume a TLS session on another
+    /// node.
     pub shared: Option<String>,
 }
 
+/// The raw contents of the files, which are compared to detect changes.
 #[derive(Clone, PartialEq, Eq)]
 struct Texts {
     certificate: Vec<u8>,
@@ -53,12 +57,14 @@ struct Texts {
     ca: Option<Vec<u8>>,
 }
 
+/// The rustls configurations built from one version of the files.
 pub(super) struct Loaded {
-    /// For clients.
+    /// The server configuration for client connections.
     pub(super) server: Arc<ServerConfig>,
-    /// For other nodes, which always need a certificate: as the one that is called, and as the one that calls.
+    /// The server and client configurations for connections between nodes, which always use mutual
+    /// TLS.
     pub(super) nodes: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
-    /// The certificate, followed by the intermediate ones.
+    /// The certificate, followed by any intermediate certificates.
     pub(super) chain: Vec<CertificateDer<'static>>,
     roots: Option<RootCertStore>,
     pub(super) trust: Trust,
@@ -75,18 +81,22 @@ impl Loaded {
     }
 }
 
-/// The credentials of a node. They change with their files; connections that are open keep the earlier ones.
+/// A node's TLS credentials. They are reloaded when their files change, and open connections keep
+/// using the old ones.
 pub(super) struct NodeCredentials {
     files: Files,
     loaded: ArcSwap<Loaded>,
-    /// Why the files as they are now are not in use: the node could not start with them, or nobody would accept it.
+    /// Why the current files are not in use: either the node could not start with them, or others
+    /// would reject them.
     pub(super) refusal: Mutex<Option<String>>,
-    /// The names by which clients and other nodes reach this node.
+    /// The host names by which clients and other nodes reach this node.
     pub(super) hosts: Mutex<Vec<String>>,
-    /// An operator has said that all clients trust the authority of the certificate in the files as they are now.
+    /// Set when an operator has confirmed that all clients trust the CA of the certificate that is
+    /// now in the files.
     pub(super) is_confirmed: AtomicBool,
     pub(super) clock: Clock,
-    /// How clients can continue a TLS session. `None` if each has to prove its certificate for each connection.
+    /// The session resumption state. `None` if every connection has to present a client
+    /// certificate.
     pub(super) tickets: Option<Arc<Tickets>>,
 }
 
@@ -94,6 +104,7 @@ impl NodeCredentials {
     pub(super) fn load(files: Files) -> Result<NodeCredentials, String> {
         let texts = files.read()?;
         let loaded = ArcSwap::from_pointee(files.load(texts)?);
+
         let (refusal, hosts, is_confirmed) = Default::default();
         let clock = Clock::system();
         let tickets = Tickets::new(files.shared.as_deref(), clock.clone())?;
@@ -105,45 +116,59 @@ impl NodeCredentials {
         self.loaded.load_full()
     }
 
-    /// Returns when the certificate expires, in seconds since 1970.
+    /// Returns when the certificate expires, in seconds since the Unix epoch.
     pub(super) fn expires_s(&self) -> i64 {
         validity(self.loaded.load().certificate()).map_or(0, |(_, until)| until)
     }
 
-    /// Returns why clients or other nodes refuse the certificate in use, apart from its expiry: see [`expires_s`](Self::expires_s).
+    /// Returns the reasons why clients or other nodes would reject the current certificate. For
+    /// expiry, see [`expires_s`](Self::expires_s).
     pub(super) fn flaws(&self, is_for_nodes: bool) -> Vec<String> {
         let loaded = self.loaded.load();
         let hosts = self.hosts.lock().clone();
-        let lacks = |host: &String| !flaws::has_name(loaded.certificate(), host);
-        let missing: Vec<String> = hosts.into_iter().filter(lacks).collect();
-        let names = format!("its certificate lacks {}", missing.join(" and "));
-        let authority =
-            "tls.ca lacks the authority of its certificate, so other nodes may refuse it";
-        let is_unknown = |roots: &RootCertStore| !flaws::is_trusted(&loaded.chain, roots);
-        let is_unknown = is_for_nodes && loaded.roots.as_ref().is_some_and(is_unknown);
-        let is_of_authority = flaws::is_of_authority(loaded.certificate());
-        let found = [
-            (!missing.is_empty()).then_some(names),
-            is_unknown.then(|| authority.to_owned()),
-            is_of_authority.then(|| format!("its certificate {OF_AUTHORITY}")),
-        ];
-        found.into_iter().flatten().collect()
+        let mut problems = Vec::new();
+
+        let missing: Vec<String> =
+            hosts.into_iter().filter(|host| !flaws::has_name(loaded.certificate(), host)).collect();
+        if !missing.is_empty() {
+            problems.push(format!("its certificate lacks {}", missing.join(" and ")));
+        }
+
+        if is_for_nodes
+            && let Some(roots) = &loaded.roots
+            && !flaws::is_trusted(&loaded.chain, roots)
+        {
+            let problem =
+                "tls.ca lacks the authority of its certificate, so other nodes may refuse it";
+            problems.push(problem.to_owned());
+        }
+
+        if flaws::is_of_authority(loaded.certificate()) {
+            problems.push(format!("its certificate {OF_AUTHORITY}"));
+        }
+        problems
     }
 
-    /// Loads changed files, unless clients or other nodes would refuse what they contain.
+    /// Switches to the changed files, unless clients or other nodes would reject the new
+    /// certificate.
     fn replace(&self, texts: Texts) -> Result<(), String> {
         let new = self.files.load(texts)?;
         let now_s = (self.clock.wall_ms() / 1_000) as i64;
         let hosts = self.hosts.lock().clone();
-        let (present, is_confirmed) = (self.loaded.load(), self.is_confirmed.swap(false, Relaxed));
+
+        let (current, is_confirmed) = (self.loaded.load(), self.is_confirmed.swap(false, Relaxed));
         let objection =
-            flaws::of_replacement(present.offer(), new.offer(), &hosts, now_s, is_confirmed);
-        objection.map_or(Ok(()), Err)?;
+            flaws::of_replacement(current.offer(), new.offer(), &hosts, now_s, is_confirmed);
+        if let Some(reason) = objection {
+            return Err(reason);
+        }
+
         self.loaded.store(Arc::new(new));
         Ok(())
     }
 
-    /// Returns for how many seconds the certificate is still valid, if it should have been renewed by now. Negative if it has expired.
+    /// If the certificate is overdue for renewal, returns its remaining validity in seconds, which
+    /// is negative once it has expired.
     fn seconds_left(&self) -> Option<i64> {
         let (from, until) = validity(self.loaded.load().certificate())?;
         let left_s = until - (self.clock.wall_ms() / 1_000) as i64;
@@ -151,29 +176,36 @@ impl NodeCredentials {
     }
 }
 
-/// Checks the files of a node that is going to start. `hosts` are the names by which it is reached, as far as they are known. Error: a file
-/// is missing or wrong, or clients or other nodes would refuse the certificate.
+/// Validates a node's TLS files before it starts. `hosts` are the known names by which the node is
+/// reached.
+///
+/// Fails if a file is missing or invalid, or if clients or other nodes would reject the
+/// certificate.
 pub fn check(files: Files, hosts: Vec<String>, is_for_nodes: bool) -> Result<(), String> {
     let credentials = NodeCredentials::load(files)?;
     *credentials.hosts.lock() = hosts;
+
     let now_s = (credentials.clock.wall_ms() / 1_000) as i64;
     let path = credentials.files.certificate.display();
-    if let Some(why) = flaws::of_time(credentials.current().certificate(), now_s) {
-        return Err(format!("tls.certificate: {path} {why}"));
+    if let Some(reason) = flaws::of_time(credentials.current().certificate(), now_s) {
+        return Err(format!("tls.certificate: {path} {reason}"));
     }
-    let why = credentials.flaws(is_for_nodes).join(", and ");
-    ensure!(why.is_empty(), "tls.certificate: {path}: others would refuse this node: {why}");
+
+    let reason = credentials.flaws(is_for_nodes).join(", and ");
+    ensure!(reason.is_empty(), "tls.certificate: {path}: others would refuse this node: {reason}");
     Ok(())
 }
 
-/// Loads the files again whenever they have changed, for as long as the credentials are in use.
+/// Polls the files and reloads them when they change, until the credentials are dropped.
 pub(super) async fn follow(credentials: Weak<NodeCredentials>) {
-    // What was found last time and is not in use. It may have been written only in part.
-    let mut found: Option<Texts> = None;
+    // Changed contents that were seen in the last round but are not in use. They are only loaded
+    // once they are stable, because a file may be half written.
+    let mut candidate: Option<Texts> = None;
     let mut refusal: Option<String> = None;
-    let mut try_at_ms = 0;
+    let mut retry_at_ms = 0;
     let mut unreadable = 0;
     let mut remind_at_ms = 0;
+
     while let Some(credentials) = credentials.upgrade() {
         if credentials.clock.now_ms() >= remind_at_ms
             && let Some(left_s) = credentials.seconds_left()
@@ -192,8 +224,9 @@ pub(super) async fn follow(credentials: Weak<NodeCredentials>) {
                 ),
             }
         }
+
         let read = credentials.files.read();
-        // A file may be missing for a moment while it is replaced.
+        // A file may be missing briefly while it is being replaced.
         unreadable = if read.is_err() { unreadable + 1 } else { 0 };
         let missing = read.as_ref().err().filter(|_| unreadable >= UNREADABLE_ROUNDS).cloned();
         if let Some(why) = &missing
@@ -201,43 +234,45 @@ pub(super) async fn follow(credentials: Weak<NodeCredentials>) {
         {
             tracing::warn!(why, "cannot read the TLS files: the earlier ones stay in use");
         }
+
         if let Ok(texts) = read {
             if texts == credentials.current().texts {
-                (found, refusal) = (None, None);
+                (candidate, refusal) = (None, None);
                 credentials.is_confirmed.store(false, Relaxed);
-            } else if found.as_ref() != Some(&texts) {
-                (found, refusal, try_at_ms) = (Some(texts), None, 0);
-            } else if credentials.clock.now_ms() >= try_at_ms
+            } else if candidate.as_ref() != Some(&texts) {
+                (candidate, refusal, retry_at_ms) = (Some(texts), None, 0);
+            } else if credentials.clock.now_ms() >= retry_at_ms
                 || credentials.is_confirmed.load(Relaxed)
             {
-                let is_asked = credentials.is_confirmed.load(Relaxed);
+                let is_requested = credentials.is_confirmed.load(Relaxed);
                 match credentials.replace(texts) {
                     Ok(()) => {
-                        (found, refusal, remind_at_ms) = (None, None, 0);
+                        (candidate, refusal, remind_at_ms) = (None, None, 0);
                         tracing::info!("loaded the changed TLS certificates");
                     }
                     Err(why) => {
-                        if is_asked || refusal.as_ref() != Some(&why) {
+                        if is_requested || refusal.as_ref() != Some(&why) {
                             tracing::warn!(
                                 why,
                                 "the changed TLS certificates are not usable: the earlier ones stay in use"
                             );
                         }
                         refusal = Some(why);
-                        try_at_ms = credentials.clock.now_ms() + RETRY_MS;
+                        retry_at_ms = credentials.clock.now_ms() + RETRY_MS;
                     }
                 }
             }
         }
+
         *credentials.refusal.lock() = refusal.clone().or(missing);
         drop(credentials);
         tokio::time::sleep(INTERVAL).await;
     }
 }
 
-/// Puts the key of the setting before an error.
+/// Prefixes an error with the name of the configuration key.
 fn keyed<T>(key: &str, result: Result<T, String>) -> Result<T, String> {
-    result.map_err(|why| format!("{key}: {why}"))
+    result.map_err(|reason| format!("{key}: {reason}"))
 }
 
 impl Files {
@@ -249,34 +284,39 @@ impl Files {
         })
     }
 
+    /// Builds the rustls configurations from the contents of the files.
     fn load(&self, texts: Texts) -> Result<Loaded, String> {
         let chain = files::certificates(&self.certificate, &texts.certificate);
         let chain = keyed("tls.certificate", chain)?;
         let key = keyed("tls.key", files::key(&self.key, &texts.key))?;
         let provider = Arc::new(default_provider());
-        let misfit = |err: rustls::Error| {
+
+        let key_mismatch = |err: rustls::Error| {
             let (certificate, key) = (self.certificate.display(), self.key.display());
             format!("tls.key: {key} does not fit the certificate in {certificate}: {err}")
         };
-        let serving = |verifier: Arc<dyn ClientCertVerifier>| {
+        let server_config = |verifier: Arc<dyn ClientCertVerifier>| {
             let is_verified = verifier.offer_client_auth();
             let mut config = ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()
                 .map_err(|err| err.to_string())?
                 .with_client_cert_verifier(verifier)
                 .with_single_cert(chain.clone(), key.clone_key())
-                .map_err(misfit)?;
+                .map_err(key_mismatch)?;
             if is_verified {
-                // It would keep sessions with certificates, which nobody would check again. `Tickets` makes none for these.
+                // Do not cache sessions with client certificates, because resuming one would skip
+                // verification. `Tickets` issues no tickets for them either.
                 config.session_storage = Arc::new(NoServerSessionStorage {});
             }
             Ok::<_, String>(config)
         };
+
         let trust = trust(&chain, texts.ca.as_deref());
         let (Some(path), Some(text)) = (&self.ca, &texts.ca) else {
-            let server = Arc::new(serving(WebPkiClientVerifier::no_client_auth())?);
+            let server = Arc::new(server_config(WebPkiClientVerifier::no_client_auth())?);
             return Ok(Loaded { server, nodes: None, chain, roots: None, trust, texts });
         };
+
         let roots = keyed("tls.ca", files::authorities(path, text))?;
         let verifier = |is_required| {
             let roots = Arc::new(roots.clone());
@@ -284,17 +324,19 @@ impl Files {
             let builder = if is_required { builder } else { builder.allow_unauthenticated() };
             builder.build().map_err(|err| format!("tls.ca: {}: {err}", path.display()))
         };
-        let server = serving(verifier(self.client_certificate_required)?)?;
-        let called = serving(verifier(true)?)?;
-        let calling = ClientConfig::builder_with_provider(provider.clone())
+
+        let server = server_config(verifier(self.client_certificate_required)?)?;
+        let peer_server = server_config(verifier(true)?)?;
+        let peer_client = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|err| err.to_string())?
             .with_root_certificates(roots.clone())
             .with_client_auth_cert(chain.clone(), key.clone_key())
-            .map_err(misfit)?;
+            .map_err(key_mismatch)?;
+
         Ok(Loaded {
             server: Arc::new(server),
-            nodes: Some((Arc::new(called), Arc::new(calling))),
+            nodes: Some((Arc::new(peer_server), Arc::new(peer_client))),
             chain,
             roots: Some(roots),
             trust,

@@ -1,5 +1,8 @@
-//! Reads certificates and keys from PEM files, also as people join, copy and indent them. A certificate that cannot be read is an error:
-//! without one of them, a chain or a list of authorities would be incomplete, and nobody would know.
+//! Reads certificates and keys from PEM files, tolerating the damage done by concatenating, pasting
+//! and indenting them.
+//!
+//! An unreadable certificate is an error. Skipping it would silently leave a chain or a CA bundle
+//! incomplete.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -10,29 +13,33 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::text;
 
-/// Reads a file. The error names it.
+/// Reads a file and strips any byte order mark. An error includes the path.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let bytes = std::fs::read(path).map_err(|err| format!("{}: {err}", path.display()))?;
     Ok(text::without_mark(&bytes).map_or_else(|| bytes.clone(), Cow::into_owned))
 }
 
-/// Returns a text with each mark of a section on a line of its own. If somebody joins files and the first one lacks its last line end, two
-/// marks are on one line, and the parser ignores the second one.
+/// Normalizes PEM text so that every BEGIN and END marker is on its own line. Concatenating a file
+/// that lacks a final newline puts two markers on one line, and the parser would ignore the second.
 fn sections(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text).replace("\\n", "\n");
     let mut out = String::with_capacity(text.len() + 64);
     let mut rest = text.as_str();
-    while let Some(at) = ["-----BEGIN ", "-----END "].iter().filter_map(|it| rest.find(it)).min() {
-        let (before, mark) = rest.split_at(at);
-        let end = mark[5..].find("-----").map_or(mark.len(), |end| end + 10);
-        // Older programs write this name for the same.
-        let line = mark[..end].replace("X509 CERTIFICATE", "CERTIFICATE");
+
+    while let Some(start) =
+        ["-----BEGIN ", "-----END "].iter().filter_map(|prefix| rest.find(prefix)).min()
+    {
+        let (before, marker) = rest.split_at(start);
+        let end = marker[5..].find("-----").map_or(marker.len(), |end| end + 10);
+        // Older tools use this label for an ordinary certificate.
+        let line = marker[..end].replace("X509 CERTIFICATE", "CERTIFICATE");
         out.extend([before, "\n", &line, "\n"]);
-        rest = &mark[end..];
+        rest = &marker[end..];
     }
     out + rest
 }
 
+/// Parses all certificates in `text`. `path` is only used in error messages.
 pub(super) fn certificates(
     path: &Path,
     text: &[u8],
@@ -41,18 +48,19 @@ pub(super) fn certificates(
     let text = sections(text);
     let sections = CertificateDer::pem_slice_iter(text.as_bytes());
     let found: Vec<CertificateDer<'static>> = sections.map_while(Result::ok).collect();
+
     if text.contains("BEGIN TRUSTED CERTIFICATE-") {
-        let way = "convert each with `openssl x509 -in FILE -out NEW`";
-        return Err(format!("{path} has a certificate in OpenSSL's own format: {way}"));
+        let hint = "convert each with `openssl x509 -in FILE -out NEW`";
+        return Err(format!("{path} has a certificate in OpenSSL's own format: {hint}"));
     }
     match (found.len(), text.matches("BEGIN CERTIFICATE-").count()) {
         (0, 0) => {
             Err(format!("{path} has no certificate in PEM format (-----BEGIN CERTIFICATE-----)"))
         }
-        (read, all) if read < all => {
-            let way =
+        (read, total) if read < total => {
+            let hint =
                 "each is Base64 between -----BEGIN CERTIFICATE----- and -----END CERTIFICATE-----";
-            Err(format!("{path}: only {read} of {all} certificates can be read: {way}"))
+            Err(format!("{path}: only {read} of {total} certificates can be read: {hint}"))
         }
         _ => Ok(found),
     }
@@ -90,11 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_whole_however_it_was_joined() {
+    fn all_certificates_are_read_however_they_were_concatenated() {
         let (a, b) = (issued(), issued());
         let (first, second) = (a.certificate.trim_end(), b.certificate.trim_end());
         let expected = certificates("x".as_ref(), format!("{first}\n{second}").as_bytes()).unwrap();
         assert_eq!(expected.len(), 2);
+
         for text in [
             format!("{first}{second}"),
             format!("{first} {second}\r\n"),
@@ -108,21 +117,22 @@ mod tests {
             let found = certificates("x".as_ref(), text.as_bytes());
             assert_eq!(found.as_ref(), Ok(&expected), "{text}");
         }
+
         let joined = format!("{first}{}", b.key);
         assert!(key("x".as_ref(), joined.as_bytes()).is_ok(), "{joined}");
     }
 
     #[test]
-    fn a_certificate_that_cannot_be_read_is_an_error_that_names_the_file() {
-        let one = issued().certificate;
-        for (text, why) in [
+    fn unreadable_certificate_is_an_error_that_names_the_file() {
+        let pem = issued().certificate;
+        for (text, expected) in [
             (String::new(), "no certificate"),
-            (one.replace("-----END CERTIFICATE-----", "") + &one, "of 2"),
-            (one.clone() + &one.replace("-----BEGIN", "----BEGIN"), "only 1 of 2"),
-            (one.clone() + &one.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "openssl x509"),
+            (pem.replace("-----END CERTIFICATE-----", "") + &pem, "of 2"),
+            (pem.clone() + &pem.replace("-----BEGIN", "----BEGIN"), "only 1 of 2"),
+            (pem.clone() + &pem.replace("CERTIFICATE", "TRUSTED CERTIFICATE"), "openssl x509"),
         ] {
-            let said = certificates("x.pem".as_ref(), text.as_bytes()).unwrap_err();
-            assert!(said.contains(why) && said.contains("x.pem"), "{said}");
+            let err = certificates("x.pem".as_ref(), text.as_bytes()).unwrap_err();
+            assert!(err.contains(expected) && err.contains("x.pem"), "{err}");
         }
     }
 }

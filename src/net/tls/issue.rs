@@ -1,4 +1,4 @@
-//! Creates certificates for users who have no authority of their own.
+//! Issues certificates for users who have no CA of their own.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,33 +15,34 @@ use super::validity;
 use crate::types::{ensure, opaque};
 
 const DAY_S: u64 = 86_400;
-/// Certificates are valid from this long ago on, because clocks differ.
+/// How far certificates are backdated, to allow for clock skew.
 const BACKDATED_S: u64 = 3_600;
-/// Longest common name (RFC 5280, appendix A).
+/// The maximum length of a common name (RFC 5280, appendix A).
 const COMMON_NAME_CHARS_MAX: usize = 64;
 
-/// A certificate and its secret key, both as PEM.
+/// A newly issued certificate and its private key.
 pub struct Issued {
-    /// The certificate.
+    /// The certificate, in PEM format.
     pub certificate: String,
-    /// The key.
+    /// The private key, in PEM format.
     pub key: String,
-    /// When the certificate expires, in seconds since 1970.
+    /// When the certificate expires, in seconds since the Unix epoch.
     pub expires_s: u64,
 }
 
 opaque!(Issued);
 
-/// What a certificate is for.
+/// The party that a certificate is issued to.
 #[derive(Clone, Copy, Debug)]
 pub enum Subject<'a> {
-    /// A node that others reach by these host names and IP addresses. As a client of other nodes it uses the same certificate.
+    /// A node with these host names and IP addresses. It uses the same certificate when it connects
+    /// to other nodes.
     Node(&'a [String]),
-    /// A client of this name.
+    /// A client with this name.
     Client(&'a str),
 }
 
-/// A certificate authority that can issue certificates.
+/// A certificate authority (CA) that issues node and client certificates.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     expires_s: u64,
@@ -50,7 +51,8 @@ pub struct Authority {
 opaque!(Authority);
 
 impl Authority {
-    /// Creates an authority. `now_s` is the time in seconds since 1970.
+    /// Creates a self-signed CA that is valid for `days`. `now_s` is the current time in seconds
+    /// since the Unix epoch.
     pub fn create(days: u32, now_s: u64) -> Result<Issued, String> {
         let key = new_key()?;
         let mut params = authority_of(&key);
@@ -60,7 +62,8 @@ impl Authority {
         Ok(Issued { certificate, key: key.serialize_pem(), expires_s })
     }
 
-    /// Reads an authority that [`create`](Authority::create) has created. Error: what is wrong with it.
+    /// Loads a CA that was made by [`create`](Authority::create). Fails if the certificate or key
+    /// is invalid, or they do not match.
     pub fn read(certificate: &str, key: &str) -> Result<Authority, String> {
         let key =
             KeyPair::from_pem(key).map_err(|err| format!("the key is not readable: {err}"))?;
@@ -68,18 +71,23 @@ impl Authority {
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes())
             .map_err(|err| format!("the certificate is not readable: {err}"))?;
         let (_, expires_s) = validity(&certificate).ok_or("the certificate is not readable")?;
-        // The name of an authority is derived from its key, so only its own certificate has it.
+
+        // The CA's name is derived from its key, so a matching name shows that the certificate
+        // belongs to the key.
         ensure!(
             subjects(&certificate).contains(&format!("CN={}", authority_name(&key))),
             "the certificate does not belong to the key, or `roost cert` did not create them"
         );
+
         let expires_s = u64::try_from(expires_s).unwrap_or(0);
         Ok(Authority { issuer: Issuer::new(params, key), expires_s })
     }
 
-    /// Issues a certificate, which expires with the authority at the latest. Error: the authority has expired.
+    /// Issues a certificate that is valid for `days`, but never for longer than the CA. Fails if
+    /// the CA has expired.
     pub fn issue(&self, subject: Subject<'_>, days: u32, now_s: u64) -> Result<Issued, String> {
         ensure!(self.expires_s > now_s, "the authority has expired: create a new one");
+
         let key = new_key()?;
         let (names, name, purposes) = match subject {
             Subject::Node(names) => {
@@ -89,6 +97,7 @@ impl Authority {
             }
             Subject::Client(name) => (&[][..], name, vec![ExtendedKeyUsagePurpose::ClientAuth]),
         };
+
         let mut params = CertificateParams::new(names).map_err(|err| err.to_string())?;
         params.distinguished_name =
             named(&name.chars().take(COMMON_NAME_CHARS_MAX).collect::<String>());
@@ -97,12 +106,13 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         let expires_s = (now_s + u64::from(days) * DAY_S).min(self.expires_s);
         set_validity(&mut params, now_s, expires_s);
+
         let certificate = params.signed_by(&key, &self.issuer).map_err(|err| err.to_string())?;
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), expires_s })
     }
 }
 
-/// Creates a key. All clients support this kind, and its handshakes are the cheapest.
+/// Generates a P-256 key, which every client supports and which has the cheapest handshakes.
 fn new_key() -> Result<KeyPair, String> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|err| err.to_string())
 }
@@ -122,24 +132,26 @@ fn authority_of(key: &KeyPair) -> CertificateParams {
 }
 
 fn named(name: &str) -> DistinguishedName {
-    let mut whole = DistinguishedName::new();
-    whole.push(DnType::CommonName, name);
-    whole
+    let mut distinguished_name = DistinguishedName::new();
+    distinguished_name.push(DnType::CommonName, name);
+    distinguished_name
 }
 
 fn set_validity(params: &mut CertificateParams, now_s: u64, expires_s: u64) {
-    let at = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
-    params.not_before = at(now_s.saturating_sub(BACKDATED_S));
-    params.not_after = at(expires_s);
+    let to_datetime = |seconds| date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds);
+    params.not_before = to_datetime(now_s.saturating_sub(BACKDATED_S));
+    params.not_after = to_datetime(expires_s);
 }
 
-/// Returns a host name or IP address as a certificate has it. Error: it is neither.
+/// Normalizes a host name or IP address to the form used in certificates. Fails if `text` is
+/// neither.
 pub fn check_name(text: &str) -> Result<String, String> {
     let bare = text.trim().trim_end_matches('.');
     let address = bare.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(bare);
     if let Ok(address) = address.parse::<IpAddr>() {
         return Ok(address.to_string());
     }
+
     let host = bare.strip_prefix("*.").unwrap_or(bare);
     let is_label = |label: &str| {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
@@ -178,11 +190,12 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_for_its_names_and_its_time() {
+    fn certificate_is_valid_only_for_its_names_and_period() {
         let root = Authority::create(10, NOW_S).unwrap();
         let authority = Authority::read(&root.certificate, &root.key).unwrap();
         let names = ["roost-1".to_owned(), "10.0.0.1".to_owned(), "::1".to_owned()];
         let node = authority.issue(Subject::Node(&names), 5, NOW_S).unwrap();
+
         let mut roots = RootCertStore::empty();
         roots.add(der(&root)).unwrap();
         let roots = Arc::new(roots);
@@ -190,12 +203,14 @@ mod tests {
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
         let servers = servers.build().unwrap();
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider).build().unwrap();
+
         let serves = |name: &str, issued: &Issued, time_s| {
             let name = ServerName::try_from(name.to_owned()).unwrap();
             servers.verify_server_cert(&der(issued), &[], &name, &[], at(time_s)).is_ok()
         };
         let calls =
             |issued: &Issued| clients.verify_client_cert(&der(issued), &[], at(NOW_S)).is_ok();
+
         assert!(names.iter().all(|name| serves(name, &node, NOW_S)));
         assert!(!serves("roost-2", &node, NOW_S) && !serves("10.0.0.2", &node, NOW_S));
         assert!(!serves("roost-1", &node, NOW_S + 5 * DAY_S + 1), "it has expired");
@@ -205,7 +220,8 @@ mod tests {
 
         let expires = i64::try_from(NOW_S + 5 * DAY_S).unwrap();
         assert_eq!(validity(&der(&node)), Some((NOW_S as i64 - 3_600, expires)));
-        // None outlives its authority.
+
+        // A certificate never outlives its CA.
         let long = authority.issue(Subject::Client("ann"), 100, NOW_S).unwrap();
         assert_eq!(long.expires_s, root.expires_s);
         assert!(authority.issue(Subject::Client("ann"), 1, root.expires_s).is_err());
@@ -213,16 +229,16 @@ mod tests {
 
     #[test]
     fn an_authority_needs_its_own_certificate() {
-        let [one, other] = [(); 2].map(|()| Authority::create(10, NOW_S).unwrap());
-        let why = Authority::read(&one.certificate, &other.key).unwrap_err();
-        assert!(why.contains("does not belong to the key"), "{why}");
-        assert!(Authority::read(&one.key, &one.key).is_err());
-        assert!(Authority::read(&one.certificate, &one.certificate).is_err());
-        assert!(!format!("{one:?}").contains("PRIVATE"), "the key must not reach a log");
+        let [first, other] = [(); 2].map(|()| Authority::create(10, NOW_S).unwrap());
+        let err = Authority::read(&first.certificate, &other.key).unwrap_err();
+        assert!(err.contains("does not belong to the key"), "{err}");
+        assert!(Authority::read(&first.key, &first.key).is_err());
+        assert!(Authority::read(&first.certificate, &first.certificate).is_err());
+        assert!(!format!("{first:?}").contains("PRIVATE"), "the key must not reach a log");
     }
 
     #[test]
-    fn names_are_accepted_as_people_write_them() {
+    fn names_are_normalized_and_validated() {
         for (text, name) in [
             ("Roost-1.example.com.", "roost-1.example.com"),
             ("*.example.com", "*.example.com"),

@@ -1,16 +1,20 @@
-//! TLS: certificates, and what the ports and the client need to use them.
+//! TLS for the listeners and the client, and certificate handling.
 //!
-//! A [`Port`] says how a port accepts connections. It tells TLS from other protocols by the first byte, so that one port serves
-//! clients with and without TLS. All ports of a node share [`Tls`]: `credentials` loads the certificates, and loads them again when
-//! their files change; handshakes have threads of their own, and `tickets` shorten the handshakes of clients that return.
-//! `sessions` stores the tickets of a client. A [`Stream`] is a connection that a port has accepted, a [`Duplex`] any.
+//! On the server side, a [`Port`] defines how a listener accepts connections. It detects TLS from
+//! the first byte, so one port can serve both TLS and plaintext clients. All ports of a node share
+//! one [`Tls`], which runs handshakes on dedicated threads. `credentials` loads the certificates
+//! and reloads them when their files change, and `tickets` implements session resumption. A
+//! [`Stream`] is a connection that a port has accepted, and a [`Duplex`] is any connection.
 //!
-//! [`TlsFiles`] name the authorities that a client trusts. A [`Connector`] connects to servers. `anybody` does it without checking the
-//! certificate, to find out which node answers at an address, or if a user asks for it. `reason` explains why a connection failed.
-//! `issue` creates certificates for users who have no authority of their own, `flaws` says why others would refuse one, `certificate` reads
-//! what one says, and `subject` its subject.
+//! On the client side, [`TlsFiles`] names the CAs to trust, a [`Connector`] connects to servers,
+//! and `sessions` caches session tickets. `anybody` connects without verifying the certificate,
+//! either to identify the node behind an address or because the user asked for it.
 //!
-//! Only this module and the client know rustls.
+//! The remaining modules are helpers. `reason` explains handshake failures, `issue` creates
+//! certificates for users who have no CA of their own, `flaws` predicts why others would reject a
+//! certificate, and `certificate` and `subject` parse one.
+//!
+//! Only this module and the client depend on rustls.
 
 #[cfg(feature = "server")]
 mod anybody;
@@ -59,7 +63,7 @@ pub use trust::TlsFiles;
 pub(crate) use anybody::connect_to_anybody;
 pub(crate) use reason::for_client as why_client_failed;
 
-/// A connection with or without TLS.
+/// A bidirectional connection, either TLS or plaintext.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for T {}

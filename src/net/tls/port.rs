@@ -1,4 +1,4 @@
-//! How a port accepts connections: with TLS, without, or both.
+//! Server-side TLS for a listener, which may accept TLS, plaintext or both.
 
 use std::collections::HashMap;
 use std::io;
@@ -32,18 +32,19 @@ use crate::panics::for_one_client;
 use crate::threads::{Threads, boxed};
 use crate::types::opaque;
 
-/// The first byte of a TLS connection: a record with a message of the handshake. No HTTP request, request of a ZooKeeper client or
-/// four-letter word begins with it.
+/// The first byte of a TLS connection: the content type of a handshake record. No HTTP request,
+/// ZooKeeper request or four-letter command starts with it.
 const HANDSHAKE: u8 = 0x16;
-/// The bytes of a connection up to the latest version before 1.3 that the client speaks: the heads of the record and of the
-/// message, and the version.
+/// The length of a ClientHello up to and including its legacy version field: the record header, the
+/// message header and the version.
 const HELLO_BYTES: usize = 11;
 const TLS_1_2: [u8; 2] = [3, 3];
-/// The fatal alert by which a client learns that it needs another version.
+/// A fatal `protocol_version` alert, which tells the client that its TLS version is not supported.
 const PROTOCOL_VERSION: [u8; 7] = [0x15, 3, 1, 0, 2, 2, 70];
-/// How long a refused client has to read why.
+/// How long a rejected client's connection stays open so that it can read the alert.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// What a node sends to one that it has admitted. In TLS 1.3, a caller does not see otherwise whether its certificate is accepted.
+/// The byte that a node sends to a peer once it has accepted the peer's certificate. In TLS 1.3,
+/// the handshake alone does not tell the connecting side.
 const ADMITTED: u8 = 1;
 const THREADS_MAX: usize = 4;
 
@@ -54,43 +55,47 @@ const OLD_VERSION: &str = "the client does not speak TLS 1.2 or 1.3";
 const OTHER_NAME: &str =
     "this node's certificate lacks the name that the client uses, so the client may refuse it";
 
-/// Whether a port uses TLS.
+/// Whether a listener uses TLS.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// It does not.
+    /// Plaintext only.
     Off,
-    /// Each client decides.
+    /// Both TLS and plaintext clients are accepted.
     #[default]
     Optional,
-    /// It refuses clients without TLS.
+    /// Plaintext clients are rejected.
     Required,
 }
 
-/// What all ports of a node share: its certificates, and the threads for handshakes. These are separate because a handshake costs
-/// about as much as a hundred requests: when thousands of clients return at once, consensus and requests still get their turn.
+/// The TLS state that all of a node's ports share: the certificates and the handshake threads.
+///
+/// Handshakes get their own threads because one costs about as much as a hundred requests. This
+/// keeps consensus and requests running during a reconnect storm.
 pub struct Tls {
     credentials: Arc<NodeCredentials>,
     threads: Threads,
     completed: AtomicU64,
     failed: AtomicU64,
-    /// When each reason was logged last. Reasons are constants, so they are few.
+    /// One log rate limiter per failure reason. The reasons are constants, so the map stays small.
     said: Mutex<HashMap<&'static str, LogThrottle>>,
     report: OnceLock<RefusalReport>,
 }
 
-/// Takes the address of a refused client and the reason.
+/// A callback that receives the address of a rejected client and the reason.
 type RefusalReport = Box<dyn Fn(IpAddr, &'static str) + Send + Sync>;
 
 opaque!(Tls);
 
 impl Tls {
-    /// Loads the files, and from now on loads them again when they change. Error: one of them is missing or wrong.
+    /// Loads the files, and starts reloading them whenever they change. Fails if a file is missing
+    /// or invalid.
     pub fn start(files: Files) -> Result<Arc<Tls>, String> {
         let credentials = Arc::new(NodeCredentials::load(files)?);
         let cores = available_parallelism().map_or(1, usize::from);
         let threads = Threads::start("tls", (cores / 2).clamp(1, THREADS_MAX))?;
         threads.spawn(boxed(follow(Arc::downgrade(&credentials))));
+
         Ok(Arc::new(Tls {
             credentials,
             threads,
@@ -101,7 +106,7 @@ impl Tls {
         }))
     }
 
-    /// Returns the names and values of its metrics.
+    /// Returns the names and values of the TLS metrics.
     pub fn gauges(&self) -> Vec<(&'static str, f64)> {
         let count = |counter: &AtomicU64| counter.load(Relaxed) as f64;
         vec![
@@ -115,31 +120,35 @@ impl Tls {
         ]
     }
 
-    /// Notes the names by which clients and other nodes reach this node. New certificates have to keep them.
+    /// Sets the host names by which clients and other nodes reach this node. A new certificate must
+    /// keep them.
     pub fn set_hosts(&self, hosts: Vec<String>) {
         *self.credentials.hosts.lock() = hosts;
     }
 
-    /// Loads the present files even if their certificate comes from another authority than the one in use. Dates and names are still
-    /// checked.
+    /// Allows the certificate that is now in the files to be loaded even if it is from a different
+    /// CA than the current one. Its validity period and names are still checked.
     pub fn confirm_authority(&self) {
         self.credentials.is_confirmed.store(true, Relaxed);
     }
 
-    /// Calls `report` for each client that is refused from now on, but not if a client has only left.
+    /// Installs a callback that is invoked for every rejected client, but not for clients that
+    /// merely disconnect.
     pub fn report_refusals(&self, report: impl Fn(IpAddr, &'static str) + Send + Sync + 'static) {
         let _ = self.report.set(Box::new(report));
     }
 
-    /// Returns what is wrong with the certificate, for a checkup: the authority that issued it, why clients or other nodes refuse it,
-    /// and why the present files are not in use. `is_for_nodes`: nodes use it with each other, too.
+    /// Inspects the certificate for a checkup. Returns the id of its CA, the reasons why clients or
+    /// other nodes would reject it, and the reason why the current files are not in use, if any.
+    /// `is_for_nodes` is whether it also secures connections between nodes.
     pub fn examine(&self, is_for_nodes: bool) -> (String, Vec<String>, Option<String>) {
         let authority = authority_of(&self.credentials.current().chain);
         let refusal = self.credentials.refusal.lock().clone();
         (authority, self.credentials.flaws(is_for_nodes), refusal)
     }
 
-    /// Carries out the handshake with a node that this one calls. Error: why it failed.
+    /// Performs the client side of the handshake with the peer at `addr`, and waits for the peer to
+    /// accept this node's certificate.
     pub async fn call_node(
         &self,
         addr: &str,
@@ -149,26 +158,27 @@ impl Tls {
         let (_, config) = loaded.nodes.as_ref().ok_or("tls.ca is not set")?;
         let connector = TlsConnector::from(config.clone());
         let name = server_name(addr).map_err(|err| err.to_string())?;
-        let calling = async {
+
+        let handshake = async {
             let mut stream = connector.connect(name, socket).await?;
             stream.read_u8().await?;
             Ok(stream)
         };
-        calling.await.map_err(|err: io::Error| {
+        handshake.await.map_err(|err: io::Error| {
             reason::for_client(&err).unwrap_or_else(|| format!("it does not use TLS ({err})"))
         })
     }
 
-    /// Logs and reports why a client was refused.
+    /// Logs the rejection of a client, and reports it to the callback.
     fn refused(&self, port: &'static str, peer: SocketAddr, name: Option<&str>, why: &'static str) {
         self.log(port, peer, name, why);
-        let is_news = port != PEER_PORT && !reason::is_departure(why);
-        if let Some(report) = self.report.get().filter(|_| is_news) {
+        let should_report = port != PEER_PORT && !reason::is_departure(why);
+        if should_report && let Some(report) = self.report.get() {
             report(peer.ip().to_canonical(), why);
         }
     }
 
-    /// Logs what is wrong between a client and this node, at a limited rate for each reason.
+    /// Logs a TLS problem with a client. Each reason is rate-limited separately.
     fn log(&self, port: &'static str, peer: SocketAddr, name: Option<&str>, why: &'static str) {
         let now_ms = self.credentials.clock.now_ms();
         let clients = self.said.lock().entry(why).or_default().note(now_ms);
@@ -177,7 +187,7 @@ impl Tls {
         }
     }
 
-    /// Carries out the handshake with a client.
+    /// Performs the server side of the handshake. On failure, logs the reason and returns `None`.
     async fn shake<S>(
         self: &Arc<Tls>,
         secured: &Secured,
@@ -191,15 +201,16 @@ impl Tls {
         let loaded = self.credentials.current();
         let is_node = gate.is_none();
         let mut config = match &loaded.nodes {
-            Some((called, _)) if is_node => called.clone(),
+            Some((peer_config, _)) if is_node => peer_config.clone(),
             _ => loaded.server.clone(),
         };
         if !protocols.is_empty() {
             Arc::make_mut(&mut config).alpn_protocols =
-                protocols.iter().map(|it| it.to_vec()).collect();
+                protocols.iter().map(|protocol| protocol.to_vec()).collect();
         }
+
         let limit = Duration::from_millis(TLS_HANDSHAKE_MS_MAX);
-        // A client that has not sent anything yet takes no place.
+        // Read the ClientHello first, so that a client that sends nothing does not occupy the gate.
         let start = timeout(limit, LazyConfigAcceptor::new(Acceptor::default(), stream)).await;
         let mut start = match start.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(start) => start,
@@ -209,30 +220,37 @@ impl Tls {
                 return None;
             }
         };
-        // Clients do not send addresses.
+
+        // SNI only carries host names, so clients that connect by IP address send no name.
         let name = start.client_hello().server_name().map(str::to_owned);
-        let has_other_name =
+        let is_name_mismatch =
             name.as_ref().is_some_and(|name| !has_name(loaded.certificate(), name));
         if let Some(tickets) = self.credentials.tickets.as_ref().filter(|_| !is_node) {
             Arc::make_mut(&mut config).ticketer = tickets.at(name.as_deref(), loaded.trust);
         }
+
         let turn = match gate {
-            // Nodes are few, and do not wait behind clients.
+            // There are only a few peers, and they must not queue behind clients.
             None => None,
             Some(gate) => {
                 tokio::select! {
-                    // First: nothing is begun for a client that has gone elsewhere. One that stays sends nothing before it has the answer.
+                    // Check for a disconnect first, so that no work is started for a client that
+                    // has left. A client that is still there sends nothing until it gets the
+                    // ServerHello.
                     biased;
                     _ = start.io.read_u8() => return None,
                     turn = gate.turn_in_time() => Some(turn.ok()?),
                 }
             }
         };
-        let shaking = for_one_client(async move {
-            // From now on it takes as long as its client does.
+
+        let handshake_task = for_one_client(async move {
+            // Release the turn now, because from here on the duration depends on the client.
             drop(turn);
-            // Boxed, because each future around it would have room for two of it, and the whole is moved to another thread.
-            let opening = Box::pin(async {
+
+            // Box the future. Otherwise, each enclosing future would reserve space for two copies
+            // of it, and all of that is moved to another thread.
+            let accepting = Box::pin(async {
                 let mut stream = handshake(start, config).await?;
                 if is_node {
                     stream.write_u8(ADMITTED).await?;
@@ -240,26 +258,28 @@ impl Tls {
                 }
                 Ok(stream)
             });
-            let result = timeout(limit, opening).await;
+            let result = timeout(limit, accepting).await;
             result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         });
+
         let result = if is_node {
-            shaking.await
+            handshake_task.await
         } else {
-            // The error is a panic, which was logged.
-            AbortOnDropHandle::new(self.threads.spawn(shaking)).await.ok()?
+            // A join error means a panic, which has already been logged.
+            AbortOnDropHandle::new(self.threads.spawn(handshake_task)).await.ok()?
         };
+
         match result {
             Ok(stream) => {
                 self.completed.fetch_add(1, Relaxed);
-                if has_other_name {
+                if is_name_mismatch {
                     self.log(port, peer, name.as_deref(), OTHER_NAME);
                 }
                 Some(Box::new(stream))
             }
             Err(error) => {
                 self.failed.fetch_add(1, Relaxed);
-                let why = if has_other_name { OTHER_NAME } else { reason::for_server(&error) };
+                let why = if is_name_mismatch { OTHER_NAME } else { reason::for_server(&error) };
                 self.refused(port, peer, name.as_deref(), why);
                 None
             }
@@ -267,7 +287,7 @@ impl Tls {
     }
 }
 
-/// Returns the host in `host:port`, which the certificate has to contain.
+/// Returns the host part of `host:port`, which the server's certificate must contain.
 pub(super) fn server_name(addr: &str) -> Result<ServerName<'static>, InvalidDnsNameError> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host).trim_matches(['[', ']']);
     ServerName::try_from(host.to_owned())
@@ -280,46 +300,48 @@ async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     match start.into_stream(config).into_fallible().await {
         Ok(stream) => Ok(stream),
         Err((error, mut socket)) => {
-            // The client may be sending. If the socket were closed now, the system would reset it, and the reason might get lost.
-            let leaving = async {
+            // The client may still be sending. Closing the socket now would make the kernel reset
+            // the connection, and the alert could be lost.
+            let linger = async {
                 socket.shutdown().await?;
                 tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
             };
-            let _ = timeout(FAREWELL, leaving).await;
+            let _ = timeout(FAREWELL, linger).await;
             Err(error)
         }
     }
 }
 
-/// How one port accepts connections. The default is without TLS. Clones share everything.
+/// The TLS settings of one listener. The default is plaintext only. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct Port(Option<Secured>);
 
 #[derive(Clone, Debug)]
 struct Secured {
     tls: Arc<Tls>,
-    /// For the log.
+    /// The port's name in log messages.
     name: &'static str,
-    /// Where clients wait for their handshakes. `None` if only other nodes connect, which have to identify themselves.
+    /// Limits concurrent client handshakes. `None` on the peer port, where only other nodes connect
+    /// and mutual TLS is required.
     gate: Option<Gate>,
     is_required: bool,
-    /// The protocols that clients can choose in the handshake (ALPN). If there is none, they get HTTP/1.1.
+    /// The protocols offered through ALPN. If there are none, HTTP clients use HTTP/1.1.
     protocols: &'static [&'static [u8]],
 }
 
-/// How a client begins.
+/// How a client started its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Greeting {
-    /// Without TLS.
+    /// In plaintext.
     Plain,
-    /// With TLS.
+    /// With a TLS handshake.
     Secure,
-    /// Without TLS, which this port requires.
+    /// In plaintext, although this port requires TLS.
     Refused,
 }
 
 impl Port {
-    /// Returns how the port with this name for the log accepts connections.
+    /// Creates the settings for a client port. `name` identifies it in log messages.
     pub fn new(tls: Option<Arc<Tls>>, name: &'static str, mode: TlsMode) -> Port {
         let tls = tls.filter(|_| mode != TlsMode::Off);
         let is_required = mode == TlsMode::Required;
@@ -329,7 +351,7 @@ impl Port {
         }))
     }
 
-    /// Also lets clients choose HTTP/2.
+    /// Also offers HTTP/2 through ALPN.
     pub fn with_http2(mut self) -> Port {
         if let Some(secured) = &mut self.0 {
             secured.protocols = &[b"h2", b"http/1.1"];
@@ -337,32 +359,34 @@ impl Port {
         self
     }
 
-    /// Returns where its clients wait for their TLS handshakes, if they can use TLS.
+    /// Returns the gate that limits client handshakes, if the port supports TLS.
     pub fn gate(&self) -> Option<Gate> {
         self.0.as_ref()?.gate.clone()
     }
 
-    /// Returns how the port for other nodes accepts connections.
+    /// Creates the settings for the port that other nodes connect to.
     pub fn for_nodes(tls: Arc<Tls>, is_required: bool) -> Port {
         Port(Some(Secured { tls, name: PEER_PORT, gate: None, is_required, protocols: &[] }))
     }
 
-    /// Waits for the first byte of a client, which stays unread, and returns how it begins. Where no client can use TLS, returns
-    /// at once.
+    /// Peeks at the client's first bytes to detect TLS, waiting up to `read_timeout` for them.
+    /// Returns immediately if the port has no TLS.
     pub async fn greet(
         &self,
         stream: &TcpStream,
         peer: SocketAddr,
-        patience: Duration,
+        read_timeout: Duration,
     ) -> io::Result<Greeting> {
         let Some(Secured { tls, name, is_required, .. }) = &self.0 else {
             return Ok(Greeting::Plain);
         };
-        let mut first = [0; HELLO_BYTES];
-        let count = timeout(patience, stream.peek(&mut first)).await??;
-        if count > 0 && first[0] == HANDSHAKE {
-            if count == HELLO_BYTES && first[HELLO_BYTES - 2..] < TLS_1_2[..] {
-                // rustls would only say that the handshake failed.
+
+        let mut prefix = [0; HELLO_BYTES];
+        let count = timeout(read_timeout, stream.peek(&mut prefix)).await??;
+        if count > 0 && prefix[0] == HANDSHAKE {
+            if count == HELLO_BYTES && prefix[HELLO_BYTES - 2..] < TLS_1_2[..] {
+                // Reject old TLS versions here, because rustls would only report a generic
+                // handshake failure.
                 tls.refused(name, peer, None, OLD_VERSION);
                 let _ = stream.try_read(&mut [0; 1_024]);
                 let _ = stream.try_write(&PROTOCOL_VERSION);
@@ -370,6 +394,7 @@ impl Port {
             }
             return Ok(Greeting::Secure);
         }
+
         if *is_required && count > 0 {
             tls.refused(name, peer, None, WITHOUT_TLS);
             return Ok(Greeting::Refused);
@@ -377,24 +402,27 @@ impl Port {
         Ok(Greeting::Plain)
     }
 
-    /// Carries out the handshake with a client that begins with TLS. If it fails, logs the reason and returns `None`.
+    /// Performs the handshake with a client that has started TLS. On failure, logs the reason and
+    /// returns `None`.
     pub async fn secure<S>(&self, stream: S, peer: SocketAddr) -> Option<Stream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let secured = self.0.as_ref()?;
-        // Boxed: each connection would otherwise keep the room for a handshake, some 20 KB, as long as it lives, also without TLS.
+        // Box the future. Otherwise, every connection, even a plaintext one, would hold about 20 KB
+        // of handshake state for its whole life.
         Box::pin(secured.tls.shake(secured, peer, stream)).await.map(Stream::Secure)
     }
 
-    /// Does both. Returns `None` if the client is refused or says nothing.
+    /// Detects TLS, and performs the handshake if necessary. Returns `None` if the client is
+    /// rejected or sends nothing within `read_timeout`.
     pub async fn open(
         &self,
         stream: TcpStream,
         peer: SocketAddr,
-        patience: Duration,
+        read_timeout: Duration,
     ) -> Option<Stream<TcpStream>> {
-        match self.greet(&stream, peer, patience).await.ok()? {
+        match self.greet(&stream, peer, read_timeout).await.ok()? {
             Greeting::Plain => Some(Stream::Plain(stream)),
             Greeting::Secure => self.secure(stream, peer).await,
             Greeting::Refused => None,
@@ -402,14 +430,15 @@ impl Port {
     }
 }
 
-/// A socket that accepts connections, and how it does.
+/// A listening socket and its settings.
 #[derive(Debug)]
 pub struct Listener {
-    /// The socket.
+    /// The listening socket.
     pub socket: TcpListener,
-    /// How its connections are accepted.
+    /// The TLS settings for its connections.
     pub port: Port,
-    /// Names under which browsers may use it without TLS, besides the names of the members.
+    /// The host names that browsers may use over plaintext, in addition to those of the cluster
+    /// members.
     pub hosts: Arc<[String]>,
 }
 

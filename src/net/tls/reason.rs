@@ -1,21 +1,24 @@
-//! Says in plain words why a TLS connection failed, as either side sees it.
+//! Explains TLS failures in plain language, from both the client's and the server's point of view.
 
 use std::error::Error as StdError;
 use std::io;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
-/// What is wrong with the certificate of an authority.
+/// The explanation for a CA certificate that is used as a server certificate.
 pub(super) const OF_AUTHORITY: &str = "is that of an authority (CA:TRUE), as `openssl req -x509` creates it: use `roost cert`, or add \
                                        `-addext basicConstraints=critical,CA:FALSE`";
 
+/// Finds the rustls error in a chain of errors.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let mut next = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref::<Error>() {
             return Some(found);
         }
-        // The source of an I/O error is that of the error in it, not the error itself.
+
+        // `io::Error::source` skips the wrapped error and returns that error's source, so unwrap it
+        // explicitly.
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         next = match inner {
             Some(inner) => Some(inner as &(dyn StdError + 'static)),
@@ -25,11 +28,11 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     None
 }
 
-/// Returns why a client failed to connect to a server with TLS; `None` if TLS was not the cause.
+/// Explains why a client could not connect to a server. Returns `None` if the cause was not TLS.
 pub(crate) fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
     use AlertDescription as Alert;
     let text = match tls_error(error)? {
-        Error::InvalidCertificate(why) => return Some(of_server_certificate(why)),
+        Error::InvalidCertificate(err) => return Some(of_server_certificate(err)),
         Error::InvalidMessage(_) => "the port does not speak TLS: use http://",
         Error::PeerIncompatible(_) | Error::AlertReceived(Alert::ProtocolVersion) => {
             "the server does not speak TLS 1.2 or 1.3"
@@ -51,14 +54,15 @@ pub(crate) fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// Returns whether a certificate was refused because it is that of an authority. rustls has no name for this reason.
-pub(super) fn is_of_authority(why: &CertificateError) -> bool {
-    matches!(why, CertificateError::Other(_)) && format!("{why:?}").contains("CaUsedAsEndEntity")
+/// Returns whether a certificate was rejected for being a CA certificate. rustls has no variant for
+/// this error.
+pub(super) fn is_of_authority(err: &CertificateError) -> bool {
+    matches!(err, CertificateError::Other(_)) && format!("{err:?}").contains("CaUsedAsEndEntity")
 }
 
-fn of_server_certificate(why: &CertificateError) -> String {
-    match why {
-        _ if is_of_authority(why) => format!("the server's certificate {OF_AUTHORITY}"),
+fn of_server_certificate(err: &CertificateError) -> String {
+    match err {
+        _ if is_of_authority(err) => format!("the server's certificate {OF_AUTHORITY}"),
         CertificateError::NotValidForNameContext { expected, presented } => {
             let names: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
             let expected = expected.to_str();
@@ -81,32 +85,36 @@ fn of_server_certificate(why: &CertificateError) -> String {
     }
 }
 
-/// Returns the name in `DnsName("roost-1")` or `IpAddress(10.0.0.1)`.
+/// Extracts the name from `DnsName("roost-1")` or `IpAddress(10.0.0.1)`.
 fn bare(name: &str) -> &str {
     let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
     inner.unwrap_or(name).trim_matches('"')
 }
 
-/// A client that did not finish. Load balancers do that to see whether a port is open.
+/// The reasons for a handshake that the client never finished. Load balancers do this to check
+/// whether a port is open.
 #[cfg(feature = "server")]
 const DEPARTURES: [&str; 2] =
     ["the client did not complete the handshake in time", "the client left during the handshake"];
 
-/// Returns whether this reason says only that a client has left.
+/// Returns whether `reason` only means that the client went away.
 #[cfg(feature = "server")]
-pub(super) fn is_departure(why: &str) -> bool {
-    DEPARTURES.contains(&why)
+pub(super) fn is_departure(reason: &str) -> bool {
+    DEPARTURES.contains(&reason)
 }
 
-/// Returns why a server refused a client, or the client the server.
+/// Explains, from the server's side, why the server rejected the client or the client rejected the
+/// server.
 #[cfg(feature = "server")]
 pub(super) fn for_server(error: &io::Error) -> &'static str {
     use AlertDescription as Alert;
     use rustls::PeerIncompatible as Incompatible;
+
     if error.kind() == io::ErrorKind::TimedOut {
         return DEPARTURES[0];
     }
     let Some(error) = tls_error(error) else { return DEPARTURES[1] };
+
     match error {
         Error::AlertReceived(Alert::UnknownCA) => {
             "the client does not know the authority of this node's certificate"
@@ -127,7 +135,7 @@ pub(super) fn for_server(error: &io::Error) -> &'static str {
         Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => "the client's certificate is from an authority that tls.ca does not contain",
-        Error::InvalidCertificate(why) if is_of_authority(why) => {
+        Error::InvalidCertificate(err) if is_of_authority(err) => {
             "the client's certificate is that of an authority (CA:TRUE), as `openssl req -x509` creates it"
         }
         Error::InvalidCertificate(_) => "the client's certificate is not valid for a client",
@@ -151,16 +159,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wrong_name_is_reported_with_the_right_ones() {
-        let why = CertificateError::NotValidForNameContext {
+    fn name_mismatch_lists_the_valid_names() {
+        let mismatch = CertificateError::NotValidForNameContext {
             expected: ServerName::try_from("roost-9").unwrap(),
             presented: vec!["DnsName(\"roost-1\")".to_owned(), "IpAddress(10.0.0.1)".to_owned()],
         };
-        // As the client of HTTP wraps it.
+        // Wrap the error as the HTTP client does.
         let error = io::Error::other(io::Error::new(
             io::ErrorKind::InvalidData,
-            Error::InvalidCertificate(why),
+            Error::InvalidCertificate(mismatch),
         ));
+
         let text = for_client(&error).unwrap();
         assert!(text.contains("not valid for roost-9, only for roost-1, 10.0.0.1:"), "{text}");
         assert_eq!(for_client(&io::Error::other("x")), None);

@@ -1,4 +1,4 @@
-//! The TLS sessions that a client of a cluster can continue.
+//! The client-side cache of TLS sessions for one cluster.
 
 use std::collections::VecDeque;
 
@@ -9,11 +9,14 @@ use rustls::pki_types::ServerName;
 
 use crate::types::opaque;
 
-/// Most tickets that a client keeps. A node sends two for each connection.
+/// The maximum number of tickets that a client keeps. A node sends two per connection.
 const TICKETS_MAX: usize = 16;
 
-/// Keeps the tickets of all nodes together: each node accepts those of the others, and nobody else can. Only for clients whose endpoints
-/// belong to one cluster, because a server could continue the session in the name of another one. A client uses each ticket once.
+/// A session store that pools the tickets of all nodes, because every node accepts the tickets of
+/// the others and no one else can. Each ticket is used once.
+///
+/// Only use it if all endpoints belong to one cluster, because one server could otherwise resume a
+/// session while posing as another.
 #[derive(Default)]
 pub(super) struct OneCluster(Mutex<ClusterTickets>);
 
@@ -34,7 +37,7 @@ impl ClientSessionStore for OneCluster {
         self.0.lock().group
     }
 
-    // Nodes speak TLS 1.3.
+    // Nodes always support TLS 1.3, so TLS 1.2 sessions are not stored.
     fn set_tls12_session(&self, _: ServerName<'static>, _: Tls12ClientSessionValue) {}
 
     fn tls12_session(&self, _: &ServerName<'_>) -> Option<Tls12ClientSessionValue> {

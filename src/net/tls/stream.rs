@@ -1,4 +1,4 @@
-//! A connection with or without TLS.
+//! An accepted connection, which is either TLS or plaintext.
 
 use std::future::pending;
 use std::io::{self, IoSlice};
@@ -15,27 +15,27 @@ use super::subject::subjects;
 /// A connection that a port has accepted.
 #[derive(Debug)]
 pub enum Stream<S> {
-    /// Without TLS.
+    /// A plaintext connection.
     Plain(S),
-    /// With TLS.
+    /// A TLS connection.
     Secure(Box<TlsStream<S>>),
 }
 
 impl<S> Stream<S> {
-    /// Returns the names by which access control lists and grants can mean the subject of the client's certificate, the present form
-    /// first. Nothing if it has sent none.
+    /// Returns the names by which ACLs and grants can refer to the subject of the client's
+    /// certificate, with the current format first. Empty if the client sent no certificate.
     pub fn subjects(&self) -> Vec<String> {
         let certificates = match self {
             Stream::Plain(_) => None,
             Stream::Secure(stream) => stream.get_ref().1.peer_certificates(),
         };
-        certificates.and_then(|all| all.first()).map_or_else(Vec::new, |own| subjects(own))
+        certificates.and_then(|chain| chain.first()).map_or_else(Vec::new, |leaf| subjects(leaf))
     }
 }
 
 impl Stream<TcpStream> {
-    /// Waits until the connection is ready for one of the things that are wanted of it, and meanwhile sends what TLS has
-    /// buffered. As with a socket, it may turn out not to be ready.
+    /// Waits until the connection is ready for `interest`, and flushes buffered TLS data in the
+    /// meantime. As with a socket, the readiness may be spurious.
     pub async fn ready(&mut self, interest: Option<Interest>) -> io::Result<Ready> {
         let stream = match self {
             Stream::Plain(stream) => {
@@ -46,14 +46,17 @@ impl Stream<TcpStream> {
             }
             Stream::Secure(stream) => stream,
         };
-        let (reads, writes) =
-            interest.map_or((false, false), |it| (it.is_readable(), it.is_writable()));
+
+        let (reads, writes) = interest.map_or((false, false), |wanted_interest| {
+            (wanted_interest.is_readable(), wanted_interest.is_writable())
+        });
         loop {
             let (socket, session) = stream.get_ref();
             if reads && !session.wants_read() {
-                // It has been received and decrypted already.
+                // Decrypted data is already waiting in the TLS buffer.
                 return Ok(Ready::READABLE);
             }
+
             let has_unsent = session.wants_write();
             let wanted = match interest {
                 Some(interest) if has_unsent => interest | Interest::WRITABLE,
@@ -61,6 +64,7 @@ impl Stream<TcpStream> {
                 None if has_unsent => Interest::WRITABLE,
                 None => return pending().await,
             };
+
             let ready = socket.ready(wanted).await?;
             if has_unsent && ready.is_writable() {
                 stream.flush().now_or_never().transpose()?;
@@ -71,17 +75,18 @@ impl Stream<TcpStream> {
         }
     }
 
-    /// Waits until there may be something to read.
+    /// Waits until the connection may be readable.
     pub async fn readable(&mut self) -> io::Result<()> {
         self.ready(Some(Interest::READABLE)).await.map(drop)
     }
 
-    /// Reads what has arrived. Error: `WouldBlock` if that is nothing.
+    /// Reads whatever data is available, without waiting. Fails with `WouldBlock` if there is none.
     pub fn try_read_buf(&mut self, buffer: &mut bytes::BytesMut) -> io::Result<usize> {
         self.read_buf(buffer).now_or_never().unwrap_or(Err(io::ErrorKind::WouldBlock.into()))
     }
 
-    /// Writes what there is room for. Error: `WouldBlock` if that is nothing.
+    /// Writes as much as possible without waiting. Fails with `WouldBlock` if nothing can be
+    /// written.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Stream::Plain(stream) => stream.try_write(bytes),
@@ -101,8 +106,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Secure(stream) => match Pin::new(stream).poll_read(context, buffer) {
-                // Many clients close the socket without taking leave of TLS. Both protocols know the length of what they receive,
-                // so nobody can cut a message short unnoticed.
+                // Many clients close the socket without sending `close_notify`. Treat that as a
+                // normal EOF: both HTTP and ZooKeeper messages carry their length, so truncation is
+                // still detected.
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
                     Poll::Ready(Ok(()))
                 }
@@ -133,9 +139,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Stream<S> {
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().writer().poll_write_vectored(context, pieces)
+        self.get_mut().writer().poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {

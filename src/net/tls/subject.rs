@@ -1,4 +1,4 @@
-//! Reads the subject of a certificate.
+//! Formats the subject of a certificate as an identity for ACLs.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -8,7 +8,7 @@ use x509_cert::der::{Encode, Tag, Tagged};
 
 use super::certificate::parse;
 
-/// The types of a value that the JDK reads as text.
+/// The ASN.1 types that the JDK decodes as strings.
 const TEXTS: [Tag; 6] = [
     Tag::Utf8String,
     Tag::PrintableString,
@@ -17,7 +17,7 @@ const TEXTS: [Tag; 6] = [
     Tag::GeneralString,
     Tag::BmpString,
 ];
-/// How many of them roost 0.2.0 read as text.
+/// How many of these types, counting from the first, roost 0.2.0 decoded as strings.
 const TEXTS_BEFORE: usize = 3;
 
 /// The attributes that have a short name in RFC 2253.
@@ -33,31 +33,35 @@ const KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.1", "UID"),
 ];
 
-/// How to write a subject.
+/// The format in which a subject is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
-    /// As the JDK does, and so ZooKeeper. Source: `sun.security.x509.AVA.toRFC2253String`.
+    /// The JDK's format, which ZooKeeper uses. See `sun.security.x509.AVA.toRFC2253String`.
     Jdk,
-    /// As earlier versions of roost did: with fewer escapes.
+    /// The format of older roost versions, which escaped fewer characters.
     Before,
 }
 
-/// Returns the subject of a certificate as ZooKeeper writes it in access control lists, such as `CN=ann,O=Example`: by RFC 2253,
-/// the last element first. If earlier versions of roost wrote it differently, that form follows, so that lists and grants from then
-/// still name the client. Nothing if the bytes are not the DER of a certificate, or it names nobody.
+/// Returns the certificate's subject as ZooKeeper writes it in ACLs, such as `CN=ann,O=Example`
+/// (RFC 2253, last element first).
+///
+/// If older versions of roost formatted it differently, that form is returned second, so that
+/// existing ACLs and grants still match. Returns nothing if `certificate` is not a DER certificate
+/// or has an empty subject.
 pub(super) fn subjects(certificate: &[u8]) -> Vec<String> {
-    let mut found: Vec<String> = [Form::Jdk, Form::Before]
+    let mut names: Vec<String> = [Form::Jdk, Form::Before]
         .into_iter()
         .filter_map(|form| subject(certificate, form))
         .collect();
-    found.dedup();
-    found
+    names.dedup();
+    names
 }
 
 fn subject(certificate: &[u8], form: Form) -> Option<String> {
     let certificate = parse(certificate)?;
     let elements = certificate.tbs_certificate().subject().iter_rdn().map(|element| {
-        let attributes: Vec<String> = element.iter().map(|one| text(one, form)).collect();
+        let attributes: Vec<String> =
+            element.iter().map(|attribute| text(attribute, form)).collect();
         attributes.join("+")
     });
     let mut elements: Vec<String> = elements.collect();
@@ -65,13 +69,14 @@ fn subject(certificate: &[u8], form: Form) -> Option<String> {
     (!elements.is_empty()).then(|| elements.join(","))
 }
 
-/// Returns `CN=ann` for an attribute.
+/// Formats one attribute, such as `CN=ann`.
 fn text(attribute: &AttributeTypeAndValue, form: Form) -> String {
     let id = attribute.oid.to_string();
     let keyword = KEYWORDS.iter().find(|(known, _)| *known == id).map(|(_, keyword)| *keyword);
-    let texts = if form == Form::Jdk { &TEXTS[..] } else { &TEXTS[..TEXTS_BEFORE] };
+
+    let string_tags = if form == Form::Jdk { &TEXTS[..] } else { &TEXTS[..TEXTS_BEFORE] };
     let bytes = attribute.value.value();
-    let readable = if !texts.contains(&attribute.value.tag()) {
+    let readable = if !string_tags.contains(&attribute.value.tag()) {
         None
     } else if form == Form::Jdk {
         Some(String::from_utf8_lossy(bytes))
@@ -81,6 +86,8 @@ fn text(attribute: &AttributeTypeAndValue, form: Form) -> String {
     if let (Some(keyword), Some(text)) = (keyword, readable) {
         return format!("{keyword}={}", escaped(&text, form));
     }
+
+    // Anything else is written as hex-encoded DER.
     let value = attribute.value.to_der().unwrap_or_default();
     value.iter().fold(format!("{}=#", keyword.unwrap_or(&id)), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
@@ -91,14 +98,17 @@ fn text(attribute: &AttributeTypeAndValue, form: Form) -> String {
 fn escaped(text: &str, form: Form) -> String {
     let count = text.chars().count();
     let is_blank = |c: char| c == ' ' || c == '\r';
-    let lead = text.chars().take_while(|c| is_blank(*c)).count();
-    let trail = count - text.chars().rev().take_while(|c| is_blank(*c)).count();
+    let content_start = text.chars().take_while(|c| is_blank(*c)).count();
+    let content_end = count - text.chars().rev().take_while(|c| is_blank(*c)).count();
+
     let mut out = String::new();
-    for (at, c) in text.chars().enumerate() {
+    for (index, c) in text.chars().enumerate() {
         let is_special = ",+\"\\<>;".contains(c)
             || match form {
-                Form::Jdk => "=#".contains(c) || at < lead || at >= trail,
-                Form::Before => (c == ' ' && (at == 0 || at + 1 == count)) || (c == '#' && at == 0),
+                Form::Jdk => "=#".contains(c) || index < content_start || index >= content_end,
+                Form::Before => {
+                    (c == ' ' && (index == 0 || index + 1 == count)) || (c == '#' && index == 0)
+                }
             };
         if is_special {
             out.push('\\');
@@ -116,7 +126,7 @@ mod tests {
     use super::{Form, escaped, subjects};
 
     #[test]
-    fn a_name_is_escaped_as_in_the_jdk_and_still_known_by_its_earlier_form() {
+    fn subject_is_escaped_like_the_jdk_and_keeps_its_legacy_form() {
         let authority = crate::tls::Authority::create(10, 1_797_761_015).unwrap();
         let authority =
             crate::tls::Authority::read(&authority.certificate, &authority.key).unwrap();
@@ -126,25 +136,27 @@ mod tests {
             let der = crate::tls::files::certificates("x".as_ref(), issued.certificate.as_bytes());
             assert_eq!(subjects(&der.unwrap()[0]), expected);
         }
-        for (name, jdk, before) in [
+
+        for (name, jdk, legacy) in [
             ("  #a, b=\"c\" ", "\\ \\ \\#a\\, b\\=\\\"c\\\"\\ ", "\\  #a\\, b=\\\"c\\\"\\ "),
             ("#1", "\\#1", "\\#1"),
             ("a\0b", "a\\00b", "a\0b"),
             ("größe", "größe", "größe"),
         ] {
             assert_eq!(escaped(name, Form::Jdk), jdk);
-            assert_eq!(escaped(name, Form::Before), before);
+            assert_eq!(escaped(name, Form::Before), legacy);
         }
     }
 
     #[test]
-    fn the_last_element_is_first_and_unknown_attributes_have_numbers() {
+    fn elements_are_reversed_and_unknown_attributes_use_oids() {
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         let mail = rcgen::DnType::CustomDnType(vec![1, 2, 840, 113_549, 1, 9, 1]);
         for (kind, text) in [(rcgen::DnType::OrganizationName, "Example"), (mail, "a@b")] {
             params.distinguished_name.push(kind, text);
         }
+
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
         assert_eq!(subjects(certificate.der()), ["1.2.840.113549.1.9.1=#0c03614062,O=Example"]);
         assert!(subjects(b"\x30\x02\x30\x00").is_empty());

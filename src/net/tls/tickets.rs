@@ -1,16 +1,18 @@
-//! Tickets with which clients continue an earlier TLS session: the handshake then needs no certificate and no signature.
+//! TLS session tickets. A resumed handshake needs no certificate and no signature.
 //!
-//! All nodes of a cluster accept each other's tickets, so clients also save this when they come back to another node, or to a node that
-//! has restarted. For this, the nodes derive the same keys from the cluster's secret, a new one for each [`PERIOD_S`]. That is only for
-//! TLS 1.3, where nobody can decrypt recorded connections with a key that leaks later. With TLS 1.2, a session continues only at the
-//! same process.
+//! All nodes of a cluster accept each other's tickets, so clients can also resume on another node
+//! or after a node restarts. To allow this, the nodes derive the same keys from the cluster secret,
+//! with a new key for each [`PERIOD_S`]. This only applies to TLS 1.3, where a key that leaks later
+//! cannot decrypt recorded traffic. A TLS 1.2 session can only be resumed with the same process.
 //!
-//! A client with a certificate gets no ticket, because nobody would check its certificate again. For the same reason, a ticket is valid only
-//! where the same authorities of clients are trusted: elsewhere, the client may have a certificate to show. The authority of the node's own
-//! certificate has to be the same, too, because the client may not trust another one.
+//! A client that presents a certificate gets no ticket, because resuming would skip its
+//! verification. For the same reason, a ticket is only valid on nodes that trust the same client
+//! CAs: on other nodes, the client may have a certificate to present. The CA of the node's own
+//! certificate must match too, because the client may not trust another one.
 //!
-//! rustls continues a session only under the same host name, and does not say whether the client had a certificate. So this file reads how
-//! rustls writes a session, which Cargo.toml pins.
+//! rustls only resumes a session under the same host name, and does not expose whether the client
+//! had a certificate. This module therefore parses the rustls session encoding, which is why
+//! `Cargo.toml` pins the rustls version.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -28,36 +30,42 @@ use super::certificate::authority_key;
 use crate::clock::Clock;
 use crate::types::opaque;
 
-/// How long one key encrypts, in seconds. The next period accepts its tickets, too.
+/// How long one key is used to encrypt tickets, in seconds. Its tickets are still accepted during
+/// the next period.
 const PERIOD_S: u64 = 6 * 3_600;
-/// Makes it expensive to guess the cluster's secret by a ticket, which any stranger gets. The start takes some 10 ms longer.
+/// The PBKDF2 iteration count. It makes it expensive to brute-force the cluster secret from a
+/// ticket, which any anonymous client can get. It adds about 10 ms to startup.
 const STRETCHES: NonZeroU32 = NonZeroU32::new(20_000).expect("it is not 0");
-/// The byte after [`Trust`] in a ticket: who can read the rest.
+/// The values of the byte after the `TrustFingerprint` in a ticket, which says who can decrypt the
+/// rest.
 const OF_PROCESS: u8 = 0;
 const OF_CLUSTER: u8 = 1;
 const PERIOD_BYTES: usize = 4;
-/// The size of [`Trust`].
+/// The size of a `TrustFingerprint`.
 const TRUST_BYTES: usize = 8;
-/// How rustls writes TLS 1.3 in a session.
+/// The encoding of TLS 1.3 in a rustls session.
 const TLS_1_3: [u8; 2] = [3, 4];
 
-/// Tells apart which authority a node's certificate comes from, and which authorities of clients it trusts. Each ticket begins with it.
+/// A fingerprint of the CA that issued a node's certificate and of the client CAs that the node
+/// trusts. Every ticket starts with it.
 pub(super) type Trust = [u8; TRUST_BYTES];
 
-/// Returns it for the node's certificate, followed by the intermediate ones, and the text of the file with the authorities of clients.
+/// Computes the fingerprint from the node's certificate `chain` and the contents of its client CA
+/// file.
 pub(super) fn trust(chain: &[CertificateDer<'_>], ca: Option<&[u8]>) -> Trust {
-    // A certificate that does not name its authority stands for itself.
+    // If a certificate has no authority key identifier, use the certificate itself.
     let authority = chain.last().map(|last| authority_key(last).unwrap_or_else(|| last.to_vec()));
-    let mut both = Context::new(&SHA256);
+    let mut hasher = Context::new(&SHA256);
     for part in [authority.as_deref(), ca] {
-        both.update(digest(&SHA256, part.unwrap_or_default()).as_ref());
+        hasher.update(digest(&SHA256, part.unwrap_or_default()).as_ref());
     }
+
     let mut trust = [0; TRUST_BYTES];
-    trust.copy_from_slice(&both.finish().as_ref()[..TRUST_BYTES]);
+    trust.copy_from_slice(&hasher.finish().as_ref()[..TRUST_BYTES]);
     trust
 }
 
-/// Makes and reads the tickets of a node.
+/// The keys with which a node encrypts and decrypts tickets.
 pub(super) struct Tickets {
     of_cluster: Prk,
     of_process: Arc<dyn ProducesTickets>,
@@ -65,7 +73,8 @@ pub(super) struct Tickets {
 }
 
 impl Tickets {
-    /// Returns the tickets of all nodes that know this secret. Without a secret, they are only for this process.
+    /// Derives ticket keys that are shared by all nodes that know `secret`. Without a secret,
+    /// tickets are only valid for this process.
     pub(super) fn new(secret: Option<&str>, clock: Clock) -> Result<Arc<Tickets>, String> {
         let mut key = [0; 32];
         match secret.map(str::as_bytes) {
@@ -77,12 +86,14 @@ impl Tickets {
                 filled.map_err(|_| "the system has no random numbers".to_owned())?;
             }
         }
+
         let of_cluster = Salt::new(HKDF_SHA256, b"roost").extract(&key);
         let of_process = Ticketer::new().map_err(|err| err.to_string())?;
         Ok(Arc::new(Tickets { of_cluster, of_process, clock }))
     }
 
-    /// Returns the tickets for a connection to this host name. All names of the cluster are the same to a session.
+    /// Returns the ticketer for a connection to the host `name`. A session can be resumed under any
+    /// of the cluster's names.
     pub(super) fn at(
         self: &Arc<Tickets>,
         name: Option<&str>,
@@ -103,7 +114,7 @@ impl Tickets {
     }
 }
 
-/// The tickets for connections to one host name.
+/// The ticketer for connections to one host name.
 struct TicketsAt {
     tickets: Arc<Tickets>,
     name: Option<String>,
@@ -112,8 +123,9 @@ struct TicketsAt {
 
 opaque!(TicketsAt);
 
-/// A session as rustls writes it begins with 0, or with 1 and the host name. Returns the rest: version, cipher suite, secret, whether it was
-/// extended, whether the client had a certificate, and more.
+/// Strips the host name from an encoded rustls session, which starts with either 0, or 1 and the
+/// name. The rest holds the version, the cipher suite, the secret, the extended master secret flag,
+/// the client certificate flag, and more.
 fn without_name(session: &[u8]) -> Option<&[u8]> {
     match session {
         [0, rest @ ..] => Some(rest),
@@ -122,7 +134,8 @@ fn without_name(session: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Returns whether the client of a session had a certificate.
+/// Returns whether the client presented a certificate in `session`, whose host name has been
+/// stripped.
 fn has_certificate(session: &[u8]) -> Option<bool> {
     let secret_bytes = usize::from(*session.get(4)?);
     Some(*session.get(5 + secret_bytes + 1)? != 0)
@@ -142,17 +155,20 @@ impl ProducesTickets for TicketsAt {
         if has_certificate(session)? {
             return None;
         }
+
+        // TLS 1.2 tickets stay local to this process.
         if !session.starts_with(&TLS_1_3) {
             let ticket = self.tickets.of_process.encrypt(plain)?;
             return Some([&self.trust[..], &[OF_PROCESS], &ticket].concat());
         }
+
         let period = self.tickets.period().to_be_bytes();
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).ok()?;
         let mut sealed = session.to_vec();
         let key = self.tickets.key(&period)?;
-        let nonce_of = Nonce::assume_unique_for_key(nonce);
-        key.seal_in_place_append_tag(nonce_of, Aad::empty(), &mut sealed).ok()?;
+        let unique_nonce = Nonce::assume_unique_for_key(nonce);
+        key.seal_in_place_append_tag(unique_nonce, Aad::empty(), &mut sealed).ok()?;
         Some([&self.trust[..], &[OF_CLUSTER], &period, &nonce, &sealed].concat())
     }
 
@@ -161,16 +177,20 @@ impl ProducesTickets for TicketsAt {
         if *kind != OF_CLUSTER {
             return self.tickets.of_process.decrypt(rest);
         }
+
         let (period, rest) = rest.split_first_chunk::<PERIOD_BYTES>()?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
-        // The clocks of the nodes differ.
+        // Allow one period in either direction, because the nodes' clocks differ.
         if self.tickets.period().abs_diff(u32::from_be_bytes(*period)) > 1 {
             return None;
         }
+
         let mut sealed = sealed.to_vec();
         let key = self.tickets.key(period)?;
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let session: &[u8] = key.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?;
+
+        // Insert the current host name, so that rustls accepts the session.
         Some(match &self.name {
             None => [&[0][..], session].concat(),
             Some(name) => {
@@ -199,17 +219,19 @@ mod tests {
     }
 
     #[test]
-    fn rustls_writes_sessions_as_they_are_read_here() {
+    fn session_encoding_matches_rustls() {
         for (certificate, field) in
             [(&[0][..], "client_cert_chain: None"), (&CERTIFICATE, "client_cert_chain: Some")]
         {
             let session = session(&NAME, TLS_1_3, certificate);
             let read = ServerSessionValue::read_bytes(&session).unwrap();
             assert_eq!(read.get_encoding(), session);
+
             let text = format!("{read:?}");
             for field in ["sni: Some(DnsName(\"a\"))", "version: TLSv1_3", field] {
                 assert!(text.contains(field), "{field}: {text}");
             }
+
             let rest = without_name(&session).unwrap();
             assert!(rest.starts_with(&TLS_1_3));
             assert_eq!(has_certificate(rest), Some(certificate != [0]));
@@ -217,14 +239,15 @@ mod tests {
     }
 
     #[test]
-    fn a_session_continues_under_another_name_unless_the_client_had_a_certificate() {
+    fn session_resumes_under_another_name_unless_the_client_had_a_certificate() {
         let tickets = Tickets::new(Some("secret"), Clock::system()).unwrap();
-        let [one, other, unnamed] =
+        let [original, other, unnamed] =
             [Some("a"), Some("B"), None].map(|name| tickets.at(name, Trust::default()));
-        let ticket = one.encrypt(&session(&NAME, TLS_1_3, &[0])).unwrap();
-        for (tickets, name) in [(&one, &NAME[..]), (&other, &[1, 1, b'b']), (&unnamed, &[0])] {
+        let ticket = original.encrypt(&session(&NAME, TLS_1_3, &[0])).unwrap();
+        for (tickets, name) in [(&original, &NAME[..]), (&other, &[1, 1, b'b']), (&unnamed, &[0])] {
             assert_eq!(tickets.decrypt(&ticket), Some(session(name, TLS_1_3, &[0])));
         }
-        assert_eq!(one.encrypt(&session(&NAME, TLS_1_3, &CERTIFICATE)), None);
+
+        assert_eq!(original.encrypt(&session(&NAME, TLS_1_3, &CERTIFICATE)), None);
     }
 }

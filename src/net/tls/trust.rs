@@ -1,4 +1,4 @@
-//! The authorities that a client trusts, and the certificate that identifies it.
+//! Client-side TLS configuration: the CAs to trust and the certificate to present.
 
 use std::env::var_os;
 #[cfg(feature = "server")]
@@ -13,26 +13,26 @@ use rustls::{CipherSuite, ClientConfig, RootCertStore, SupportedCipherSuite};
 use super::files;
 use super::sessions::OneCluster;
 
-/// The files, in PEM format, with which a client uses `https` endpoints.
+/// The PEM files that a client uses for `https` endpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The authorities of the nodes' certificates. The default is the authorities that the system trusts.
+    /// The CAs that issued the nodes' certificates. Defaults to the system's trusted CAs.
     pub ca: Option<PathBuf>,
-    /// The client's certificate, if the nodes ask for one.
+    /// The client certificate, if the nodes require one.
     pub certificate: Option<PathBuf>,
-    /// The key of this certificate. Without it, the file of the certificate has both.
+    /// The private key of `certificate`. If unset, the certificate file must also contain the key.
     pub key: Option<PathBuf>,
 }
 
 impl TlsFiles {
-    /// The environment variable with the file of the authorities.
+    /// The environment variable that holds the path of the CA file.
     pub const CA: &str = "ROOST_CA";
-    /// The environment variable with the file of the client's certificate.
+    /// The environment variable that holds the path of the client certificate.
     pub const CERTIFICATE: &str = "ROOST_CERT";
-    /// The environment variable with the file of its key.
+    /// The environment variable that holds the path of the client's private key.
     pub const KEY: &str = "ROOST_KEY";
 
-    /// Returns the files that the environment variables name. An empty one names none.
+    /// Reads the paths from the environment. An empty variable counts as unset.
     pub fn from_env() -> TlsFiles {
         let path = |name| var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         TlsFiles {
@@ -46,38 +46,46 @@ impl TlsFiles {
         [&self.ca, &self.certificate, &self.key].into_iter().flatten()
     }
 
-    /// Reads the files. Error: what is wrong with which.
+    /// Loads the files into a rustls configuration. An error names the file and what is wrong with
+    /// it.
     pub(crate) fn load(&self) -> Result<ClientConfig, String> {
-        self.configure(Some(match &self.ca {
+        let roots = match &self.ca {
             Some(path) => files::authorities(path, &files::read(path)?)?,
             None => system_authorities()?,
-        }))
+        };
+        self.configure(Some(roots))
     }
 
-    /// The same for a client of one cluster, which continues a TLS session at any node.
+    /// Like `load`, but for a client of a single cluster, which can resume a TLS session on any
+    /// node.
     pub(crate) fn load_for_cluster(&self) -> Result<ClientConfig, String> {
         let mut config = self.load()?;
         config.resumption = Resumption::store(Arc::new(OneCluster::default()));
         Ok(config)
     }
 
-    /// Returns a client that trusts these authorities, or nobody yet, and identifies itself.
+    /// Builds a configuration that trusts `roots` and presents the client certificate, if there is
+    /// one. With `None`, it trusts no CA.
     pub(crate) fn configure(&self, roots: Option<RootCertStore>) -> Result<ClientConfig, String> {
         let mut provider = default_provider();
-        // A handshake computes many hashes, and most processors have instructions for SHA-256, but not for SHA-384.
+        // Prefer the SHA-256 cipher suite. A handshake computes many hashes, and most CPUs
+        // accelerate SHA-256 but not SHA-384.
         let is_other =
             |suite: &SupportedCipherSuite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256;
         provider.cipher_suites.sort_by_key(is_other);
+
         let builder = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()
             .map_err(|err| err.to_string())?
             .with_root_certificates(roots.unwrap_or_else(RootCertStore::empty));
+
         let Some(path) = &self.certificate else {
             return match &self.key {
                 Some(key) => Err(format!("{}: a key needs its certificate", key.display())),
                 None => Ok(builder.with_no_client_auth()),
             };
         };
+
         let certificates = files::certificates(path, &files::read(path)?)?;
         let key_path = self.key.as_ref().unwrap_or(path);
         let key = files::key(key_path, &files::read(key_path)?)?;
@@ -91,13 +99,14 @@ impl TlsFiles {
     }
 }
 
-/// Returns the authorities that the system trusts, and those in this file. Error: there is none, or the file cannot be read.
+/// Returns the system's trusted CAs together with those in the file `ca`. Fails if there are none
+/// or the file cannot be read.
 #[cfg(feature = "server")]
 pub(super) fn all_authorities(ca: Option<&Path>) -> Result<RootCertStore, String> {
     let Some(path) = ca else { return system_authorities() };
-    let mut all = files::authorities(path, &files::read(path)?)?;
-    all.roots.extend(system_authorities().map_or(Vec::new(), |system| system.roots));
-    Ok(all)
+    let mut roots = files::authorities(path, &files::read(path)?)?;
+    roots.roots.extend(system_authorities().map_or(Vec::new(), |system| system.roots));
+    Ok(roots)
 }
 
 pub(super) fn system_authorities() -> Result<RootCertStore, String> {

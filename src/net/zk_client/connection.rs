@@ -1,4 +1,4 @@
-//! One connection to a server, whose messages are read one by one.
+//! A low-level connection to a ZooKeeper server, which yields its messages one at a time.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -15,58 +15,59 @@ use crate::jute::{
 };
 use crate::tls::Duplex;
 
-/// Largest frame of a server in bytes, such as the list of a million children.
+/// The largest frame accepted from a server. It is enough for a list of a million children.
 const FRAME_BYTES_MAX: usize = 128 << 20;
-/// Bytes that are read from the socket at once.
+/// The number of bytes to read from the socket at a time.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// The zxid of a reply, and its body or the number of the error.
+/// The zxid of a reply, and either its body or its error code.
 pub type ZkReply = (i64, Result<Response, i32>);
 
-/// A message of the server.
+/// A message from the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// A watched znode has changed.
     Event {
-        /// The transaction that changed it; -1 if it did so before the client reconnected.
+        /// The zxid of the change, or -1 if it happened before the client reconnected.
         zxid: i64,
-        /// The change.
+        /// The watch event.
         event: WatcherEvent,
     },
     /// The reply to a request.
     Reply {
-        /// The number of the request.
+        /// The xid of the request.
         xid: i32,
-        /// The latest transaction that the reply may show.
+        /// The latest zxid that the reply may reflect.
         zxid: i64,
-        /// The body or the number of the error.
+        /// The response body, or the error code.
         result: Result<Response, i32>,
     },
 }
 
-/// A connection after the handshake. It is closed when this is dropped; the session lives on until its timeout.
+/// A connection that has completed its handshake. Dropping it closes the connection, but the
+/// session stays alive until it times out.
 pub struct Connection {
-    /// The answer to the handshake.
+    /// The server's response to the handshake.
     pub session: ConnectResponse,
     from: ReadHalf<Box<dyn Duplex>>,
     to: WriteHalf<Box<dyn Duplex>>,
     arrived: BytesMut,
     unsent: BytesMut,
-    /// Whether the socket has everything, including what TLS buffers.
+    /// Whether all queued bytes, including those buffered by TLS, have been written to the socket.
     is_flushed: bool,
     last_xid: i32,
-    /// The xids and opcodes of the requests that have no reply yet, without pings.
+    /// The xids and opcodes of the requests that are awaiting a reply, excluding pings.
     asked: VecDeque<(i32, i32)>,
-    /// When the server has last sent something.
+    /// When data was last received from the server.
     pub(super) heard_at: Instant,
 }
 
-fn invalid(why: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, why)
+fn invalid(reason: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, reason)
 }
 
 impl Connection {
-    /// Connects without TLS. Errors: as [`open`](Connection::open).
+    /// Connects to `server` in plaintext. Fails like [`open`](Connection::open).
     pub async fn connect(
         server: impl ToSocketAddrs,
         hello: &ConnectRequest,
@@ -76,8 +77,11 @@ impl Connection {
         Connection::open(Box::new(socket), hello).await
     }
 
-    /// Opens a session, or continues one. [`ConnectResponse::is_expired`] says whether that one has ended. Errors: `UnexpectedEof` if the
-    /// server closes the connection, and `InvalidData` if it uses another protocol.
+    /// Opens or resumes a session over `stream`. Use [`ConnectResponse::is_expired`] to check
+    /// whether a resumed session has expired.
+    ///
+    /// Fails with `UnexpectedEof` if the server closes the connection, and with `InvalidData` if it
+    /// speaks another protocol.
     pub async fn open(stream: Box<dyn Duplex>, hello: &ConnectRequest) -> io::Result<Connection> {
         let (from, to) = tokio::io::split(stream);
         let mut connection = Connection {
@@ -91,20 +95,23 @@ impl Connection {
             asked: VecDeque::new(),
             heard_at: Instant::now(),
         };
+
         let mut frame = Vec::new();
         append_frame(&mut frame, |writer| hello.write(writer));
         connection.push_raw(&frame);
-        let answer = connection.frame().await?;
-        connection.session = Reader::new(&answer).read().map_err(invalid)?;
+
+        let response = connection.frame().await?;
+        connection.session = Reader::new(&response).read().map_err(invalid)?;
         Ok(connection)
     }
 
-    /// Queues a request and returns its xid. It is sent by [`flush`](Connection::flush), or while the client waits for a message.
+    /// Queues `request` and returns its xid. It is sent by [`flush`](Connection::flush), or while
+    /// waiting for the next message.
     pub fn push(&mut self, request: &Request) -> i32 {
         self.push_body(request.opcode(), |writer| request.encode(writer))
     }
 
-    /// As [`push`](Connection::push), with any opcode and body.
+    /// Like [`push`](Connection::push), but with an arbitrary opcode and body.
     pub fn push_body(&mut self, opcode: i32, write: impl FnOnce(&mut Writer<'_>)) -> i32 {
         let xid = match opcode {
             opcodes::PING => xids::PING,
@@ -118,61 +125,70 @@ impl Connection {
         if xid != xids::PING {
             self.asked.push_back((xid, opcode));
         }
+
         let mut frame = Vec::new();
         append_message(&mut frame, &RequestHeader { xid, opcode }, write);
         self.push_raw(&frame);
         xid
     }
 
-    /// Queues bytes that need not be a request. Their reply can be read only with [`frame`](Connection::frame).
+    /// Queues raw bytes, which need not be a valid request. Any reply can only be read with
+    /// [`frame`](Connection::frame).
     pub fn push_raw(&mut self, bytes: &[u8]) {
         self.unsent.extend_from_slice(bytes);
         self.is_flushed = false;
     }
 
-    /// Sends everything. If the server has closed the connection, the next read says so, after what the server has sent before.
+    /// Sends all queued bytes. If the server has closed the connection, reading reports it once the
+    /// remaining messages have been consumed.
     pub async fn flush(&mut self) {
         send(&mut self.to, &mut self.unsent).await;
         self.is_flushed = true;
     }
 
-    /// Sends a request and returns its reply. Events before it are lost.
+    /// Sends `request` and returns its reply. Any events that arrive first are discarded.
     pub async fn ask(&mut self, request: &Request) -> io::Result<ZkReply> {
-        let asked = self.push(request);
+        let request_xid = self.push(request);
         loop {
             match self.next().await? {
-                Message::Reply { xid, zxid, result } if xid == asked => return Ok((zxid, result)),
+                Message::Reply { xid, zxid, result } if xid == request_xid => {
+                    return Ok((zxid, result));
+                }
                 _ => {}
             }
         }
     }
 
-    /// Returns the next message, and sends what is queued meanwhile. Errors: as [`open`](Connection::open). Cancel safe.
+    /// Returns the next message, sending queued requests in the meantime. Fails like
+    /// [`open`](Connection::open). Cancel safe.
     pub async fn next(&mut self) -> io::Result<Message> {
         let frame = self.frame().await?;
         let mut reader = Reader::new(&frame);
         let ReplyHeader { xid, zxid, err } = reader.read().map_err(invalid)?;
+
         let opcode = match xid {
             xids::EVENT => {
                 let event = reader.read().map_err(invalid)?;
                 return Ok(Message::Event { zxid, event });
             }
-            // Servers answer it before earlier requests.
+            // Servers reply to pings out of order.
             xids::PING => opcodes::PING,
             _ => match self.asked.pop_front() {
-                Some((asked, opcode)) if asked == xid => opcode,
+                Some((expected_xid, opcode)) if expected_xid == xid => opcode,
                 _ => return Err(invalid(format!("the server answered {xid}, which was not next"))),
             },
         };
+
         let result = match err {
-            // A name that is no UTF-8 concerns only this request.
+            // A decoding error, such as a name that is not UTF-8, only fails this request.
             0 => Response::decode(opcode, reader.rest()).map_err(|err| err.code().number()),
             err => Err(err),
         };
         Ok(Message::Reply { xid, zxid, result })
     }
 
-    /// Returns the next frame without its length, and sends what is queued meanwhile. Errors: as [`open`](Connection::open). Cancel safe.
+    /// Returns the next frame without its length prefix, sending queued requests in the meantime.
+    /// Fails like [`open`](Connection::open). Cancel safe.
     pub async fn frame(&mut self) -> io::Result<BytesMut> {
         loop {
             let body = split_frame(&self.arrived, FRAME_BYTES_MAX).map_err(invalid)?;
@@ -180,6 +196,7 @@ impl Connection {
                 self.arrived.advance(4);
                 return Ok(self.arrived.split_to(length));
             }
+
             self.arrived.reserve(CHUNK_BYTES);
             tokio::select! {
                 biased;
@@ -195,9 +212,9 @@ impl Connection {
     }
 }
 
-/// Sends bytes, and drops them if the connection is lost. Cancel safe.
-async fn send(to: &mut WriteHalf<Box<dyn Duplex>>, unsent: &mut BytesMut) {
-    if to.write_all_buf(unsent).await.is_err() || to.flush().await.is_err() {
+/// Writes and flushes `unsent`, or discards it if the connection is lost. Cancel safe.
+async fn send(writer: &mut WriteHalf<Box<dyn Duplex>>, unsent: &mut BytesMut) {
+    if writer.write_all_buf(unsent).await.is_err() || writer.flush().await.is_err() {
         unsent.clear();
     }
 }

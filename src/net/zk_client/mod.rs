@@ -1,8 +1,9 @@
-//! The client's side of ZooKeeper's protocol, for mirrors and tests.
+//! A client for the ZooKeeper protocol, used by the mirror and by tests.
 //!
-//! A [`Connection`] returns everything that the server sends, in order, and it also sends requests that are wrong. Several tasks can use
-//! a [`SharedConnection`] at the same time. Neither reconnects by itself: [`ConnectResponse::again`](crate::jute::ConnectResponse::again)
-//! takes a session to another connection.
+//! A [`Connection`] returns every message from the server in order, and can also send invalid
+//! requests. A [`SharedConnection`] can be used by several tasks concurrently. Neither reconnects
+//! automatically. Use [`ConnectResponse::again`](crate::jute::ConnectResponse::again) to resume a
+//! session on a new connection.
 
 mod connection;
 mod shared;
