@@ -1,44 +1,53 @@
-//! Quotas, as zkCli's `setquota`, `listquota` and `delquota` use them. The znode `/zookeeper/quota<path>/zookeeper_limits`
-//! contains the limits for a path and everything below it. If `zookeeper_stats` exists beside it, its data always shows the
-//! present usage.
+//! Quotas, compatible with zkCli's `setquota`, `listquota` and `delquota`.
 //!
-//! Hard limits are enforced unless the data of `/zookeeper/quota` is `enforceQuota=false`. That is replicated too.
+//! The znode `/zookeeper/quota<path>/zookeeper_limits` holds the limits for the subtree at
+//! `<path>`. If it has a sibling called `zookeeper_stats`, that znode always shows the current
+//! usage.
 //!
-//! Differences to ZooKeeper: hard limits are enforced by default (there, `enforceQuota=true` enables this on each server).
-//! Nested quotas all apply, and each counts its whole subtree. A change that makes a znode smaller is never refused. Limits
-//! that cannot be parsed are ignored. As in ZooKeeper, `/` and `/zookeeper` have no quota, and stats change without a new
-//! version or an event.
+//! Hard limits are enforced unless the data of `/zookeeper/quota` is `enforceQuota=false`, so this
+//! setting is replicated too.
+//!
+//! Differences from ZooKeeper:
+//!
+//! - Hard limits are enforced by default. ZooKeeper needs `enforceQuota=true` on each server.
+//! - Nested quotas all apply, and each one counts its whole subtree.
+//! - A change that shrinks a znode is never rejected.
+//! - Limits that cannot be parsed are ignored.
+//!
+//! As in ZooKeeper, `/` and `/zookeeper` cannot have a quota, and updating the stats neither
+//! increments a version nor emits an event.
 
 use imbl::OrdMap;
 
 use super::Tree;
 use crate::types::{Code, Data, ZnodePath};
 
-/// The prefix of the path of a quota.
+/// The znode under which quotas are stored.
 const ROOT: &str = "/zookeeper/quota";
-/// The data of the root of quotas that disables enforcement.
+/// Enforcement is disabled if `ROOT` contains exactly this data.
 const NOT_ENFORCED: &[u8] = b"enforceQuota=false";
-/// The name of the znode with the limits.
+/// The path suffix of the znode that holds the limits.
 const LIMITS: &str = "/zookeeper_limits";
-/// The name of the znode with the usage.
+/// The path suffix of the znode that shows the usage.
 const STATS: &str = "/zookeeper_stats";
 
-/// The limits for a path and everything below it.
+/// The limits for a subtree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuotaLimits {
-    /// Number of znodes beyond which a warning is logged.
+    /// The soft limit on the number of znodes. Exceeding it logs a warning.
     pub znodes: Option<u64>,
-    /// Bytes of data beyond which a warning is logged.
+    /// The soft limit on the size of the data. Exceeding it logs a warning.
     pub bytes: Option<u64>,
-    /// Number of znodes that cannot be exceeded.
+    /// The hard limit on the number of znodes.
     pub znodes_hard: Option<u64>,
-    /// Bytes of data that cannot be exceeded.
+    /// The hard limit on the size of the data.
     pub bytes_hard: Option<u64>,
 }
 
 impl QuotaLimits {
-    /// Parses `count=N,bytes=M=;byteHardLimit=N;countHardLimit=M`. Negative and missing numbers are no limit. Any other text has
-    /// no limits. Source: ZooKeeper `StatsTrack`.
+    /// Parses `count=N,bytes=M=;byteHardLimit=N;countHardLimit=M`, the format of ZooKeeper's
+    /// `StatsTrack`. A negative or missing number means no limit, and malformed data sets no limits
+    /// at all.
     fn parse(data: Option<&Data>) -> QuotaLimits {
         let text = data.and_then(|data| std::str::from_utf8(data).ok());
         text.and_then(QuotaLimits::parse_text).unwrap_or_default()
@@ -47,10 +56,12 @@ impl QuotaLimits {
     fn parse_text(text: &str) -> Option<QuotaLimits> {
         let mut limits = QuotaLimits::default();
         for pair in text.split([',', ';']).filter(|pair| !pair.is_empty()) {
-            // ZooKeeper writes an additional `=` after the number to hide hard limits from its older versions.
+            // ZooKeeper writes an additional `=` after the number to hide hard limits from its
+            // older versions.
             let mut parts = pair.split('=');
             let (key, value) = (parts.next()?, parts.next()?);
             let value = if value.is_empty() { -1 } else { value.parse::<i64>().ok()? };
+
             let limit = u64::try_from(value).ok();
             match key {
                 "count" => limits.znodes = limit,
@@ -60,6 +71,7 @@ impl QuotaLimits {
                 _ => {}
             }
         }
+
         Some(limits)
     }
 }
@@ -67,22 +79,22 @@ impl QuotaLimits {
 /// A quota and its usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
-    /// What it allows.
+    /// The configured limits.
     pub limits: QuotaLimits,
-    /// Number of znodes at the path and below.
+    /// The number of znodes in the subtree, including its root.
     pub znodes: u64,
-    /// Bytes of their data.
+    /// The total size of their data.
     pub bytes: u64,
 }
 
 impl Quota {
-    /// Returns whether the usage is above the limits that only cause a warning.
+    /// Returns whether the usage exceeds a soft limit.
     pub fn is_exceeded(&self) -> bool {
         let QuotaLimits { znodes, bytes, .. } = self.limits;
         znodes.is_some_and(|max| self.znodes > max) || bytes.is_some_and(|max| self.bytes > max)
     }
 
-    /// Returns whether this addition stays within the hard limits.
+    /// Returns whether `znodes` more znodes and `bytes` more bytes fit within the hard limits.
     fn has_room(&self, znodes: u64, bytes: u64) -> bool {
         let fits = |max: Option<u64>, used: u64, more: u64| {
             more == 0 || max.is_none_or(|max| used.saturating_add(more) <= max)
@@ -96,16 +108,17 @@ impl Quota {
     }
 }
 
-/// The quotas by their path.
+/// The quotas, keyed by the root of the subtree that they limit.
 pub(super) type Quotas = OrdMap<ZnodePath, Quota>;
 
-/// Returns the path whose quota has its znode at `path`, if the last element is `last`.
-fn subject<'a>(path: &'a str, last: &str) -> Option<&'a str> {
-    let subject = path.strip_prefix(ROOT)?.strip_suffix(last)?;
-    (subject.starts_with('/') && !is_exempt(subject)).then_some(subject)
+/// If `path` is a quota znode that ends with `suffix`, returns the root of the subtree that the
+/// quota applies to.
+fn subject<'a>(path: &'a str, suffix: &str) -> Option<&'a str> {
+    let target = path.strip_prefix(ROOT)?.strip_suffix(suffix)?;
+    (target.starts_with('/') && !is_exempt(target)).then_some(target)
 }
 
-/// Returns whether quotas cannot apply to this path.
+/// Returns whether `path` is exempt from quotas.
 fn is_exempt(path: &str) -> bool {
     path == "/"
         || path
@@ -114,44 +127,48 @@ fn is_exempt(path: &str) -> bool {
 }
 
 impl Tree {
-    /// Yields the quotas with their usage, by path.
+    /// Iterates over the quotas and their usage, in path order.
     pub fn quotas(&self) -> impl Iterator<Item = (&ZnodePath, &Quota)> {
         self.quotas.iter()
     }
 
-    /// Returns the quota of this path itself.
+    /// Returns the quota that is set on `path` itself, ignoring those of its ancestors.
     pub fn quota(&self, path: &ZnodePath) -> Option<&Quota> {
         self.quotas.get(path)
     }
 
-    /// Checks that a path can get this number of znodes and bytes more. Errors: `QuotaExceeded`. Source: ZooKeeper
-    /// `ZooKeeperServer.checkQuota`.
+    /// Checks that `znodes` znodes and `bytes` bytes can be added at `path`, and fails with
+    /// `QuotaExceeded` otherwise. Follows ZooKeeper's `ZooKeeperServer.checkQuota`.
     pub(super) fn check_quota(
         &self,
         path: &ZnodePath,
         znodes: u64,
         bytes: u64,
     ) -> Result<(), Code> {
-        let is_off = || self.get(ROOT).and_then(|znode| znode.bytes()) == Some(NOT_ENFORCED);
-        if self.quotas.is_empty() || is_off() {
+        let is_disabled = || self.get(ROOT).and_then(|znode| znode.bytes()) == Some(NOT_ENFORCED);
+        if self.quotas.is_empty() || is_disabled() {
             return Ok(());
         }
-        let has_room = |top: &ZnodePath| {
-            self.quotas.get(top).is_none_or(|quota| quota.has_room(znodes, bytes))
-        };
-        if self.quotas_above(path).iter().all(has_room) { Ok(()) } else { Err(Code::QuotaExceeded) }
+
+        for root in self.quotas_above(path) {
+            if self.quotas.get(&root).is_some_and(|quota| !quota.has_room(znodes, bytes)) {
+                return Err(Code::QuotaExceeded);
+            }
+        }
+        Ok(())
     }
 
-    /// Returns the paths of the quotas that include this path.
+    /// Returns the roots of all quotas whose subtree contains `path`.
     fn quotas_above(&self, path: &ZnodePath) -> Vec<ZnodePath> {
         if self.quotas.is_empty() || is_exempt(path.as_str()) {
             return Vec::new();
         }
-        let found = path.self_and_ancestors().filter_map(|top| self.quotas.get_key_value(top));
-        found.map(|(top, _)| top.clone()).collect()
+        let quotas = path.self_and_ancestors().filter_map(|root| self.quotas.get_key_value(root));
+        quotas.map(|(root, _)| root.clone()).collect()
     }
 
-    /// Updates the usage after a change at a path, from znodes and bytes before and after.
+    /// Updates the usage of all enclosing quotas after a change at `path`. `before` and `after` are
+    /// pairs of a znode count and a data size.
     pub(super) fn count_usage(
         &mut self,
         path: &ZnodePath,
@@ -161,62 +178,73 @@ impl Tree {
         if before == after {
             return;
         }
-        for top in self.quotas_above(path) {
-            if let Some(quota) = self.quotas.get_mut(&top) {
+
+        for root in self.quotas_above(path) {
+            if let Some(quota) = self.quotas.get_mut(&root) {
                 quota.znodes = quota.znodes + after.0 - before.0;
                 quota.bytes = quota.bytes + after.1 as u64 - before.1 as u64;
             }
-            self.show_usage(&top);
+            self.show_usage(&root);
         }
     }
 
-    /// Updates the limits if the znode at this path, which was created, changed or deleted, contains them.
+    /// Adds, updates or removes a quota after the znode at `path` changed. Does nothing unless that
+    /// znode holds limits.
     pub(super) fn follow_limits(&mut self, path: &ZnodePath) {
-        let Some(top) = subject(path.as_str(), LIMITS).and_then(|top| ZnodePath::parse(top).ok())
+        let Some(root) =
+            subject(path.as_str(), LIMITS).and_then(|root| ZnodePath::parse(root).ok())
         else {
             return;
         };
         let Some(znode) = self.get(path.as_str()) else {
-            self.quotas.remove(&top);
+            self.quotas.remove(&root);
             return;
         };
+
         let limits = QuotaLimits::parse(znode.data());
-        match self.quotas.get_mut(&top) {
+        match self.quotas.get_mut(&root) {
             Some(quota) => quota.limits = limits,
             None => {
-                let quota = Quota { limits, ..self.usage(top.as_str()) };
-                self.quotas.insert(top.clone(), quota);
-                self.show_usage(&top);
+                let quota = Quota { limits, ..self.usage(root.as_str()) };
+                self.quotas.insert(root.clone(), quota);
+                self.show_usage(&root);
             }
         }
     }
 
-    /// Returns the usage at a path and below, without limits. Cost: O(result).
-    fn usage(&self, top: &str) -> Quota {
-        let all = self.subtree(top).map(|(_, znode)| znode);
-        all.fold(Quota::default(), |quota, znode| Quota {
-            znodes: quota.znodes + 1,
-            bytes: quota.bytes + znode.data_len() as u64,
-            ..quota
-        })
+    /// Measures the subtree at `root` and returns its usage as a quota without limits. Takes O(size
+    /// of the subtree).
+    fn usage(&self, root: &str) -> Quota {
+        let mut quota = Quota::default();
+        for (_, znode) in self.subtree(root) {
+            quota.znodes += 1;
+            quota.bytes += znode.data_len() as u64;
+        }
+        quota
     }
 
-    /// Writes the usage of a quota into its znode, if there is one.
-    fn show_usage(&mut self, top: &ZnodePath) {
-        let Some(quota) = self.quotas.get(top) else { return };
-        let (data, path) = (quota.to_data(), format!("{ROOT}{top}{STATS}"));
+    /// Writes the usage of the quota at `root` to its stats znode, if that exists.
+    fn show_usage(&mut self, root: &ZnodePath) {
+        let Some(quota) = self.quotas.get(root) else { return };
+        let (data, path) = (quota.to_data(), format!("{ROOT}{root}{STATS}"));
         self.update_data(&path, Some(data), |_| {});
     }
 
-    /// Returns the data to store when a client sets this data: the same, except for znodes that show the usage of a quota.
-    pub(super) fn data_for(&self, path: &ZnodePath, wanted: Option<&Data>) -> Option<Data> {
-        let quota = subject(path.as_str(), STATS).and_then(|top| self.quotas.get(top));
-        quota.map_or_else(|| wanted.cloned(), |quota| Some(quota.to_data()))
+    /// Returns the data to store when a client writes `requested` to `path`. A quota's stats znode
+    /// ignores the write and keeps showing the usage.
+    pub(super) fn data_for(&self, path: &ZnodePath, requested: Option<&Data>) -> Option<Data> {
+        match subject(path.as_str(), STATS).and_then(|root| self.quotas.get(root)) {
+            Some(quota) => Some(quota.to_data()),
+            None => requested.cloned(),
+        }
     }
 
-    /// Finds all quotas and their usage, after a tree was loaded. Cost: O(znodes with a quota).
+    /// Rebuilds all quotas and their usage after a snapshot was loaded. Takes O(znodes covered by a
+    /// quota).
     pub(super) fn find_quotas(&mut self) {
-        self.paths_below(ROOT).iter().for_each(|path| self.follow_limits(path));
+        for path in &self.paths_below(ROOT) {
+            self.follow_limits(path);
+        }
     }
 }
 
@@ -226,30 +254,33 @@ mod tests {
     use crate::types::Data;
 
     #[test]
-    fn limits_read_what_zkcli_writes() {
+    fn parses_the_limits_that_zkcli_writes() {
         let parse = |text: &str| QuotaLimits::parse(Some(&Data::new(text.as_bytes())));
         let none = QuotaLimits::default();
+
         assert_eq!(parse("count=5,bytes=-1"), QuotaLimits { znodes: Some(5), ..none });
         let hard = "count=-1,bytes=7=;byteHardLimit=9;countHardLimit=3";
         let expected =
             QuotaLimits { znodes: None, bytes: Some(7), znodes_hard: Some(3), bytes_hard: Some(9) };
         assert_eq!(parse(hard), expected);
         assert_eq!(parse("count=0"), QuotaLimits { znodes: Some(0), ..none });
-        for without in
+
+        for malformed in
             ["", "count", "count=x", "count=,bytes=", "nonsense", "count=99999999999999999999"]
         {
-            assert_eq!(parse(without), none, "{without:?}");
+            assert_eq!(parse(malformed), none, "{malformed:?}");
         }
         assert_eq!(QuotaLimits::parse(None), none);
         assert_eq!(QuotaLimits::parse(Some(&Data::new(&[0xff]))), none);
     }
 
     #[test]
-    fn a_quota_belongs_to_a_path_outside_of_zookeeper() {
-        let of = |path| subject(path, "/zookeeper_limits");
-        assert_eq!(of("/zookeeper/quota/a/b/zookeeper_limits"), Some("/a/b"));
-        assert_eq!(of("/zookeeper/quota/zookeeperx/zookeeper_limits"), Some("/zookeeperx"));
-        for none in [
+    fn quotas_apply_only_outside_the_zookeeper_subtree() {
+        let target_of = |path| subject(path, "/zookeeper_limits");
+        assert_eq!(target_of("/zookeeper/quota/a/b/zookeeper_limits"), Some("/a/b"));
+        assert_eq!(target_of("/zookeeper/quota/zookeeperx/zookeeper_limits"), Some("/zookeeperx"));
+
+        for invalid in [
             "/zookeeper/quota/zookeeper_limits",
             "/zookeeper/quota/zookeeper/zookeeper_limits",
             "/zookeeper/quota/zookeeper/quota/zookeeper_limits",
@@ -257,16 +288,17 @@ mod tests {
             "/zookeeper/quota/a/zookeeper_stats",
             "/a/zookeeper_limits",
         ] {
-            assert_eq!(of(none), None, "{none}");
+            assert_eq!(target_of(invalid), None, "{invalid}");
         }
     }
 
     #[test]
-    fn a_limit_holds_for_more_than_it_allows_and_never_for_less() {
+    fn a_hard_limit_rejects_only_growth() {
         let limits = QuotaLimits { znodes_hard: Some(2), bytes: Some(5), ..QuotaLimits::default() };
         let quota = Quota { limits, znodes: 2, bytes: 5 };
         assert!(quota.has_room(0, 100) && !quota.has_room(1, 0) && !quota.is_exceeded());
         assert!(Quota { bytes: 6, ..quota }.is_exceeded());
+
         let over = Quota { znodes: 9, ..quota };
         assert!(over.has_room(0, 1), "what is over the limit may still change its data");
     }

@@ -14,148 +14,184 @@ use crate::types::{
 };
 
 impl Tree {
-    /// Returns the znode at a path. `None` also for an invalid path.
+    /// Returns the znode at `path`, or `None` if it does not exist or the path is invalid.
     pub fn get(&self, path: &str) -> Option<&Arc<Znode>> {
         #[cfg(any(test, feature = "testing"))]
         looked_up::count();
         self.nodes.get(path)
     }
 
-    /// Returns the znode at a path for a client that asks for anything of it. Errors: `NoNode`, and `NoAuth` without the permission READ or
-    /// the right to read. Source: ZooKeeper `FinalRequestProcessor`.
+    /// Returns the znode at `path` if the client may read it. Follows ZooKeeper's
+    /// `FinalRequestProcessor`.
+    ///
+    /// Fails with `NoNode` if the znode does not exist, and with `NoAuth` if the client lacks the
+    /// READ permission or the right to read.
     pub fn readable(&self, path: &str, authority: &[AclId]) -> Result<&Arc<Znode>, Code> {
-        Code::NoAuth.unless(self.may(authority, path, Right::Read))?;
+        if !self.may(authority, path, Right::Read) {
+            return Err(Code::NoAuth);
+        }
+
         let znode = self.get(path).ok_or(Code::NoNode)?;
-        if permits(&znode.acl, authority, Perms::READ) { Ok(znode) } else { Err(Code::NoAuth) }
+        if !permits(&znode.acl, authority, Perms::READ) {
+            return Err(Code::NoAuth);
+        }
+        Ok(znode)
     }
 
-    /// Returns whether a client can reach a path from the root, because it may list every znode above it. Cost: O(depth).
+    /// Returns whether a client can discover `path` by walking down from the root, which requires
+    /// that it may list every ancestor. Takes O(depth).
     pub fn is_found(&self, path: &ZnodePath, authority: &[AclId]) -> bool {
-        let mut above = path.self_and_ancestors().skip(1).filter_map(|above| self.get(above));
-        above.all(|znode| permits(&znode.acl, authority, Perms::READ))
+        let mut ancestors =
+            path.self_and_ancestors().skip(1).filter_map(|ancestor| self.get(ancestor));
+        ancestors.all(|znode| permits(&znode.acl, authority, Perms::READ))
             && self.may(authority, path.as_str(), Right::Read)
     }
 
-    /// Returns whether the rules about subscribing let a client know a znode, which it could otherwise follow by repeated requests.
+    /// Returns whether the subscription policies allow a client to see the znode at `path`. Reads
+    /// check this too, because a client could otherwise poll a znode that it may not subscribe to.
     pub fn discloses(&self, path: &ZnodePath, authority: &[AclId]) -> bool {
-        // The notes of the registry have the paths of instances in their names.
-        let is_note = path.as_str().starts_with("/roost/");
-        let noted = || noted_at(path.as_str()).or_else(|| Effect::target_of(path));
-        if is_note && noted().is_some_and(|target| !self.discloses(&target, authority)) {
+        // The names of system znodes contain the paths of instances.
+        if path.as_str().starts_with("/roost/")
+            && let Some(target) = noted_at(path.as_str()).or_else(|| Effect::target_of(path))
+            && !self.discloses(&target, authority)
+        {
             return false;
         }
+
         let admits = |path: &str, reach| may_follow(&self.policies, path, reach, authority);
         let list = path.parent_str().filter(|parent| self.services().list(parent).is_some());
         admits(path.as_str(), Reach::Znode) && list.is_none_or(|list| admits(list, Reach::Entries))
     }
 
-    /// Returns whether there was certainly never another znode at this path: no znode above it has ever lost a child.
+    /// Returns true if no earlier znode can have existed at `path`, because none of its ancestors
+    /// has ever lost a child.
     pub fn is_first_at(&self, path: &ZnodePath) -> bool {
-        path.self_and_ancestors().skip(1).all(|above| {
-            // Parents do not count the built-in znodes.
-            let built_in = BUILT_IN.iter().filter(|own| {
-                **own != "/"
-                    && own.rsplit_once('/').map(|(top, _)| top) == Some(above.trim_end_matches('/'))
+        path.self_and_ancestors().skip(1).all(|ancestor| {
+            let Some(znode) = self.get(ancestor) else { return false };
+
+            // A parent does not count its built-in children as created.
+            let built_in = BUILT_IN.iter().filter(|child| {
+                **child != "/"
+                    && child.rsplit_once('/').map(|(parent, _)| parent)
+                        == Some(ancestor.trim_end_matches('/'))
             });
-            let created = self.get(above).map(|znode| (znode.created(), znode.num_children()));
-            created.is_some_and(|(created, present)| {
-                usize::try_from(created).is_ok_and(|created| created + built_in.count() == present)
-            })
+            usize::try_from(znode.created())
+                .is_ok_and(|created| created + built_in.count() == znode.num_children())
         })
     }
 
-    /// Returns the znode at a path, and its access control list, without hashes of passwords if the client lacks the permission ADMIN.
-    /// Empty means open to everyone. Errors: `NoNode`, and `NoAuth` with neither READ nor ADMIN.
+    /// Returns the access control list of the znode at `path`, and the znode itself. Password
+    /// hashes are masked unless the client has the ADMIN permission. An empty list allows
+    /// everything.
+    ///
+    /// Fails with `NoNode` if the znode does not exist, and with `NoAuth` if the client has neither
+    /// READ nor ADMIN.
     pub fn visible_acl(
         &self,
         path: &str,
         authority: &[AclId],
     ) -> Result<(Vec<Acl>, &Arc<Znode>), Code> {
-        Code::NoAuth.unless(self.may(authority, path, Right::Read))?;
-        let znode = self.get(path).ok_or(Code::NoNode)?;
-        let either = Perms(Perms::READ.0 | Perms::ADMIN.0);
-        match permits(&znode.acl, authority, either) {
-            true => Ok((masked(&znode.acl, authority), znode)),
-            false => Err(Code::NoAuth),
+        if !self.may(authority, path, Right::Read) {
+            return Err(Code::NoAuth);
         }
+
+        let znode = self.get(path).ok_or(Code::NoNode)?;
+        let read_or_admin = Perms(Perms::READ.0 | Perms::ADMIN.0);
+        if !permits(&znode.acl, authority, read_or_admin) {
+            return Err(Code::NoAuth);
+        }
+        Ok((masked(&znode.acl, authority), znode))
     }
 
-    /// Returns a live session.
+    /// Returns the session `id`, or `None` if it does not exist or has ended.
     pub fn session(&self, id: SessionId) -> Option<&Session> {
         self.sessions.get(&id).map(Arc::as_ref)
     }
 
-    /// Yields the live sessions in the order of their ids.
+    /// Iterates over the live sessions in order of id.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, &Session)> {
         self.sessions.iter().map(|(id, session)| (*id, session.as_ref()))
     }
 
-    /// Yields the live sessions after this id, in the order of their ids. Cost: O(log n) for the first.
+    /// Iterates over the live sessions after `id`, in order of id. Finding the first one takes
+    /// O(log n).
     pub fn sessions_after(&self, id: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
         let later = self.sessions.range((Bound::Excluded(id), Bound::Unbounded));
         later.map(|(id, session)| (*id, session.as_ref()))
     }
 
-    /// Yields the ephemeral znodes of a session in path order, none if it does not exist.
+    /// Iterates over the ephemeral znodes of a session in path order. Yields nothing if the session
+    /// does not exist.
     pub fn ephemerals(&self, id: SessionId) -> impl Iterator<Item = &ZnodePath> {
         self.session(id).into_iter().flat_map(Session::ephemerals)
     }
 
-    /// Yields the znodes below a path, parents first, siblings ordered by name. Lazy: O(depth · log n) for each step.
+    /// Iterates over the znodes under `path` in depth-first order, with parents before children and
+    /// siblings ordered by name. The iterator is lazy, and each step takes O(depth · log n).
     pub fn descendants(&self, path: &str) -> impl Iterator<Item = (&ZnodePath, &Arc<Znode>)> {
-        let top = self.nodes.get_key_value(path).map(|(top, _)| top);
-        top.into_iter().flat_map(move |top| self.descendants_after(top.as_str(), top))
+        let root = self.nodes.get_key_value(path).map(|(root, _)| root);
+        root.into_iter().flat_map(move |root| self.descendants_after(root.as_str(), root))
     }
 
-    /// Like [`Tree::descendants`], after the path `after`, which is below `path` and need not exist.
+    /// Like [`Tree::descendants`], but resumes after `after`, which must be under `path` and need
+    /// not exist.
     pub fn descendants_after<'a>(
         &'a self,
         path: &str,
         mut after: &'a ZnodePath,
     ) -> impl Iterator<Item = (&'a ZnodePath, &'a Arc<Znode>)> {
-        let top = self.nodes.get_key_value(path).map(|(top, _)| top);
+        let root = self.nodes.get_key_value(path).map(|(root, _)| root);
         std::iter::from_fn(move || {
-            after = self.next_in_preorder(top?, after)?;
+            after = self.next_in_preorder(root?, after)?;
             self.nodes.get_key_value(after.as_str())
         })
     }
 
-    /// Returns the paths of the znodes below one, parents first.
+    /// Collects the paths of all znodes under `path`, with parents before children.
     pub(super) fn paths_below(&self, path: &str) -> Vec<ZnodePath> {
         self.descendants(path).map(|(path, _)| path.clone()).collect()
     }
 
-    /// Like [`Tree::descendants`], with the znode itself.
+    /// Like [`Tree::descendants`], but starts with the znode at `path` itself.
     pub fn subtree(&self, path: &str) -> impl Iterator<Item = (&ZnodePath, &Arc<Znode>)> {
         self.nodes.get_key_value(path).into_iter().chain(self.descendants(path))
     }
 
-    /// Returns the znode after this path in a walk through `top`, parents first. The path need not exist.
+    /// Returns the path that follows `after` in a depth-first walk of the subtree at `root`.
+    /// `after` need not exist.
     pub(super) fn next_in_preorder(
         &self,
-        top: &ZnodePath,
+        root: &ZnodePath,
         after: &ZnodePath,
     ) -> Option<&ZnodePath> {
-        let first = self.nodes.get(after.as_str()).and_then(|znode| znode.children().next());
-        if first.is_some() {
-            return first;
+        let first_child = self.nodes.get(after.as_str()).and_then(|znode| znode.children().next());
+        if first_child.is_some() {
+            return first_child;
         }
-        let mut at = after.as_str();
+
+        // There are no children, so climb until an ancestor has a next sibling.
+        let mut current = after.as_str();
         for parent in after.self_and_ancestors().skip(1) {
-            if at == top.as_str() {
+            if current == root.as_str() {
                 return None;
             }
-            let above = self.nodes.get(parent);
-            if let Some(sibling) = above.and_then(|znode| znode.children_after(at).next()) {
+            let parent_znode = self.nodes.get(parent);
+            if let Some(sibling) =
+                parent_znode.and_then(|znode| znode.children_after(current).next())
+            {
                 return Some(sibling);
             }
-            at = parent;
+            current = parent;
         }
+
         None
     }
 
-    /// Yields the paths of the znodes that were created, changed or deleted since an earlier state, in any order, some twice. `None` if
-    /// this state does not follow from the earlier one by transactions, as after the installation of a snapshot. Cost: O(changes · log n).
+    /// Iterates over the paths of the znodes that were created, changed or deleted since `earlier`.
+    /// The order is unspecified, and a path may appear twice.
+    ///
+    /// Returns `None` if this state was not derived from `earlier` by applying transactions, for
+    /// example after a snapshot was installed. Takes O(changes · log n).
     pub fn changed_since<'a>(
         &'a self,
         earlier: &'a Tree,
@@ -183,17 +219,18 @@ impl Tree {
         self.time
     }
 
-    /// Returns whether a path of this length is permitted.
+    /// Returns whether the length of `path` is allowed at the active feature level.
     pub(super) fn takes(&self, path: &ZnodePath) -> bool {
         path.as_str().len() <= PARENT_PATH_BYTES_MAX || self.has(Feature::LongNames)
     }
 
-    /// Returns the cluster clock at the latest transaction, ms.
+    /// Returns the cluster clock at the latest transaction, in milliseconds.
     pub fn cluster_ms(&self) -> u64 {
         self.time.cluster_ms
     }
 
-    /// Returns the leader's wall clock at the latest transaction, ms since 1970.
+    /// Returns the leader's wall clock at the latest transaction, in milliseconds since the Unix
+    /// epoch.
     pub fn wall_ms(&self) -> u64 {
         self.time.wall_ms
     }
@@ -213,24 +250,27 @@ impl Tree {
         self.sessions.len()
     }
 
-    /// Returns the bytes of all paths and data. Source: ZooKeeper `DataTree.approximateDataSize`.
+    /// Returns the total size of all paths and data, like ZooKeeper's
+    /// `DataTree.approximateDataSize`.
     pub fn data_bytes(&self) -> u64 {
         self.data_bytes
     }
 
-    /// Returns the number of znodes that a client with this authority can reach below a path. Cost: O(result).
+    /// Counts the znodes under `path` that a client with `authority` can discover. Takes time
+    /// linear in the result.
     pub fn found_count(&self, path: &str, authority: &[AclId]) -> usize {
-        let (mut count, mut open) = (0, vec![path]);
-        while let Some(znode) = open.pop().and_then(|at| self.readable(at, authority).ok()) {
+        let (mut count, mut stack) = (0, vec![path]);
+        while let Some(znode) = stack.pop().and_then(|next| self.readable(next, authority).ok()) {
             count += znode.num_children();
-            open.extend(znode.children().map(ZnodePath::as_str).filter(|child| {
+            stack.extend(znode.children().map(ZnodePath::as_str).filter(|child| {
                 self.readable(child, authority).is_ok_and(|child| child.num_children() > 0)
             }));
         }
         count
     }
 
-    /// Returns the result of the first transaction of this session with this idempotency key, and its zxid, while it is stored.
+    /// Returns the zxid and result of the transaction that first used the idempotency key `key` in
+    /// `session`, unless they have been evicted.
     pub fn kept_result(
         &self,
         session: SessionId,
@@ -239,19 +279,19 @@ impl Tree {
         self.results.get(session, key)
     }
 
-    /// Returns whether there is a stored result for this session and a key with this prefix.
-    pub fn has_kept_result(&self, session: SessionId, key_begins: &str) -> bool {
-        self.results.first(session, key_begins).is_some()
+    /// Returns whether `session` has a stored result for a key that starts with `prefix`.
+    pub fn has_kept_result(&self, session: SessionId, prefix: &str) -> bool {
+        self.results.first(session, prefix).is_some()
     }
 
-    /// Returns the incarnation of an origin and its last accepted sequence number.
+    /// Returns the incarnation and the last accepted sequence number of `node`.
     pub fn origin_last(&self, node: NodeId) -> Option<(u64, u64)> {
-        let found = self.origins.iter().find(|(known, _)| *known == node);
-        found.map(|(_, last)| *last)
+        let entry = self.origins.iter().find(|(id, _)| *id == node);
+        entry.map(|(_, last)| *last)
     }
 }
 
-/// Counts lookups of znodes, for tests of the cost of a request.
+/// Counts znode lookups, so that tests can check the cost of a request.
 #[cfg(any(test, feature = "testing"))]
 pub mod looked_up {
     use std::cell::Cell;
@@ -264,10 +304,10 @@ pub mod looked_up {
         COUNT.set(COUNT.get() + 1);
     }
 
-    /// Returns the result of `work`, and the number of lookups.
+    /// Runs `work`, and returns its result along with the number of lookups that it made.
     pub fn during<T>(work: impl FnOnce() -> T) -> (T, u64) {
         let before = COUNT.get();
-        let done = work();
-        (done, COUNT.get() - before)
+        let result = work();
+        (result, COUNT.get() - before)
     }
 }

@@ -1,12 +1,15 @@
-//! Turns the state of a backup into the first state of a new cluster.
+//! Turns the state in a backup into the initial state of a new cluster.
 //!
-//! The old cluster went on after the backup, and its clients have seen what it did. So a client could take a zxid of the new cluster
-//! for one that it knows, or keep a session although the new cluster has lost what the client did in it. Two rules prevent this:
+//! The old cluster kept running after the backup, and its clients saw those later changes. A client
+//! could therefore mistake a zxid of the new cluster for one that it already knows, or keep using a
+//! session whose writes the new cluster has lost. Two rules prevent this:
 //!
-//! - *Zxids and session ids continue at the time of the restore in µs since 1970.* No cluster does a million transactions per second
-//!   for long, so a cluster never reaches the numbers of one that is restored later, however often the same backup is restored.
-//! - *Sessions wait for their clients.* Until its client returns, a session has an owner that stands for the last transaction in the
-//!   backup ([`Session::awaited_since`]). Interfaces let a client go on only if it has seen nothing later.
+//! - *Zxids and session ids continue from the time of the restore, in microseconds since the Unix
+//!   epoch.* No cluster sustains a million transactions per second, so it never reaches the numbers
+//!   of a cluster that is restored later, no matter how often the same backup is restored.
+//! - *Sessions wait for their clients.* Until its client returns, a session has a placeholder owner
+//!   that records the last zxid in the backup ([`Session::awaited_since`]). Protocols let a client
+//!   resume the session only if it has seen no later zxid.
 
 use super::secrets::NO_PASSWORD;
 use super::sessions::SESSIONS_OPENED_MAX;
@@ -15,41 +18,51 @@ use crate::limits::{EPHEMERALS_SEEN_MAX, REAPED_BYTES_MAX};
 use crate::traffic::BACKUP;
 use crate::types::{Data, NodeId, Owner, Password, SessionId, ZnodePath, Zxid};
 
-/// How far the numbers continue above those of the backup if the clock says less.
+/// The minimum gap between the backup's counters and the restored ones, in case the clock is
+/// behind.
 const NUMBERS_SKIPPED: u64 = 1 << 40;
-/// How long a session waits for its client at least, ms. Clients that have found no server for hours try again after a minute.
+/// The minimum timeout of a restored session. Clients that have been unable to reach a server for
+/// hours retry about once a minute.
 const AWAITED_MS: u32 = 120_000;
-/// The owner of a session that waits for its client. No node has this id.
+/// The node id in the placeholder owner of a restored session. No real node has this id.
 pub(super) const AWAITING: NodeId = 0;
 
 impl Session {
-    /// Returns the last transaction that the client of a restored session may have seen to go on with it; `None` if the session was
-    /// not restored, or its client has returned.
+    /// For a restored session, returns the highest zxid that its client may have seen and still
+    /// resume the session. Returns `None` if the session was not restored or its client has
+    /// returned.
     pub fn awaited_since(&self) -> Option<Zxid> {
         self.owner.filter(|owner| owner.node == AWAITING).map(|owner| Zxid(owner.generation))
     }
 }
 
 impl Tree {
-    /// Returns the state with which a new cluster begins, at this time in µs since 1970. Sessions without a password get a new one.
+    /// Returns the initial state of a cluster that is restored at `now_us`, in microseconds since
+    /// the Unix epoch. Sessions without a password get one from `new_password`.
     pub fn restored(mut self, now_us: u64, mut new_password: impl FnMut() -> Password) -> Tree {
-        let before = self.zxid;
+        let backup_zxid = self.zxid;
         let next = |last: u64| now_us.max(last.saturating_add(NUMBERS_SKIPPED));
         self.zxid = Zxid(next(self.zxid.0));
         self.sessions_opened = next(self.sessions_opened).min(SESSIONS_OPENED_MAX);
+
         for (node, last) in std::mem::take(&mut self.origins) {
             self.rolling -= digest::of_origin(node, last);
         }
-        // No client can know the changes that the old cluster made after the backup.
+
+        // Clients may have seen changes made after the backup, so no watch can resume.
         self.forget_deleted_keys();
         self.reset_watch_history();
-        // This cluster has no backup yet. The record is of an earlier one of the old cluster.
+
+        // The new cluster has no backup yet. The record refers to an earlier backup of the old
+        // cluster.
         self.unlink_all(self.subtree(BACKUP).map(|(path, _)| path.clone()).collect());
+
         let ids: Vec<SessionId> = self.sessions.keys().copied().collect();
         for id in ids {
             self.update_session(id, |session| {
-                // One whose client did not return to an earlier restored cluster still waits for what that client knows.
-                let since = session.awaited_since().unwrap_or(before);
+                // If the client never returned after an earlier restore, keep the zxid from that
+                // restore.
+                let since = session.awaited_since().unwrap_or(backup_zxid);
                 session.owner = Some(Owner { node: AWAITING, generation: since.0 });
                 session.timeout_ms = session.timeout_ms.max(AWAITED_MS);
                 if session.password == NO_PASSWORD {
@@ -57,17 +70,22 @@ impl Tree {
                 }
             });
         }
+
         self
     }
 
-    /// Returns the ephemeral znodes of a session that must be gone before its client learns that it has ended, each with the
-    /// transaction that created it. Providers may stay: when their client registers them again, it replaces them, so that no list lacks
-    /// them for a moment. `None` if the whole session can end, because it has no providers, or very many or long znodes.
+    /// Returns the ephemeral znodes of a session that must be deleted before its client learns that
+    /// the session has ended, each with its creation zxid.
+    ///
+    /// Providers are left out. The client replaces them when it registers again, so they are never
+    /// missing from a list. Returns `None` if the whole session should be closed instead, because
+    /// it has no providers, too many znodes, or paths that are too long.
     pub fn without_providers(&self, id: SessionId) -> Option<Vec<(ZnodePath, Zxid)>> {
         let session = self.sessions.get(&id)?;
         if session.num_ephemerals() > EPHEMERALS_SEEN_MAX {
             return None;
         }
+
         let mut has_providers = false;
         let mut others = Vec::new();
         for path in session.ephemerals() {
@@ -77,12 +95,13 @@ impl Tree {
                 None => {}
             }
         }
+
         let bytes: usize = others.iter().map(|(path, _)| path.as_str().len()).sum();
         (has_providers && bytes <= REAPED_BYTES_MAX).then_some(others)
     }
 
-    /// Returns the data that a znode should have if it is restored later. An instance returns with
-    /// its own values, because an override or a drain may have ended by then.
+    /// Returns the data to save for restoring a znode later. For an instance, this is its own
+    /// values, because an override or a drain may have ended by then.
     pub fn restorable_data(&self, path: &ZnodePath) -> Option<Data> {
         let is_rewritten = path.key().is_none() && !self.patched(path).shown.is_empty();
         if is_rewritten && let Some(own) = self.registered(path) {
@@ -92,7 +111,8 @@ impl Tree {
         self.get(path.as_str())?.data().cloned()
     }
 
-    /// Returns whether nothing was heard from the client of a session: it is suspect, or waits for its client after a restore.
+    /// Returns whether a session's client is unresponsive, meaning that the session is suspect or
+    /// is waiting for its client after a restore.
     pub fn is_silent(&self, id: SessionId) -> bool {
         let session = self.sessions.get(&id);
         session.is_some_and(|session| session.awaited_since().is_some())
@@ -113,46 +133,54 @@ mod tests {
     }
 
     #[test]
-    fn numbers_continue_above_all_that_any_earlier_cluster_has_used() {
+    fn counters_continue_above_those_of_any_earlier_cluster() {
         let mut old = Tree::new();
         let before = opened(&mut old);
+
         let tree = old.clone().restored(NOW_US, || [9; 16]);
         assert_eq!(tree.zxid(), Zxid(NOW_US));
         assert_eq!(tree.digest(), tree.recomputed_digest());
+
         let mut tree = loaded(&tree);
         let after = opened(&mut tree);
         assert!(after.0 & SESSIONS_OPENED_MAX > NOW_US && after != before);
-        // The clock of this node is wrong.
+
+        // The counters also advance if the node's clock is wrong.
         let again = tree.clone().restored(0, || [9; 16]);
         assert!(again.zxid().0 >= tree.zxid().0 + NUMBERS_SKIPPED);
     }
 
     #[test]
-    fn a_session_waits_for_its_client_and_remembers_what_that_may_know() {
+    fn a_restored_session_remembers_the_backup_zxid_until_its_client_returns() {
         let mut tree = Tree::new();
         let (first, second) = (opened(&mut tree), opened(&mut tree));
         let saved = tree.zxid();
+
         let mut tree = tree.restored(NOW_US, || [9; 16]);
         let since = |tree: &Tree, id| tree.session(id).unwrap().awaited_since();
         assert_eq!((since(&tree, first), since(&tree, second)), (Some(saved), Some(saved)));
         assert_eq!(tree.session(first).unwrap().timeout_ms(), AWAITED_MS);
+
         assert!(done(&mut tree, SessionId::NONE, attach(first)).is_ok());
         assert_eq!(since(&tree, first), None);
         assert_eq!(tree.session(first).unwrap().timeout_ms(), 1_000);
-        // The client of the second one has not been here, so it knows nothing of this cluster.
+
+        // The second session's client never connected to this cluster, so it keeps the original
+        // zxid.
         let saved_again = tree.zxid();
         let tree = tree.restored(2 * NOW_US, || [9; 16]);
         assert_eq!((since(&tree, first), since(&tree, second)), (Some(saved_again), Some(saved)));
     }
 
     #[test]
-    fn a_provider_replaces_its_registration_from_a_backup_but_nobody_takes_a_lock() {
+    fn a_restored_registration_can_be_replaced_but_a_lock_cannot() {
         let mut tree = Tree::new().with_all_features();
         let old = opened(&mut tree);
         for path in ["/services", "/services/web", "/services/web/providers"] {
             let op = create(path, "", CreateMode::Persistent);
             done(&mut tree, SessionId::NONE, op).unwrap();
         }
+
         let provider = |port| {
             let data = format!(r#"{{"host":"10.0.0.5","port":{port}}}"#);
             create("/services/web/providers/a", &data, CreateMode::Ephemeral)
@@ -160,6 +188,7 @@ mod tests {
         let lock = || create("/lock", "", CreateMode::Ephemeral);
         done(&mut tree, old, provider(1)).unwrap();
         done(&mut tree, old, lock()).unwrap();
+
         let mut tree = tree.restored(NOW_US, || [9; 16]);
         let new = opened(&mut tree);
         let lock_of = |tree: &Tree| {
@@ -167,12 +196,15 @@ mod tests {
             locks.map(|(path, _)| path.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(lock_of(&tree), ["/lock"], "it goes before the client learns of it");
-        let code = |result: Result<Reply, Failure>| result.map(drop).map_err(|it| it.code);
+
+        let code =
+            |result: Result<Reply, Failure>| result.map(drop).map_err(|failure| failure.code);
         assert_eq!(code(done(&mut tree, new, provider(2))), Err(Code::NodeExists), "another one");
         assert_eq!(code(done(&mut tree, new, provider(1))), Ok(()));
         assert_eq!(tree.without_providers(old), None, "the rest of the session can end");
         assert_eq!(code(done(&mut tree, new, lock())), Err(Code::NodeExists));
-        // When the client has returned, its registrations are its own again.
+
+        // Once the client has returned, its registrations can no longer be replaced.
         done(&mut tree, SessionId::NONE, attach(new)).unwrap();
         let third = opened(&mut tree);
         assert_eq!(code(done(&mut tree, third, provider(1))), Err(Code::NodeExists));

@@ -1,49 +1,54 @@
-//! What is secret in the state, and the same state without it.
+//! Removes the secrets from a state.
 //!
-//! | secret | what takes its place |
+//! | Secret | Replacement |
 //! |---|---|
-//! | passwords of sessions | [`NO_PASSWORD`]: nobody can use such a session |
-//! | users and their secrets, below [`USERS`] | nothing |
-//! | hashes of names and passwords in access control lists | [`NO_HASH`]: the rule still names the user, but applies to nobody |
+//! | Session passwords | [`NO_PASSWORD`], which makes the session unusable |
+//! | Users and their credentials, under [`USERS`] | None |
+//! | Password hashes in access control lists | [`NO_HASH`], so the entry still names the user but matches nobody |
 //!
-//! The data of other znodes do not count as secrets, whatever their permissions are.
+//! The data of other znodes is not treated as secret, regardless of its permissions.
 
 use std::collections::HashMap;
 
 use super::{Tree, lists};
 use crate::types::{Acl, AclList, Password, SessionId, ZnodePath};
 
-/// The znodes with users and their secrets.
+/// The subtree that holds users and their credentials.
 const USERS: &str = "/roost/access";
-/// The password of a session whose password was left out.
+/// The placeholder for a session password that has been removed.
 pub(super) const NO_PASSWORD: Password = [0; 16];
-/// No real hash is so short.
+/// The placeholder for a password hash that has been removed. It is too short to match a real hash.
 const NO_HASH: &str = "removed";
 
 impl Tree {
-    /// Returns the same state without its secrets. Cost: O(state).
+    /// Returns the same state with its secrets removed. Takes O(size of the state).
     pub fn without_secrets(mut self) -> Tree {
         let ids: Vec<SessionId> = self.sessions.keys().copied().collect();
         for id in ids {
             self.update_session(id, |session| session.password = NO_PASSWORD);
         }
+
         self.unlink_all(self.paths_below(USERS));
+
+        // Rewrite each distinct access control list once, then update the znodes that use it.
         let with_hashes = self.acls.lists.keys().filter(|acl| acl.iter().any(is_hash));
         let replaced: HashMap<AclList, Vec<Acl>> =
             with_hashes.map(|acl| (AclList::clone(acl), without_hashes(acl))).collect();
         if replaced.is_empty() {
             return self;
         }
+
         let affected = self
             .subtree("/")
             .filter_map(|(path, znode)| Some((path.clone(), replaced.get(znode.acl())?)));
         let affected: Vec<(ZnodePath, &Vec<Acl>)> = affected.collect();
         for (path, rules) in affected {
             let acl = lists::intern(&mut self.acls, rules.clone());
-            let mut before = AclList::default();
-            self.update(path.as_str(), |znode| before = std::mem::replace(&mut znode.acl, acl));
-            lists::release(&mut self.acls, &before);
+            let mut old_acl = AclList::default();
+            self.update(path.as_str(), |znode| old_acl = std::mem::replace(&mut znode.acl, acl));
+            lists::release(&mut self.acls, &old_acl);
         }
+
         self
     }
 }
@@ -60,7 +65,8 @@ fn without_hashes(acl: &[Acl]) -> Vec<Acl> {
             let name = rule.id.id.split(':').next().unwrap_or_default();
             rule.id.id = format!("{name}:{NO_HASH}");
         }
-        // Two rules for a user with two passwords can become equal.
+
+        // Two entries for the same user with different passwords become equal.
         if !rules.contains(&rule) {
             rules.push(rule);
         }
@@ -85,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn no_secret_is_left_and_the_rest_can_be_loaded() {
+    fn no_secret_remains_and_the_result_can_be_loaded() {
         let mut tree = Tree::new();
         tree.open_session(1, 1_000, *PASSWORD, None).unwrap();
         let ann = [("digest", "ann:firsthash"), ("digest", "ann:secondhash"), ("ip", "10.0.0.1")];
@@ -94,6 +100,7 @@ mod tests {
         put(&mut tree, USERS, "", &[]);
         put(&mut tree, "/roost/access/users", "", &[]);
         put(&mut tree, "/roost/access/users/ann", "argonhash", &[("x509", "nobody")]);
+
         let secrets = [&PASSWORD[..], b"firsthash", b"secondhash", b"argonhash"];
         let found = |tree: &Tree| {
             let (mut writer, mut bytes) = (SnapshotWriter::new(tree.clone()), Vec::new());
@@ -108,9 +115,11 @@ mod tests {
         let tree = tree.without_secrets();
         let (found, bytes) = found(&tree);
         assert_eq!(found, [false; 4]);
+
         let mut loader = Loader::default();
         loader.push(&bytes).unwrap();
         assert_eq!(loader.finish().unwrap().digest(), tree.recomputed_digest());
+
         let names: Vec<String> =
             tree.get("/a").unwrap().acl().iter().map(|rule| rule.id.id.clone()).collect();
         assert_eq!(names, ["ann:removed", "10.0.0.1"]);

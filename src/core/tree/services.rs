@@ -10,27 +10,31 @@ use super::{PathTable, Tree, Znode};
 use crate::registry::{self, Health, LayoutKind, Layouts};
 use crate::types::{KEYS, ZnodePath, Zxid};
 
-/// The state of a list without its entries. It can be derived from the existing znodes.
+/// A summary of a list, without its entries. It can be recomputed from the znodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListState {
-    /// The zxid of the latest change: of its list of children, or of the data, the health or the reading of an entry.
+    /// The zxid of the latest change to the list's children, or to the data, health or layout of
+    /// one of its entries.
     pub revision: Zxid,
-    /// The sum of the entries' [`sign`](registry::sign)s.
+    /// The sum of the entries' [`sign`](registry::sign) checksums.
     pub sign: u64,
-    /// Number of entries.
+    /// The number of entries.
     pub entries: usize,
-    /// In a directory of etcd's keys: the number of registrations, also of dead programs. Without any, it is no list.
+    /// For a directory of etcd keys, the number of registrations, including those of dead
+    /// providers. A directory without registrations is not a list.
     registered: usize,
 }
 
-/// A service: its namespace, empty for the default one, and its name.
+/// A service's namespace, which is empty for the default namespace, and its name.
 type Key = (Arc<str>, Arc<str>);
 
-/// The lists of all services in all layouts, which are derived from the znodes. A clone is O(1).
+/// An index of the lists of all services in all layouts, derived from the znodes. Cloning is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Services {
-    /// Only for lookups, never iterated.
+    /// The state of each list. Its order is not deterministic, so it is never iterated.
     lists: PathTable<ListState>,
+
+    /// The paths of each service's lists.
     names: OrdMap<Key, Arc<PathSet>>,
 }
 
@@ -39,67 +43,74 @@ pub struct Services {
 pub struct Lists<'a>(Option<&'a PathSet>);
 
 impl<'a> Lists<'a> {
-    /// Yields the paths of the lists.
+    /// Iterates over the paths of the lists.
     pub fn iter(self) -> impl Iterator<Item = &'a ZnodePath> {
         self.0.into_iter().flat_map(PathSet::iter)
     }
 
-    /// Returns their number.
+    /// Returns the number of lists.
     pub fn len(self) -> usize {
         self.0.map_or(0, PathSet::len)
     }
 
-    /// Returns whether there are none, so the service does not exist.
+    /// Returns whether there are no lists, which means that the service does not exist.
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
 }
 
 impl Services {
-    /// Returns the lists of a service. Cost: O(log services).
+    /// Returns the lists of a service. Takes O(log services).
     pub fn lists(&self, namespace: &str, service: &str) -> Lists<'_> {
         let key = (Arc::from(namespace), Arc::from(service));
         Lists(self.names.get(&key).map(|lists| &**lists))
     }
 
-    /// Returns the state of the list at a path. Cost: O(1).
+    /// Returns the state of the list at `path`. This is a single table lookup.
     pub fn list(&self, path: &str) -> Option<ListState> {
         self.lists.get(path).copied()
     }
 
-    /// Yields the services of a namespace with this prefix after another name, in the order of their names, with their lists.
-    /// Cost: O(log services) to begin.
+    /// Iterates, in name order, over the services in `namespace` whose names start with `prefix`
+    /// and sort after `after`. Yields each name with its lists. Finding the first one takes O(log
+    /// services).
     pub fn named(
         &self,
         namespace: &str,
         prefix: &str,
         after: &str,
     ) -> impl Iterator<Item = (&str, Lists<'_>)> {
-        let (namespace, prefix): (Arc<str>, Arc<str>) = (Arc::from(namespace), Arc::from(prefix));
-        let from = match after < &*prefix {
-            true => Bound::Included((namespace.clone(), prefix.clone())),
-            false => Bound::Excluded((namespace.clone(), Arc::from(after))),
+        let namespace: Arc<str> = Arc::from(namespace);
+        let prefix: Arc<str> = Arc::from(prefix);
+        let start = if after < &*prefix {
+            Bound::Included((namespace.clone(), prefix.clone()))
+        } else {
+            Bound::Excluded((namespace.clone(), Arc::from(after)))
         };
-        let later = self.names.range((from, Bound::Unbounded));
-        let same =
-            later.take_while(move |((of, name), _)| *of == namespace && name.starts_with(&*prefix));
-        same.map(|((_, name), lists)| (&**name, Lists(Some(lists))))
+
+        self.names
+            .range((start, Bound::Unbounded))
+            .take_while(move |((in_namespace, name), _)| {
+                *in_namespace == namespace && name.starts_with(&*prefix)
+            })
+            .map(|((_, name), lists)| (&**name, Lists(Some(lists))))
     }
 
-    /// Yields the services of all namespaces after this one, by namespace and name, with their lists. Cost: O(log services) to
-    /// begin.
+    /// Iterates over the services of all namespaces that sort after `after`, ordered by namespace
+    /// and name. Yields each with its lists. Finding the first one takes O(log services).
     pub fn all_after(
         &self,
         after: Option<(&str, &str)>,
     ) -> impl Iterator<Item = (&str, &str, Lists<'_>)> {
-        let from = after.map_or(Bound::Unbounded, |(namespace, name)| {
+        let start = after.map_or(Bound::Unbounded, |(namespace, name)| {
             Bound::Excluded((Arc::from(namespace), Arc::from(name)))
         });
-        let later = self.names.range((from, Bound::Unbounded));
+        let later = self.names.range((start, Bound::Unbounded));
         later.map(|((namespace, name), lists)| (&**namespace, &**name, Lists(Some(lists))))
     }
 
-    /// Yields the namespaces and names of the services that have appeared or disappeared since an earlier state. Cost: O(changes · log n).
+    /// Iterates over the namespaces and names of the services that were added or removed since
+    /// `earlier`. Takes O(changes · log n).
     pub fn renamed_since<'a>(
         &'a self,
         earlier: &'a Services,
@@ -112,16 +123,18 @@ impl Services {
         })
     }
 
-    /// Cost: O(log lists), also if all of them belong to one service.
+    /// Adds the list at `path`. Takes O(log lists), even if all lists belong to one service.
     fn enter(&mut self, path: &ZnodePath, list: &registry::List<'_>, state: ListState) {
         self.lists.insert(path.clone(), state);
         let lists = self.names.entry(key(list)).or_default();
         Arc::make_mut(lists).insert(path.clone());
     }
 
-    /// Cost: like [`Services::enter`].
+    /// Removes the list at `path`, and its service if that was the last list. Has the same cost as
+    /// [`Services::insert_list`].
     fn leave(&mut self, path: &str, list: &registry::List<'_>) {
         self.lists.remove(path);
+
         let key = key(list);
         let Some(lists) = self.names.get_mut(&key) else { return };
         Arc::make_mut(lists).remove(path);
@@ -135,7 +148,8 @@ fn key(list: &registry::List<'_>) -> Key {
     (Arc::from(list.namespace), Arc::from(&*list.service))
 }
 
-/// When an entry was created, and when it, its note or its layout last changed. The sign of its list consists of this.
+/// The zxid at which an entry was created, and the zxid of the last change to the entry, its health
+/// record or its layout. A list's checksum is computed from the stamps of its entries.
 pub(super) type Stamp = (Zxid, Zxid);
 
 impl Znode {
@@ -143,7 +157,8 @@ impl Znode {
         (self.czxid, self.mzxid)
     }
 
-    /// Returns whether this child of a list is one of its entries.
+    /// Returns whether this znode, a child called `name` of a list with `layout`, counts as an
+    /// entry of the list.
     pub fn is_entry_of(&self, layout: LayoutKind<'_>, name: &str) -> bool {
         let owner = self.ephemeral_owner().unwrap_or_default();
         layout.contains(name, self.bytes(), owner, self.key_state().is_conditional)
@@ -156,7 +171,8 @@ impl Tree {
         &self.services
     }
 
-    /// Updates the lists after a znode has changed. `None` means that it does not exist. Cost: very little for most znodes.
+    /// Updates the service index after the znode at `path` changed from `before` to `after`, where
+    /// `None` means that it does not exist. This is cheap for most znodes.
     pub(super) fn follow_services(
         &mut self,
         path: &ZnodePath,
@@ -165,30 +181,37 @@ impl Tree {
     ) {
         let Some(parent) = path.parent_str() else { return };
         let layouts = self.policies.layouts().clone();
+
+        // The znode may be an entry of a list.
         if let Some(list) = layouts.list_at(parent) {
-            let is_one = |znode: &&Znode| znode.is_entry_of(list.layout, path.name());
-            let entries = (before.filter(is_one), after.filter(is_one));
+            let is_entry = |znode: &&Znode| znode.is_entry_of(list.layout, path.name());
+            let old_entry = before.filter(is_entry);
+            let new_entry = after.filter(is_entry);
             if list.layout == LayoutKind::Etcd {
-                self.count_registrations(path, &list, (entries.0.is_some(), entries.1.is_some()));
+                self.count_registrations(path, &list, old_entry.is_some(), new_entry.is_some());
             }
+
             if list.layout.is_entry(path.name()) {
-                // Lists do not count dead programs.
-                let full = |znode: &Znode| {
+                // Lists do not count instances whose providers are gone.
+                let stamp_of = |znode: &Znode| {
                     let (health, since) = self.entry_health(path, list.layout, znode.czxid);
                     (health != Health::Gone).then_some((znode.czxid, znode.mzxid.max(since)))
                 };
-                let (before, after) = (entries.0.and_then(full), entries.1.and_then(full));
-                self.restamp(path, before, after);
+                let old_stamp = old_entry.and_then(stamp_of);
+                let new_stamp = new_entry.and_then(stamp_of);
+                self.restamp(path, old_stamp, new_stamp);
             } else if before.is_some() != after.is_some() {
                 self.restamp(path, None, None);
             }
         }
+
+        // The znode may also be a list itself, which matters only when it is created or deleted.
         if before.is_some() == after.is_some() {
             return;
         }
         let Some(list) = layouts.list_at(path.as_str()) else { return };
         match after {
-            // A directory of keys becomes a list with its first registration.
+            // A directory of etcd keys only becomes a list with its first registration.
             _ if list.layout == LayoutKind::Etcd => {}
             Some(znode) => {
                 let state = ListState { revision: znode.czxid, ..ListState::default() };
@@ -198,26 +221,34 @@ impl Tree {
         }
     }
 
-    /// Counts a key as a registration in its directory, which is a list from the first one to the last.
+    /// Updates the number of registrations in the directory of the key at `path`. The directory is
+    /// a list for as long as it has any.
     fn count_registrations(
         &mut self,
         path: &ZnodePath,
         list: &registry::List<'_>,
-        (before, after): (bool, bool),
+        was_registration: bool,
+        is_registration: bool,
     ) {
-        let Some(directory) = path.parent().filter(|_| before != after) else { return };
+        if was_registration == is_registration {
+            return;
+        }
+
+        let Some(directory) = path.parent() else { return };
         if self.services.list(directory.as_str()).is_none() {
             self.services.enter(&directory, list, ListState::default());
         }
+
         let Some(state) = self.services.lists.get_mut(directory.as_str()) else { return };
-        state.registered += usize::from(after);
-        state.registered -= usize::from(before);
+        state.registered += usize::from(is_registration);
+        state.registered -= usize::from(was_registration);
         if state.registered == 0 {
             self.services.leave(directory.as_str(), list);
         }
     }
 
-    /// Updates a list after the stamp of an entry has changed, or something else about it.
+    /// Advances the revision of the list that contains `path`, and replaces the entry's stamp
+    /// `before` with `after`. `None` means that the znode does not count as an entry.
     pub(super) fn restamp(
         &mut self,
         path: &ZnodePath,
@@ -231,7 +262,7 @@ impl Tree {
         }
     }
 
-    /// Returns the health of an entry, and when it or the reading of its layout last changed.
+    /// Returns the health of an entry, and the zxid of the last change to its health or its layout.
     pub fn entry_health(
         &self,
         path: &ZnodePath,
@@ -242,19 +273,20 @@ impl Tree {
         (health, since.max(self.layouts().read_since(layout)))
     }
 
-    /// Builds the index from the znodes alone, after a tree was loaded. Cost: O(znodes below the roots of layouts).
+    /// Builds the service index from scratch, as is needed after a snapshot was loaded. Takes
+    /// O(znodes under the roots of the layouts).
     pub fn found_services(&self) -> Services {
-        let mut found = Services::default();
+        let mut services = Services::default();
         let roots = registry::ROOTS.into_iter().chain([KEYS]).map(str::to_owned);
         for root in roots.chain(self.layouts().custom_roots()) {
             for (path, znode) in self.descendants(&root) {
-                self.find_list(path, znode, &mut found);
+                self.find_list(path, znode, &mut services);
             }
         }
-        found
+        services
     }
 
-    /// Adds the list at a path, if there is one.
+    /// Adds the znode at `path` to `services` if it is a list.
     fn find_list(&self, path: &ZnodePath, znode: &Znode, services: &mut Services) {
         let Some(list) = self.layouts().list_at(path.as_str()) else { return };
         let state = self.found_state(list.layout, znode);
@@ -263,19 +295,22 @@ impl Tree {
         }
     }
 
-    /// Updates the lists after a change of the layouts. Cost: O(znodes below the roots of both).
+    /// Updates the service index after the layouts changed from `before`. Takes O(znodes under the
+    /// roots of the old and new layouts).
     pub(super) fn follow_layouts(&mut self, before: &Layouts) {
         let mut roots: BTreeSet<String> =
             before.custom_roots().chain(self.layouts().custom_roots()).collect();
         if before.has_keys != self.layouts().has_keys {
             roots.insert(KEYS.to_owned());
         }
-        let namespaces = self.get("/ns").into_iter().flat_map(|all| all.children());
+
+        // Reindex each affected root, in the default namespace and in all others.
+        let namespaces = self.get("/ns").into_iter().flat_map(|ns_root| ns_root.children());
         let namespaces = namespaces.map(ZnodePath::as_str);
         let mut services = self.services.clone();
-        for below in [""].into_iter().chain(namespaces) {
+        for prefix in [""].into_iter().chain(namespaces) {
             for root in &roots {
-                for (path, znode) in self.descendants(&format!("{below}{root}")) {
+                for (path, znode) in self.descendants(&format!("{prefix}{root}")) {
                     if let Some(list) = before.list_at(path.as_str()) {
                         services.leave(path.as_str(), &list);
                     }
@@ -283,29 +318,32 @@ impl Tree {
                 }
             }
         }
+
         self.services = services;
     }
 
+    /// Computes the state of the list `znode` from its children.
     fn found_state(&self, layout: LayoutKind<'_>, znode: &Znode) -> ListState {
         let mut state = ListState { revision: znode.pzxid(), ..ListState::default() };
         for path in znode.children().filter(|path| layout.is_entry(path.name())) {
-            if let Some(entry) = self.get(path.as_str()) {
-                let (created, modified) = entry.stamp();
-                state.revision = state.revision.max(modified);
-                if !entry.is_entry_of(layout, path.name()) {
-                    continue;
-                }
-                state.registered += usize::from(layout == LayoutKind::Etcd);
-                let (health, since) = self.entry_health(path, layout, created);
-                let stamp = (created, modified.max(since));
-                state.revision = state.revision.max(stamp.1);
-                count(&mut state, path, None, (health != Health::Gone).then_some(stamp));
+            let Some(entry) = self.get(path.as_str()) else { continue };
+            let (created, modified) = entry.stamp();
+            state.revision = state.revision.max(modified);
+            if !entry.is_entry_of(layout, path.name()) {
+                continue;
             }
+
+            state.registered += usize::from(layout == LayoutKind::Etcd);
+            let (health, since) = self.entry_health(path, layout, created);
+            let stamp = (created, modified.max(since));
+            state.revision = state.revision.max(stamp.1);
+            count(&mut state, path, None, (health != Health::Gone).then_some(stamp));
         }
         state
     }
 }
 
+/// Updates the checksum and the entry count in `state` for an entry whose stamp changed.
 fn count(state: &mut ListState, path: &ZnodePath, before: Option<Stamp>, after: Option<Stamp>) {
     let sign = |(created, modified): Stamp| registry::sign(path.name(), created.0, modified.0);
     state.sign =
@@ -318,7 +356,8 @@ fn count(state: &mut ListState, path: &ZnodePath, before: Option<Stamp>, after: 
 mod tests {
     use super::*;
 
-    /// Returns how many of these paths have more references than before, and stores the new numbers.
+    /// Returns how many of `paths` have a different reference count than in `before`, and updates
+    /// `before`.
     fn copied(paths: &[ZnodePath], before: &mut Vec<usize>) -> usize {
         let now: Vec<usize> = paths.iter().map(ZnodePath::shares).collect();
         let changed = now.iter().zip(before.iter()).filter(|(now, before)| now != before).count();
@@ -327,26 +366,33 @@ mod tests {
     }
 
     #[test]
-    fn a_list_more_or_less_of_a_service_that_has_many_copies_a_few_of_them() {
+    fn adding_or_removing_a_list_copies_few_of_the_others() {
         const MANY: usize = 4_000;
-        // A published state keeps the old values, so nothing is changed in place.
-        let place = |n: usize| ZnodePath::parse(&format!("/motan/group-{n}/web/server")).unwrap();
-        let paths: Vec<ZnodePath> = (0..MANY).map(place).collect();
+        let list_path =
+            |n: usize| ZnodePath::parse(&format!("/motan/group-{n}/web/server")).unwrap();
+        let paths: Vec<ZnodePath> = (0..MANY).map(list_path).collect();
         let (layouts, mut services) = (Layouts::default(), Services::default());
         for path in &paths {
             services.enter(path, &layouts.list_at(path.as_str()).unwrap(), ListState::default());
         }
         assert_eq!(services.lists("", "web").len(), MANY);
+
+        // A published clone keeps the old values alive, so nothing can be changed in place.
         let published = services.clone();
-        let mut shares = Vec::new();
-        copied(&paths, &mut shares);
-        let more = place(MANY);
-        services.enter(&more, &layouts.list_at(more.as_str()).unwrap(), ListState::default());
-        let by_more = copied(&paths, &mut shares);
+        let mut ref_counts = Vec::new();
+        copied(&paths, &mut ref_counts);
+
+        let extra = list_path(MANY);
+        services.enter(&extra, &layouts.list_at(extra.as_str()).unwrap(), ListState::default());
+        let copied_by_insert = copied(&paths, &mut ref_counts);
         services.leave(paths[7].as_str(), &layouts.list_at(paths[7].as_str()).unwrap());
-        let by_less = copied(&paths, &mut shares);
-        assert!(by_more < MANY / 10 && by_less < MANY / 10, "{by_more} and {by_less}");
-        let left = services.lists("", "web").iter().filter(|path| **path != more);
-        assert!(left.eq(published.lists("", "web").iter().filter(|path| **path != paths[7])));
+        let copied_by_remove = copied(&paths, &mut ref_counts);
+        assert!(
+            copied_by_insert < MANY / 10 && copied_by_remove < MANY / 10,
+            "{copied_by_insert} and {copied_by_remove}"
+        );
+
+        let remaining = services.lists("", "web").iter().filter(|path| **path != extra);
+        assert!(remaining.eq(published.lists("", "web").iter().filter(|path| **path != paths[7])));
     }
 }

@@ -10,26 +10,31 @@ use crate::types::{
     SessionId, Txn, ZnodePath,
 };
 
-/// Part of the leases that the tree chooses. So their hexadecimal form has a letter, and candidates of an election, whose keys end with it, look
-/// different from instances of go-zero, whose keys end with the decimal form.
+/// A marker in the lease ids that the tree assigns, which ensures that their hex form contains a
+/// letter.
+///
+/// Election keys end with the lease id in hex, and go-zero instance keys end with it in decimal.
+/// The letter tells the two apart.
 const CHOSEN_LEASE: u64 = 0xa << SESSION_COUNTER_BITS;
-/// The greatest value of the counter.
+/// The maximum value of the session counter.
 pub(super) const SESSIONS_OPENED_MAX: u64 = (1 << SESSION_COUNTER_BITS) - 1;
 
 /// Clusters that are created 1 ms apart start their session counters this far apart. No cluster
 /// opens sessions that fast, so it never reaches the ids of a cluster that was created later.
 const SESSION_NUMBERS_PER_MS: u64 = 256;
-/// The first session number stays below this, whatever the clock says. That leaves room to count,
-/// and keeps clear of restored clusters, which continue at the time in µs since 1970.
+/// The upper bound for the first session number, regardless of the clock. It leaves room for the
+/// counter to grow, and stays clear of restored clusters, which continue from the time in
+/// microseconds since the Unix epoch.
 const FIRST_SESSION_NUMBER_MAX: u64 = 1 << 50;
 
-/// The replicated part of a live session. The time of its last sign of life is not replicated.
+/// The replicated part of a live session. The time of its last heartbeat is not replicated.
 #[derive(Clone, Debug)]
 pub struct Session {
     pub(super) timeout_ms: u32,
     pub(super) password: Password,
     pub(super) owner: Option<Owner>,
-    /// The address from which it was opened, or from which its client came back last. Unknown before [`Feature::DeadPrograms`].
+    /// The address from which the session was opened or last resumed. Unknown before
+    /// [`Feature::DeadPrograms`].
     pub(super) source: Option<IpAddr>,
     pub(super) ephemerals: PathSet,
 }
@@ -40,42 +45,49 @@ impl Session {
         self.timeout_ms
     }
 
-    /// Returns the secret that proves the ownership of the session.
+    /// Returns the secret with which a client proves that it owns the session.
     pub fn password(&self) -> &Password {
         &self.password
     }
 
-    /// Returns the connection that may write for the session. `None` if all may.
+    /// Returns the connection that may write on behalf of the session, or `None` if any connection
+    /// may.
     pub fn owner(&self) -> Option<Owner> {
         self.owner
     }
 
-    /// Returns the address of its client. `None` if it is unknown.
+    /// Returns the client's address, if it is known.
     pub fn source(&self) -> Option<IpAddr> {
         self.source
     }
 
-    /// Yields the paths of its ephemeral znodes, in path order.
+    /// Iterates over the session's ephemeral znodes in path order.
     pub fn ephemerals(&self) -> impl Iterator<Item = &ZnodePath> {
         self.ephemerals.iter()
     }
 
-    /// Returns the number of its ephemeral znodes.
+    /// Returns the number of ephemeral znodes that the session owns.
     pub fn num_ephemerals(&self) -> usize {
         self.ephemerals.len()
     }
 }
 
 impl Tree {
-    /// Checks that a transaction may act for its session: the session is alive, and belongs to no other connection.
+    /// Checks that a transaction may act for session `id`. The session must be alive and must not
+    /// be owned by a connection other than `owner`.
     pub(super) fn check_session(&self, id: SessionId, owner: Option<Owner>) -> Result<(), Code> {
         if id.is_none() {
             return Ok(());
         }
+
         let session = self.sessions.get(&id).ok_or(Code::SessionExpired)?;
-        Code::SessionMoved.unless(session.owner.is_none() || session.owner == owner)
+        if session.owner.is_some() && session.owner != owner {
+            return Err(Code::SessionMoved);
+        }
+        Ok(())
     }
 
+    /// Opens a session with a new id, whose high byte identifies `node`.
     pub(super) fn open_session(
         &mut self,
         node: NodeId,
@@ -84,6 +96,7 @@ impl Tree {
         owner: Option<Owner>,
     ) -> Result<Reply, Code> {
         let session = SessionId(high_byte(node) << SESSION_NODE_AT | self.next_session()?);
+        debug_assert!(!session.is_lease(), "{session} must not look like a lease");
         Ok(self.add_session(session, timeout_ms, password, owner))
     }
 
@@ -94,31 +107,43 @@ impl Tree {
         timeout_ms: u32,
         password: Password,
     ) -> Result<Reply, Code> {
-        Code::BadArguments.unless(lease.is_none() || lease.is_lease())?;
-        Code::NodeExists.unless(!self.sessions.contains_key(&lease))?;
+        if !lease.is_none() && !lease.is_lease() {
+            return Err(Code::BadArguments);
+        }
+        if self.sessions.contains_key(&lease) {
+            return Err(Code::NodeExists);
+        }
+
         let number = self.next_session()?;
         if lease.is_none() {
             lease = SessionId(CHOSEN_LEASE | number);
-            // Clients may have chosen the next numbers.
+            // Skip ids that clients have already chosen for their own leases.
             while self.sessions.contains_key(&lease) {
                 lease = SessionId(CHOSEN_LEASE | self.next_session()?);
             }
         }
+
+        debug_assert!(lease.is_lease(), "{lease} must not look like the session of a node");
         Ok(self.add_session(lease, timeout_ms, password, None))
     }
 
-    /// Moves the session counter to a value that other clusters do not use. A lease has no password,
-    /// so a client that outlives its cluster would otherwise renew or revoke somebody else's lease.
+    /// Advances the session counter to a range that other clusters do not use.
+    ///
+    /// A lease has no password, so a client that outlives its cluster could otherwise renew or
+    /// revoke another client's lease.
     pub(super) fn seed_session_numbers(&mut self) {
         let seed =
             self.time.wall_ms.wrapping_mul(SESSION_NUMBERS_PER_MS) % FIRST_SESSION_NUMBER_MAX;
         self.sessions_opened = self.sessions_opened.max(seed);
     }
 
-    /// Returns the number of a new session. Error: there are too many.
+    /// Allocates the number for a new session. Fails with `QuotaExceeded` if there are too many
+    /// sessions or the counter is exhausted.
     fn next_session(&mut self) -> Result<u64, Code> {
-        let has_room = self.sessions.len() < self.sessions_max;
-        Code::QuotaExceeded.unless(has_room && self.sessions_opened < SESSIONS_OPENED_MAX)?;
+        if self.sessions.len() >= self.sessions_max || self.sessions_opened >= SESSIONS_OPENED_MAX {
+            return Err(Code::QuotaExceeded);
+        }
+
         self.sessions_opened += 1;
         Ok(self.sessions_opened)
     }
@@ -130,23 +155,28 @@ impl Tree {
         password: Password,
         owner: Option<Owner>,
     ) -> Reply {
+        debug_assert!(!self.sessions.contains_key(&session), "the id {session} must be unused");
+
         let ephemerals = PathSet::default();
         let record = Session { timeout_ms, password, owner, source: None, ephemerals };
         self.put_session(session, record);
         Reply::Session { session, timeout_ms }
     }
 
-    /// Returns the node at which the client of a session was last, as far as the tree knows: the node of its connection, or else the one that
-    /// has opened the session. `None` if that is unknown.
+    /// Returns the node that the client of `session` last used, as far as the tree knows. This is
+    /// the node of the owning connection, or else the node that opened the session.
     pub fn node_of(&self, session: SessionId) -> Option<NodeId> {
         if let Some(owner) = self.session(session).and_then(Session::owner) {
             return Some(owner.node).filter(|node| *node != AWAITING);
         }
+
         let byte = session.0 >> SESSION_NODE_AT;
-        // Two nodes use each of these.
+        // These two values are ambiguous, because two nodes share each of them. See `high_byte`.
         (!session.is_lease() && ![0x7f, 0xfe].contains(&byte)).then_some(byte)
     }
 
+    /// Moves a session to `owner`. A wrong password fails with
+    /// `SessionExpired`, like an unknown session.
     pub(super) fn attach_session(
         &mut self,
         session: SessionId,
@@ -154,10 +184,15 @@ impl Tree {
         owner: Option<Owner>,
         timeout_ms: u32,
     ) -> Result<Reply, Code> {
-        let known = self.sessions.get(&session).ok_or(Code::SessionExpired)?;
-        // Compares all bytes, so that the time does not reveal the first difference.
-        let difference = known.password.iter().zip(password).fold(0, |sum, (a, b)| sum | (a ^ b));
-        Code::SessionExpired.unless(difference == 0)?;
+        let existing = self.sessions.get(&session).ok_or(Code::SessionExpired)?;
+
+        // Compare in constant time, so that the timing does not reveal the first wrong byte.
+        let difference =
+            existing.password.iter().zip(password).fold(0, |sum, (a, b)| sum | (a ^ b));
+        if difference != 0 {
+            return Err(Code::SessionExpired);
+        }
+
         self.update_session(session, |session| {
             session.owner = owner;
             session.timeout_ms = timeout_ms;
@@ -167,73 +202,92 @@ impl Tree {
         Ok(Reply::Session { session, timeout_ms })
     }
 
-    /// Notes the address of the client that has opened a session or attached to it, or that writes for one with an unknown address.
+    /// Records the client's address when it opens or resumes a session, or when it writes to a
+    /// session whose address is still unknown.
     pub(super) fn note_source(&mut self, txn: &Txn, result: &Result<Reply, Failure>) {
         if !self.has(Feature::DeadPrograms) {
             return;
         }
-        let first = match result {
+
+        let first_reply = match result {
             Ok(Reply::Multi(replies)) => replies.first(),
             Ok(reply) => Some(reply),
             Err(_) => None,
         };
-        let session = match first {
+        let session = match first_reply {
             Some(Reply::Session { session, .. }) => *session,
-            _ if self.session(txn.session).is_some_and(|it| it.source.is_none()) => txn.session,
+            _ if self.session(txn.session).is_some_and(|state| state.source.is_none()) => {
+                txn.session
+            }
             _ => return,
         };
+
         if let Ok(source) = address_of(&txn.authority).parse::<IpAddr>()
-            && self.session(session).is_some_and(|it| it.source != Some(source))
+            && self.session(session).is_some_and(|state| state.source != Some(source))
         {
             self.update_session(session, |session| session.source = Some(source));
         }
     }
 
-    /// Updates the numbers of sessions when one comes from another address.
+    /// Updates the per-network session counts when a session's address changes from `before` to
+    /// `after`.
     pub(super) fn follow_source(&mut self, before: Option<IpAddr>, after: Option<IpAddr>) {
         if before == after {
             return;
         }
+
         if let Some(site) = before.map(ClientNetwork::of) {
-            let left = self.sessions_by_site.remove(&site).map_or(0, |count| count - 1);
-            if left > 0 {
-                self.sessions_by_site.insert(site, left);
+            let count = self.sessions_by_site.remove(&site);
+            debug_assert!(count.is_some(), "a session with an address must have been counted");
+
+            let remaining = count.map_or(0, |count| count - 1);
+            if remaining > 0 {
+                self.sessions_by_site.insert(site, remaining);
             }
         }
+
         if let Some(site) = after.map(ClientNetwork::of) {
             *self.sessions_by_site.entry(site).or_default() += 1;
         }
     }
 
-    /// Returns whether the clients at an address have as many sessions as one address can have, while others are free.
+    /// Returns whether the clients at `address` have used up their share of the sessions, although
+    /// the overall limit has not been reached.
     pub fn has_share_of_sessions(&self, address: &str) -> bool {
-        let own = self.sessions_by_site.get(&ClientNetwork::named(address)).map_or(0, |own| *own);
+        let used =
+            self.sessions_by_site.get(&ClientNetwork::named(address)).map_or(0, |count| *count);
         let free = self.sessions_max.saturating_sub(self.sessions.len());
-        free > 0 && own >= free.saturating_mul(ADDRESS_SHARE)
+        free > 0 && used >= free.saturating_mul(ADDRESS_SHARE)
     }
 
-    /// Ends a session and deletes its ephemeral znodes in path order, all with one zxid. The keys of a lease are in their own order.
+    /// Closes a session and deletes its ephemeral znodes, all under one zxid. The znodes are
+    /// deleted in path order, or in key order for a lease.
     pub(super) fn close_session(
         &mut self,
         id: SessionId,
         unless_moved_from: Option<Option<Owner>>,
     ) -> Result<Reply, Code> {
         let session = self.sessions.get(&id).ok_or(Code::SessionExpired)?;
-        Code::SessionMoved.unless(unless_moved_from.is_none_or(|seen| seen == session.owner))?;
-        let mut doomed: Vec<ZnodePath> = session.ephemerals().cloned().collect();
-        if id.is_lease() {
-            doomed.sort_by_cached_key(ZnodePath::key);
+        if unless_moved_from.is_some_and(|expected| expected != session.owner) {
+            return Err(Code::SessionMoved);
         }
-        for path in &doomed {
+
+        let mut paths: Vec<ZnodePath> = session.ephemerals().cloned().collect();
+        if id.is_lease() {
+            paths.sort_by_cached_key(ZnodePath::key);
+        }
+        for path in &paths {
             self.unlink(path);
         }
+
         self.remove_session(id);
         self.forget_suspect(id);
-        Ok(Reply::Removed { znodes: doomed.len() as u32 })
+        Ok(Reply::Removed { znodes: paths.len() as u32 })
     }
 }
 
-/// Returns the high byte of the session ids of a node. 0, 0x80 and 0xff are reserved: these nodes use the byte of a neighbour.
+/// Returns the high byte of the session ids that `node` opens. The values 0, 0x80 and 0xff are
+/// reserved, so those nodes share the byte of a neighbour.
 fn high_byte(node: NodeId) -> u64 {
     match node as u8 {
         0 => 1,
@@ -254,12 +308,13 @@ mod tests {
     };
 
     #[test]
-    fn so_many_sessions_are_open_at_once_and_no_more() {
+    fn the_number_of_open_sessions_is_limited() {
         let mut tree = Tree::with_room_for(2);
         let mut open = || tree.open_session(1, 1_000, [0; 16], None);
         let Ok(Reply::Session { session, .. }) = open() else { panic!("there is room") };
         assert!(open().is_ok());
         assert_eq!(open(), Err(Code::QuotaExceeded));
+
         tree.close_session(session, None).unwrap();
         assert!(tree.open_session(1, 1_000, [0; 16], None).is_ok(), "one has gone");
     }
@@ -275,6 +330,7 @@ mod tests {
         assert_eq!(tree.session_count(), 6);
         assert!(!tree.has_share_of_sessions("10.0.0.2"));
         assert_eq!(loaded(&tree).sessions_by_site, tree.sessions_by_site);
+
         let sessions: Vec<SessionId> = tree.sessions().map(|(id, _)| id).collect();
         for session in sessions {
             tree.close_session(session, None).unwrap();
@@ -284,21 +340,24 @@ mod tests {
     }
 
     #[test]
-    fn a_client_was_last_where_it_is_connected_or_has_opened_its_session() {
+    fn node_of_is_the_owner_or_else_the_opening_node() {
         let mut tree = Tree::new();
         let session = |reply: Result<Reply, Code>| match reply {
             Ok(Reply::Session { session, .. }) => session,
-            refused => panic!("{refused:?}"),
+            rejected => panic!("{rejected:?}"),
         };
+
         for node in 1..=255 {
             let opened = session(tree.open_session(node, 1_000, [0; 16], None));
             assert!(tree.node_of(opened).is_none_or(|found| found == node), "{node}");
         }
+
         let moved = session(tree.open_session(3, 1_000, [0; 16], None));
         assert_eq!(tree.node_of(moved), Some(3));
         let owner = Some(Owner { node: 2, generation: 1 });
         tree.attach_session(moved, &[0; 16], owner, 1_000).unwrap();
         assert_eq!(tree.node_of(moved), Some(2));
+
         let lease = session(tree.grant(SessionId::NONE, 1_000, [0; 16]));
         assert_eq!(tree.node_of(lease), None, "any node can have granted it");
     }

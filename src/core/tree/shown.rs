@@ -1,16 +1,20 @@
-//! The tree as clients of ZooKeeper's protocol see it.
+//! The tree as ZooKeeper clients see it.
 //!
-//! They see every znode at its path. Only the list of a service differs, because consumers that use Curator (Spring Cloud Zookeeper, Dubbo
-//! 3) read all children there and fail if one is not an instance in their format: `/services/<name>` has such a child for each provider in
-//! `/services/<name>/providers`, and the directories `providers`, `consumers` and `metadata` are not in the list. They can still be read,
-//! written and watched. The access control list of a directory also applies to what is shown of it. Applications may use the names of the
-//! directories for something else; such a service is shown as it is.
+//! Clients see every znode at its own path, but the children of a service look different. Curator
+//! consumers (Spring Cloud Zookeeper, Dubbo 3) read all children of `/services/<name>` and fail if
+//! one of them is not an instance in their format. The view therefore lists one such child for each
+//! provider in `/services/<name>/providers`, and leaves out the directories `providers`,
+//! `consumers` and `metadata`. The directories can still be read, written and watched, and a
+//! directory's access control list also applies to what the view shows of it. If an application
+//! uses those directory names for something else, its service is shown unchanged.
 //!
-//! Dead instances are hidden, so that consumers do not call them. To every session but its owner, a dead instance looks deleted: it is
-//! not listed, cannot be read, and fires the watches of a deletion. Its path stays taken until its session ends or the same instance
-//! registers again. Sequential znodes are never hidden, because locks and elections rely on their order.
+//! Dead instances are hidden, so that consumers do not call them. To every session except its
+//! owner, a dead instance looks deleted: it is not listed, cannot be read, and triggers watches as
+//! a deletion would. Its path remains taken until its session ends or the same instance registers
+//! again. Sequential znodes are never hidden, because locks and elections rely on their order.
 //!
-//! Policies of the kind `curator` switch this on and off. `by_default` says what applies without one.
+//! Policies of the kind `curator` turn the Curator view on and off. The `by_default` parameters
+//! give the setting for services without such a policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,29 +32,31 @@ use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, Op, Stat, ZnodePath, Zxid, bare_host, normal_host,
 };
 
-/// Number of entries of a directory that are read to find out whether it belongs to roost's own layout.
+/// How many entries of a directory are sampled to decide whether it belongs to roost's native
+/// layout.
 const ENTRIES_SEEN_MAX: usize = 8;
 
 /// A znode as a client sees it.
 pub struct ClientView<'a> {
     pub(super) znode: &'a Znode,
     view: View<'a>,
-    /// The names of children whose programs are dead, or that are listed under another name.
+    /// The names of the children that are left out, because their providers are dead or are listed
+    /// under another name.
     hidden: BTreeSet<&'a str>,
-    /// The number of dead instances among them.
+    /// The number of dead instances in `hidden`.
     dead: usize,
-    /// When the latest of them died or came back. From [`Feature::HiddenKeys`] on, the `pzxid` of
-    /// the list has this.
+    /// The zxid at which an instance last died or returned. With [`Feature::HiddenKeys`], the
+    /// list's own `pzxid` covers this.
     dead_since: Zxid,
 }
 
 enum View<'a> {
-    /// The znode as it is.
+    /// The znode as it is stored.
     Plain,
-    /// A service with directories, and the one with its providers if the client may read it.
+    /// A service in the native layout, with its `providers` directory if the client may read it.
     Service(Option<&'a Znode>),
-    /// A provider, with other data than it has: in Curator's format, or with the status that its checks leave it. The zxid is that of their
-    /// latest change.
+    /// A provider whose data is rewritten, either to Curator's format or to show the status that
+    /// results from its checks. The zxid is that of the last change to the rewritten data.
     Provider(Data, Zxid),
 }
 
@@ -59,80 +65,103 @@ enum View<'a> {
 pub struct ClientEvent<'a> {
     /// Recursive watches of this path and its ancestors do not see the event.
     pub hidden_from: Option<&'a str>,
-    /// The same change where Curator's consumers see it, or what a probe changes there.
+    /// Additional events for Curator consumers: the same change at the path where they see it, or
+    /// the effect of a probe result.
     pub also: Vec<Event>,
-    /// An instance appears or disappears for all sessions but its owner, although its znode stays.
+    /// An event for all sessions except the owner, when an instance is hidden or shown again while
+    /// its znode remains.
     pub listed: Option<Event>,
     /// Whether the znode is a hidden instance, which only its owner can see.
     pub is_owner_only: bool,
 }
 
 impl Tree {
-    /// Returns whether consumers that use Curator see the providers of the service at this path.
+    /// Returns whether the Curator view is enabled for the service at the path `service`.
     fn shows_to_curator(&self, service: &str, by_default: bool) -> bool {
-        let is_service =
-            || self.layouts().list_at(service).is_some_and(|it| it.layout == LayoutKind::Curator);
-        let is_on = || match self.policies().prevailing(Kind::Curator, service) {
+        if !self.has(Feature::CuratorView) {
+            return false;
+        }
+        if self.layouts().list_at(service).is_none_or(|list| list.layout != LayoutKind::Curator) {
+            return false;
+        }
+
+        match self.policies().prevailing(Kind::Curator, service) {
             Some((_, policy)) => policy.mode == Mode::Enforce,
             None => by_default,
-        };
-        self.has(Feature::CuratorView) && is_service() && is_on()
+        }
     }
 
-    /// Returns what a client with this authority sees at a path. Errors: like [`Tree::readable`].
+    /// Returns what a client with `authority` sees at `path`. Fails like [`Tree::readable`].
     pub fn client_view(
         &self,
         path: &str,
         authority: &[AclId],
         by_default: bool,
     ) -> Result<ClientView<'_>, Code> {
-        let shown = |znode, view| ClientView {
+        let new_view = |znode, view| ClientView {
             znode,
             view,
             hidden: BTreeSet::new(),
             dead: 0,
             dead_since: Zxid(0),
         };
+
         match self.readable(path, authority) {
+            // Nothing is stored here, but the Curator view may show a provider at this path.
             Err(Code::NoNode) => {
-                let (service, own) = own_path_of(path).ok_or(Code::NoNode)?;
-                let is_shown = self.shows_to_curator(service, by_default);
-                Code::NoNode.unless(is_shown && self.is_own_service(service))?;
-                let znode = self.readable(&own, authority)?;
-                let data = self.provider_for_curator(&own, znode).ok_or(Code::NoNode)?;
-                Ok(shown(znode, View::Provider(data, znode.mzxid.max(self.probed(&own)))))
+                let (service, native_path) = own_path_of(path).ok_or(Code::NoNode)?;
+                if !self.shows_to_curator(service, by_default) || !self.is_own_service(service) {
+                    return Err(Code::NoNode);
+                }
+
+                let znode = self.readable(&native_path, authority)?;
+                let data = self.provider_for_curator(&native_path, znode).ok_or(Code::NoNode)?;
+                let mzxid = znode.mzxid.max(self.probed(&native_path));
+                Ok(new_view(znode, View::Provider(data, mzxid)))
             }
+
+            // A service whose providers are merged into its list of children.
             Ok(znode) if self.shows_to_curator(path, by_default) && self.is_own_service(path) => {
                 let list = own_list_of(path);
                 let providers = self.readable(&list, authority).ok();
-                let view = View::Service(providers.map(|it| &**it));
-                let mut shown = self.without_dead(shown(znode, view), [path, &list]);
-                shown.hidden.extend(providers.into_iter().flat_map(|it| self.repeated(it)));
-                Ok(shown)
+                let service = View::Service(providers.map(|providers| &**providers));
+
+                let mut view = self.without_dead(new_view(znode, service), [path, &list]);
+                if let Some(providers) = providers {
+                    view.hidden.extend(self.repeated(providers));
+                }
+                Ok(view)
             }
+
             Ok(znode) => match self.with_status(path, znode) {
-                Some(data) => Ok(shown(znode, View::Provider(data, znode.mzxid))),
-                None => Ok(self.without_dead(shown(znode, View::Plain), [path])),
+                Some(data) => Ok(new_view(znode, View::Provider(data, znode.mzxid))),
+                None => Ok(self.without_dead(new_view(znode, View::Plain), [path])),
             },
             Err(code) => Err(code),
         }
     }
 
-    /// Returns the data of a provider with checks that leave it another status than its program says. `None` if it has none.
+    /// If a provider's checks result in a different status than the one it reports, returns its
+    /// data with that status. Otherwise returns `None`.
     fn with_status(&self, path: &str, znode: &Znode) -> Option<Data> {
         OwnPath::parse(path)?.provider.filter(|name| CheckedService::may_be_at(name))?;
         let (path, data) = (ZnodePath::parse(path).ok()?, znode.bytes()?);
+
         let list = self.layouts().list_at(path.parent_str()?)?;
         let (health, _) = self.health(&path, znode.czxid);
-        let shown = self.instance(&list, &path, Some(data), health).ok()?.instance;
+        let effective = self.instance(&list, &path, Some(data), health).ok()?.instance;
+
         let mut json: Value = serde_json::from_slice(data).ok()?;
-        let status = json.get_mut("status").filter(|status| **status != *shown.status)?;
-        *status = shown.status.into();
+        let status = json.get_mut("status").filter(|status| **status != *effective.status)?;
+        *status = effective.status.into();
         Some(Data::new(json.to_string().as_bytes()))
     }
 
-    /// Returns the names of the providers that the same program has registered again with another protocol.
+    /// Returns the names of the registrations that are superseded, because the same address has
+    /// registered again through another protocol.
     fn repeated<'a>(&'a self, providers: &'a Znode) -> Vec<&'a str> {
+        // Protocols differ in the separators that their names contain. If all names have the same
+        // shape, there is no need to parse the registrations.
         let shape =
             |path: &ZnodePath| ["#", "@", ":"].map(|mark| path.name().matches(mark).count().min(3));
         let mut shapes = providers.children().map(shape);
@@ -140,25 +169,34 @@ impl Tree {
         if shapes.all(|shape| Some(shape) == first) {
             return Vec::new();
         }
+
         let mut by_address = BTreeMap::<_, Vec<_>>::new();
         for path in providers.children() {
             let Some(znode) = self.get(path.as_str()) else { continue };
-            let list = path.parent_str().and_then(|list| self.layouts().list_at(list));
-            let Some(Ok(one)) = list.map(|list| instance(&list, path.name(), znode.bytes())) else {
+            let Some(list) = path.parent_str().and_then(|list| self.layouts().list_at(list)) else {
                 continue;
             };
-            let protocol = Protocol::of(path.name(), &one.metadata);
-            let all = by_address.entry((normal_host(bare_host(&one.host)), one.port)).or_default();
-            all.push((znode.czxid, protocol, path.name()));
+            let Ok(provider) = instance(&list, path.name(), znode.bytes()) else { continue };
+
+            let protocol = Protocol::of(path.name(), &provider.metadata);
+            let address = (normal_host(bare_host(&provider.host)), provider.port);
+            by_address.entry(address).or_default().push((znode.czxid, protocol, path.name()));
         }
-        let repeated = by_address.into_values().flat_map(|all| {
-            let newest = all.iter().max().map(|(_, protocol, _)| *protocol);
-            all.into_iter().filter(move |(_, protocol, _)| Some(*protocol) != newest)
-        });
-        repeated.map(|(_, _, name)| name).collect()
+
+        // At each address, the protocol of the newest registration wins.
+        let mut superseded = Vec::new();
+        for registrations in by_address.into_values() {
+            let newest = registrations.iter().max().map(|(_, protocol, _)| *protocol);
+            for (_, protocol, name) in registrations {
+                if Some(protocol) != newest {
+                    superseded.push(name);
+                }
+            }
+        }
+        superseded
     }
 
-    /// Leaves the instances of dead programs in these lists out of a view.
+    /// Hides the dead instances of `lists` in `view`.
     fn without_dead<'a, const N: usize>(
         &'a self,
         mut view: ClientView<'a>,
@@ -167,35 +205,44 @@ impl Tree {
         if !self.has(Feature::DeadPrograms) {
             return view;
         }
+
         for list in lists {
             let Some(state) = self.services().list(list) else { continue };
-            let notes = health_notes(list).ok().and_then(|notes| self.get(notes.as_str()));
-            let Some(notes) = notes else { continue };
-            // Also the return of the last one changes the list.
+            let records = health_notes(list).ok().and_then(|folder| self.get(folder.as_str()));
+            let Some(records) = records else { continue };
+
+            // Do this even if no instance is dead now, because the return of the last one also
+            // changed the list.
             if !self.has(Feature::HiddenKeys) {
                 view.dead_since = view.dead_since.max(state.revision);
             }
+
+            // Lists do not count dead instances, so equal counts mean that there are none.
             if self.get(list).is_none_or(|znode| znode.num_children() == state.entries) {
                 continue;
             }
-            let is_dead = |note: &&ZnodePath| {
-                let finding = self.get(note.as_str()).and_then(|it| Finding::read(it.data()?));
-                let instance = || self.get(&format!("{list}/{}", note.name()));
-                !has_sequence_number(note.name())
-                    && finding.is_some_and(|finding| {
-                        finding.health() == Health::Gone
-                            && instance().is_some_and(|it| it.czxid.0 == finding.czxid)
-                    })
-            };
-            for note in notes.children().filter(is_dead) {
-                view.hidden.insert(note.name());
-                view.dead += 1;
+
+            for record in records.children() {
+                let finding =
+                    self.get(record.as_str()).and_then(|znode| Finding::read(znode.data()?));
+                let Some(finding) = finding else { continue };
+                if has_sequence_number(record.name()) || finding.health() != Health::Gone {
+                    continue;
+                }
+
+                let instance = self.get(&format!("{list}/{}", record.name()));
+                if instance.is_some_and(|znode| znode.czxid.0 == finding.czxid) {
+                    view.hidden.insert(record.name());
+                    view.dead += 1;
+                }
             }
         }
+
         view
     }
 
-    /// Returns whether the directories of a service are those of roost's own layout: one has a readable provider, or all have nothing else.
+    /// Returns whether the directories of `service` belong to roost's native layout. That is the
+    /// case if a valid provider is found, or if the directories exist and contain nothing foreign.
     fn is_own_service(&self, service: &str) -> bool {
         let [providers, consumers, metadata] =
             OWN_DIRECTORIES.map(|name| self.get(&format!("{service}/{name}")));
@@ -205,42 +252,50 @@ impl Tree {
         if self.first_entries(providers).any(is_provider) {
             return true;
         }
-        // Copies of consumers in another cluster are not ephemeral.
+
+        // Consumers that were mirrored from another cluster are not ephemeral, so also accept JSON
+        // objects.
         let is_consumer = |znode: &Znode| {
             let object = || serde_json::from_slice::<Map<String, Value>>(znode.data()?).ok();
             znode.ephemeral_owner().is_some() || object().is_some()
         };
-        let has_others = self.first_entries(providers).next().is_some()
+        let has_foreign_entries = self.first_entries(providers).next().is_some()
             || self.first_entries(consumers).any(|(_, znode)| !is_consumer(znode));
-        !has_others && [providers, consumers, metadata].iter().any(Option::is_some)
+        !has_foreign_entries && [providers, consumers, metadata].iter().any(Option::is_some)
     }
 
-    /// Yields some entries of a directory.
+    /// Iterates over the first few entries of `directory`.
     fn first_entries<'a>(
         &'a self,
         directory: Option<&'a Arc<Znode>>,
     ) -> impl Iterator<Item = (&'a ZnodePath, &'a Znode)> {
-        let entries = directory.into_iter().flat_map(|it| it.children()).take(ENTRIES_SEEN_MAX);
+        let entries =
+            directory.into_iter().flat_map(|znode| znode.children()).take(ENTRIES_SEEN_MAX);
         entries.filter_map(|path| Some((path, &**self.get(path.as_str())?)))
     }
 
-    /// Returns where in roost's own layout Curator's consumers see what is shown at a path. `None` if they see the znode itself.
+    /// Returns the path in the native layout that backs what Curator consumers see at `path`, or
+    /// `None` if they see the stored znode itself.
     pub fn own_path(&self, path: &str, by_default: bool) -> Option<String> {
         match own_path_of(path) {
-            Some((service, own)) => self.shows_to_curator(service, by_default).then_some(own),
+            Some((service, native_path)) => {
+                self.shows_to_curator(service, by_default).then_some(native_path)
+            }
             None => self.shows_to_curator(path, by_default).then(|| own_list_of(path)),
         }
     }
 
-    /// Returns how clients see an event that led to this state.
+    /// Returns how clients see `event`, which must be one of the events that led to this state.
     pub fn client_event<'e>(&self, event: &'e Event, by_default: bool) -> ClientEvent<'e> {
         if is_health_note(event.path.as_str()) {
             let changed = self.probe_changes(event).into_iter();
-            let also = changed.flat_map(|event| self.client_event(&event, by_default).also);
-            let (also, listed) = (also.collect(), self.listing(event));
+            let also =
+                changed.flat_map(|event| self.client_event(&event, by_default).also).collect();
+            let listed = self.listing(event);
             return ClientEvent { also, listed, ..ClientEvent::default() };
         }
-        let at = |path: &str| {
+
+        let event_at = |path: &str| {
             let path = ZnodePath::parse(path).ok()?;
             Some(Event { path, ..event.clone() })
         };
@@ -249,44 +304,61 @@ impl Tree {
             {
                 return ClientEvent::default();
             }
-            // An instance that a client of Curator has registered under the same id takes precedence.
+
+            // An instance that a Curator client has registered under the same id takes precedence.
             let shown_at = own.shown_at().filter(|path| self.get(path).is_none());
             return ClientEvent {
                 hidden_from: Some(own.service),
-                also: shown_at.and_then(|path| at(&path)).into_iter().collect(),
+                also: shown_at.and_then(|path| event_at(&path)).into_iter().collect(),
                 ..ClientEvent::default()
             };
         }
-        let uncovers = |(service, own): (&str, String)| {
-            self.get(&own).is_some() && self.shows_to_curator(service, by_default)
-        };
-        let is_uncovered = event.kind == EventKind::Deleted
-            && own_path_of(event.path.as_str()).is_some_and(uncovers);
-        let also = is_uncovered.then(|| Event { kind: EventKind::Created, ..event.clone() });
-        ClientEvent { also: also.into_iter().collect(), ..ClientEvent::default() }
+
+        // Deleting a Curator instance uncovers the native provider with the same id.
+        let mut also = Vec::new();
+        if event.kind == EventKind::Deleted
+            && let Some((service, native_path)) = own_path_of(event.path.as_str())
+            && self.get(&native_path).is_some()
+            && self.shows_to_curator(service, by_default)
+        {
+            also.push(Event { kind: EventKind::Created, ..event.clone() });
+        }
+        ClientEvent { also, ..ClientEvent::default() }
     }
 
-    /// Returns the changes of the providers that are enabled or disabled because the probes of one have another result. Other changes of its
-    /// note do not matter here: if many programs fall silent, they would all be suspect at once.
+    /// If `event` records a new probe result, returns a change event for each provider that this
+    /// enables or disables.
+    ///
+    /// Other changes to a health record are ignored. Otherwise, many providers that become suspect
+    /// simultaneously would cause a flood of events.
     fn probe_changes(&self, event: &Event) -> Vec<Event> {
         let finding = event.data.as_deref().and_then(Finding::read);
         let finding = finding.filter(|finding| finding.probed == Some(event.stat.mzxid.0));
         let (Some(_), Some(path)) = (finding, noted_at(event.path.as_str())) else {
             return Vec::new();
         };
+
         let list = path.parent_str().and_then(|list| self.get(list));
         let others = list.into_iter().flat_map(|list| list.children());
         let others: Vec<&ZnodePath> = others.filter(|other| **other != path).collect();
-        let is_alone = !others.iter().any(|other| !self.is_failing(other));
-        // If the probes of all fail, all are enabled.
-        let changed = if is_alone { others } else { vec![&path] };
-        let changed = changed.into_iter().cloned();
-        changed.map(|path| Event { kind: EventKind::DataChanged, path, ..event.clone() }).collect()
+
+        // When the probes of all providers fail, all of them are enabled. So if all the others are
+        // failing, this result flips them instead of this provider.
+        let are_others_failing = others.iter().all(|other| self.is_failing(other));
+        let changed = if are_others_failing { others } else { vec![&path] };
+        changed
+            .into_iter()
+            .map(|path| Event { kind: EventKind::DataChanged, path: path.clone(), ..event.clone() })
+            .collect()
     }
 
-    /// Returns the op for a client that deletes what it sees at a path, unless that deletes the znode itself: a service is deleted with its
-    /// empty directories. Error: `NoAuth` for a provider, because Curator repeats deletions, which must not affect another registration,
-    /// and for a service that is not as empty as it looks.
+    /// Translates a client's deletion of what it sees at `path`. Returns `None` if a plain delete
+    /// is right, or else the op to run instead, such as one that deletes a service along with its
+    /// empty directories.
+    ///
+    /// Fails with `NoAuth` for a provider in the Curator view, because Curator retries deletions
+    /// and a retry must not remove a different registration. Also fails with `NoAuth` for a service
+    /// that only looks empty.
     pub fn deletion(
         &self,
         path: &ZnodePath,
@@ -294,8 +366,10 @@ impl Tree {
         by_default: bool,
     ) -> Result<Option<Op>, Code> {
         let Some(znode) = self.get(path.as_str()) else {
-            let is_provider = own_path_of(path.as_str()).is_some_and(|(service, own)| {
-                let provider = self.get(&own).and_then(|it| self.provider_for_curator(&own, it));
+            let is_provider = own_path_of(path.as_str()).is_some_and(|(service, native_path)| {
+                let provider = self
+                    .get(&native_path)
+                    .and_then(|stored| self.provider_for_curator(&native_path, stored));
                 provider.is_some()
                     && self.shows_to_curator(service, by_default)
                     && self.is_own_service(service)
@@ -322,55 +396,71 @@ impl Tree {
         if !seems_empty {
             return Ok(None);
         }
+
+        // The service has nothing but its hidden directories, so delete them too.
         let is_empty = |path: &ZnodePath| {
             self.get(path.as_str()).is_none_or(|directory| directory.num_children() == 0)
         };
-        Code::NoAuth.unless(znode.children().all(is_empty))?;
+        if !znode.children().all(is_empty) {
+            return Err(Code::NoAuth);
+        }
+
         let directories = znode.children().map(|path| (path.clone(), None));
-        let all = directories.chain([(path.clone(), version)]);
-        Ok(Some(Op::Multi(all.map(|(path, version)| Op::Delete { path, version }).collect())))
+        let targets = directories.chain([(path.clone(), version)]);
+        Ok(Some(Op::Multi(targets.map(|(path, version)| Op::Delete { path, version }).collect())))
     }
 
-    /// Returns the maximum number of children that a client sees at a path.
+    /// Returns an upper bound on the number of children that a client sees at `path`.
     pub fn names_max(&self, path: &str) -> usize {
         let children = |path: &str| self.get(path).map_or(0, |znode| znode.num_children());
         children(path) + children(&own_list_of(path))
     }
 
+    /// Returns whether the probes of the instance at `path` are failing.
     fn is_failing(&self, path: &ZnodePath) -> bool {
         let znode = self.get(path.as_str());
         znode.is_some_and(|znode| self.health(path, znode.czxid).0 == Health::Unhealthy)
     }
 
-    /// Returns when the results of probes last changed how a provider is shown. If its own fail, those of all in its list count.
-    fn probed(&self, own: &str) -> Zxid {
-        let Ok(path) = ZnodePath::parse(own) else { return Zxid(0) };
-        let probed = |path: &ZnodePath| {
+    /// Returns the zxid of the last probe result that affects how the provider at `native_path` is
+    /// shown. If its own probes are failing, the results of all providers in its list matter.
+    fn probed(&self, native_path: &str) -> Zxid {
+        let Ok(path) = ZnodePath::parse(native_path) else { return Zxid(0) };
+        let probe_zxid = |path: &ZnodePath| {
             let (finding, _) = self.finding(path, self.get(path.as_str())?.czxid)?;
             finding.probed.map(Zxid)
         };
+
         let list = path.parent_str().and_then(|list| self.get(list));
-        let all = list.filter(|_| self.is_failing(&path)).into_iter().flat_map(|it| it.children());
-        all.chain([&path]).filter_map(probed).max().unwrap_or_default()
+        let siblings =
+            list.filter(|_| self.is_failing(&path)).into_iter().flat_map(|list| list.children());
+        siblings.chain([&path]).filter_map(probe_zxid).max().unwrap_or_default()
     }
 
-    /// Returns the data of a provider in Curator's format. `None` if it cannot be read.
-    fn provider_for_curator(&self, own: &str, znode: &Znode) -> Option<Data> {
-        let (list_path, id) = own.rsplit_once('/')?;
-        let (list, path) = (self.layouts().list_at(list_path)?, ZnodePath::parse(own).ok()?);
+    /// Converts the provider at `native_path` to Curator's format. Returns `None` if its data
+    /// cannot be parsed.
+    fn provider_for_curator(&self, native_path: &str, znode: &Znode) -> Option<Data> {
+        let (list_path, id) = native_path.rsplit_once('/')?;
+        let (list, path) =
+            (self.layouts().list_at(list_path)?, ZnodePath::parse(native_path).ok()?);
         let (health, _) = self.health(&path, znode.czxid);
         let mut provider = self.instance(&list, &path, znode.bytes(), health).ok()?.instance;
-        let mut all = self.get(list_path)?.children();
-        // If the probes of all fail, the registry probably cannot reach them.
-        if health == Health::Unhealthy && all.any(|other| !self.is_failing(other)) {
+
+        let mut siblings = self.get(list_path)?.children();
+        // If the probes of all providers fail, the registry probably cannot reach them, so keep
+        // them enabled.
+        if health == Health::Unhealthy && siblings.any(|sample| !self.is_failing(sample)) {
             OUT_OF_SERVICE.clone_into(&mut provider.status);
         }
+
         let (service, _) = list_path.rsplit_once('/')?;
-        // Consumers that can read the payload of one instance can read the same class again.
-        let mut others =
-            self.get(service)?.children().filter(|it| !OWN_DIRECTORIES.contains(&it.name()));
-        let other = others.next().and_then(|path| self.get(path.as_str())?.data());
-        let payload = other.and_then(|data| payload_class(data));
+        // Reuse the payload class of an existing Curator instance, since consumers can already read
+        // that.
+        let mut curator_instances =
+            self.get(service)?.children().filter(|child| !OWN_DIRECTORIES.contains(&child.name()));
+        let sample = curator_instances.next().and_then(|path| self.get(path.as_str())?.data());
+        let payload = sample.and_then(|data| payload_class(data));
+
         let (_, name) = service.rsplit_once('/')?;
         Some(Data::new(&curator_data((name, id), &provider, znode.ctime_ms, payload)))
     }
@@ -384,22 +474,23 @@ impl<'a> ClientView<'a> {
         }
     }
 
-    /// Returns data and stat.
+    /// Returns the data and the stat.
     pub fn read(&self) -> (Option<Data>, Stat) {
         (self.data().cloned(), self.stat())
     }
 
-    /// Returns the stat.
+    /// Returns the stat, adjusted to match the view.
     pub fn stat(&self) -> Stat {
         let stat = self.znode.stat();
-        let more = match &self.view {
+        let providers_cversion = match &self.view {
             View::Service(Some(providers)) => providers.stat().cversion,
             _ => 0,
         };
+
         Stat {
             mzxid: self.mzxid(),
             // A hidden instance counts as a deleted child.
-            cversion: stat.cversion.wrapping_add(more).wrapping_add(self.dead as i32),
+            cversion: stat.cversion.wrapping_add(providers_cversion).wrapping_add(self.dead as i32),
             data_length: self.data().map_or(0, |data| data.len()) as u32,
             num_children: self.num_children() as u32,
             pzxid: self.pzxid(),
@@ -407,7 +498,7 @@ impl<'a> ClientView<'a> {
         }
     }
 
-    /// Returns the zxid of the latest change of the data.
+    /// Returns the zxid of the latest change to the data.
     pub fn mzxid(&self) -> Zxid {
         match &self.view {
             View::Provider(_, changed) => *changed,
@@ -415,7 +506,7 @@ impl<'a> ClientView<'a> {
         }
     }
 
-    /// Returns the zxid of the latest change of the list of children.
+    /// Returns the zxid of the latest change to the list of children.
     pub fn pzxid(&self) -> Zxid {
         let pzxid = match &self.view {
             View::Service(Some(providers)) => self.znode.pzxid().max(providers.pzxid()),
@@ -433,26 +524,28 @@ impl<'a> ClientView<'a> {
         }
     }
 
-    /// Calls `take` with the name of each child, in their order.
-    pub fn each_name(&self, take: impl FnMut(&'a str)) {
+    /// Calls `visit` with the name of each child, in order.
+    pub fn each_name(&self, visit: impl FnMut(&'a str)) {
         match &self.view {
-            View::Service(_) => self.merged().into_iter().for_each(take),
-            _ => self.living().for_each(take),
+            View::Service(_) => self.merged().into_iter().for_each(visit),
+            _ => self.living().for_each(visit),
         }
     }
 
-    /// Yields the names of the children whose programs are not dead.
+    /// Iterates over the names of the stored children that are not hidden.
     fn living(&self) -> impl Iterator<Item = &'a str> {
         self.znode.children().map(ZnodePath::name).filter(|name| !self.hidden.contains(name))
     }
 
-    /// Returns the names of the instances that clients of Curator registered and of the providers, each once.
+    /// Returns the sorted union of the names of the Curator instances and the native providers.
     fn merged(&self) -> Vec<&'a str> {
         let View::Service(providers) = &self.view else { return Vec::new() };
-        let others = self.living().filter(|name| !OWN_DIRECTORIES.contains(name));
-        let providers = providers.iter().copied().flat_map(|it| it.children().map(ZnodePath::name));
+        let curator_instances = self.living().filter(|name| !OWN_DIRECTORIES.contains(name));
+        let providers =
+            providers.iter().copied().flat_map(|list| list.children().map(ZnodePath::name));
         let providers = providers.filter(|name| !self.hidden.contains(name));
-        let mut names: Vec<&str> = others.chain(providers).collect();
+
+        let mut names: Vec<&str> = curator_instances.chain(providers).collect();
         names.sort_unstable();
         names.dedup();
         names
@@ -492,13 +585,15 @@ mod tests {
         apply(tree, SessionId::NONE, Op::Delete { path, version: None }).1
     }
 
-    /// A service with a provider `a`, a consumer, and an instance `c` of Curator.
+    /// Returns a tree with a service that has a native provider `a`, a consumer, and a Curator
+    /// instance `c`.
     fn web() -> (Tree, SessionId) {
         let mut tree = Tree::new().with_all_features();
         let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
         let (Reply::Session { session, .. }, _) = apply(&mut tree, SessionId::NONE, open) else {
             panic!()
         };
+
         for (path, data) in [
             ("/services", ""),
             ("/services/web", ""),
@@ -518,6 +613,7 @@ mod tests {
             tree.client_view(path, &[], by_default).unwrap_or_else(|code| panic!("{code:?}"));
         let mut names = Vec::new();
         shown.each_name(|name| names.push(name.to_owned()));
+
         assert_eq!(
             (shown.num_children(), shown.stat().num_children as usize),
             (names.len(), names.len())
@@ -526,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_lists_instances_alone_and_its_directories_stay_where_they_are() {
+    fn a_service_lists_only_instances_but_its_directories_stay_readable() {
         let (tree, _) = web();
         assert_eq!(names(&tree, "/services/web", true), ["a", "c"]);
         assert_eq!(names(&tree, "/services/web", false), ["c", "consumers", "providers"]);
@@ -535,11 +631,13 @@ mod tests {
             assert_eq!(names(&tree, "/services/web/providers", by_default), ["a"]);
             assert_eq!(names(&tree, "/services/web/consumers", by_default), ["x"]);
         }
+
         let (data, stat) = tree.client_view("/services/web/a", &[], true).unwrap().read();
         let data = data.unwrap();
         assert_eq!(stat.data_length as usize, data.len());
         let list = tree.layouts().list_at("/services/web").unwrap();
         assert_eq!(instance(&list, "a", Some(&data)).unwrap().addr(), "10.0.0.5:80");
+
         let own = tree.get("/services/web/providers/a").unwrap().stat();
         assert_eq!((stat.czxid, stat.ephemeral_owner), (own.czxid, own.ephemeral_owner));
         assert_eq!(tree.client_view("/services/web/a", &[], false).err(), Some(Code::NoNode));
@@ -549,7 +647,8 @@ mod tests {
     fn an_instance_whose_check_fails_is_disabled_unless_all_fail() {
         let (mut tree, session) = web();
         create(&mut tree, session, "/services/web/providers/b", OWN);
-        // Each with the zxid that a client compares.
+
+        // For each provider: whether it is enabled, and the `mzxid` that clients compare.
         let seen = |tree: &Tree| {
             ["a", "b"].map(|name| {
                 let path = format!("/services/web/{name}");
@@ -558,6 +657,7 @@ mod tests {
                 (json.get("enabled") != Some(&Value::Bool(false)), stat.mzxid)
             })
         };
+
         let mut before = seen(&tree);
         for (name, works, enabled) in [
             ("a", false, [false, true]),
@@ -569,30 +669,37 @@ mod tests {
             let czxid = tree.get(path.as_str()).unwrap().czxid;
             let op = Op::SetHealth { path, czxid, works, term: 1 };
             let (_, events) = apply(&mut tree, SessionId::NONE, op);
+
             let after = seen(&tree);
             assert_eq!(after.map(|(is_enabled, _)| is_enabled), enabled);
-            let told = events.iter().flat_map(|event| tree.client_event(event, true).also);
-            let told: Vec<String> = told.map(|event| event.path.to_string()).collect();
-            for (at, name) in ["a", "b"].into_iter().enumerate() {
-                let has_changed = before[at].0 != after[at].0;
-                assert_eq!(told.contains(&format!("/services/web/{name}")), has_changed, "{name}");
-                assert!(!has_changed || before[at].1 < after[at].1, "caches would ignore it");
+
+            let notified = events.iter().flat_map(|event| tree.client_event(event, true).also);
+            let notified: Vec<String> = notified.map(|event| event.path.to_string()).collect();
+            for (index, name) in ["a", "b"].into_iter().enumerate() {
+                let has_changed = before[index].0 != after[index].0;
+                assert_eq!(
+                    notified.contains(&format!("/services/web/{name}")),
+                    has_changed,
+                    "{name}"
+                );
+                assert!(!has_changed || before[index].1 < after[index].1, "caches would ignore it");
             }
             before = after;
         }
-        // If many programs fall silent at once, nothing that clients see changes.
-        let note = format!("{SUSPECTS}/{session}");
+
+        // A session that becomes suspect changes nothing that clients see.
+        let record = format!("{SUSPECTS}/{session}");
         create(&mut tree, SessionId::NONE, SUSPECTS, "");
         let suspect =
             r#"{"since_cluster_ms":0,"hold_until_cluster_ms":9,"services":[],"policy":"p"}"#;
-        let events = create(&mut tree, session, &note, suspect);
+        let events = create(&mut tree, session, &record, suspect);
         assert!(events.len() > 1, "the notes about its instances");
         assert!(events.iter().all(|event| tree.client_event(event, true).also.is_empty()));
         assert_eq!(seen(&tree), before);
     }
 
     #[test]
-    fn what_others_keep_under_the_same_names_is_shown_as_it_is() {
+    fn foreign_directories_with_the_same_names_are_shown_unchanged() {
         let (mut tree, session) = web();
         for (path, data) in [
             ("/services/shop", ""),
@@ -605,77 +712,92 @@ mod tests {
         ] {
             create(&mut tree, session, path, data);
         }
+
         assert_eq!(names(&tree, "/services/shop", true), ["consumers", "metadata"]);
         assert_eq!(names(&tree, "/services/old", true), ["providers"]);
         assert_eq!(
             tree.client_view("/services/old/10.0.0.9:80", &[], true).err(),
             Some(Code::NoNode)
         );
+
         delete(&mut tree, "/services/old/providers/10.0.0.9:80");
         assert_eq!(names(&tree, "/services/old", true), [""; 0], "an empty list of roost");
     }
 
     #[test]
-    fn the_view_begins_when_every_member_knows_it_and_a_policy_switches_it() {
+    fn the_view_needs_the_feature_and_obeys_policies() {
         let (mut tree, session) = web();
         let level = std::mem::take(&mut tree.level);
         assert_eq!(names(&tree, "/services/web", true).len(), 3);
         tree.level = level;
+
         for path in ["/roost", "/roost/policies", "/roost/policies/curator"] {
             create(&mut tree, SessionId::NONE, path, "");
         }
+
         let policy = r#"{"set_by":"a","reason":"b","pattern":"/services/*""#;
-        let at = "/roost/policies/curator/p";
+        let policy_path = "/roost/policies/curator/p";
         for (mode, count) in [("", 2), (r#","mode":"off""#, 3)] {
-            // With a session, because this creates an ephemeral znode.
-            create(&mut tree, session, at, &format!("{policy}{mode}}}"));
+            // `create` makes znodes with data ephemeral, so this needs a session.
+            create(&mut tree, session, policy_path, &format!("{policy}{mode}}}"));
             for by_default in [true, false] {
                 assert_eq!(names(&tree, "/services/web", by_default).len(), count, "{mode}");
             }
-            delete(&mut tree, at);
+            delete(&mut tree, policy_path);
         }
     }
 
     #[test]
-    fn who_may_not_read_the_providers_does_not_see_them_in_the_view_either() {
+    fn the_view_respects_the_acls_of_providers() {
         let (mut tree, _) = web();
         let id = AclId::new("ip", "10.9.9.9");
         let acl = vec![Acl { perms: Perms::ALL, id }];
         let path = ZnodePath::parse("/services/web/providers").unwrap();
         apply(&mut tree, SessionId::NONE, Op::SetAcl { path, acl: acl.clone(), aversion: None });
         assert_eq!(names(&tree, "/services/web", true), ["c"]);
+
         let path = ZnodePath::parse("/services/web/providers/a").unwrap();
         apply(&mut tree, SessionId::NONE, Op::SetAcl { path, acl, aversion: None });
         assert_eq!(tree.client_view("/services/web/a", &[], true).err(), Some(Code::NoAuth));
     }
 
     #[test]
-    fn events_of_providers_are_told_where_they_are_seen() {
+    fn provider_events_are_reported_at_their_curator_paths() {
         let (mut tree, session) = web();
-        let told = |tree: &Tree, events: &[Event]| {
+        let translate = |tree: &Tree, events: &[Event]| {
             let [event] = events else { panic!("{events:?}") };
             let ClientEvent { hidden_from, also, .. } = tree.client_event(event, true);
-            let also = also.first().map(|it| (it.kind, it.path.to_string()));
+            let also = also.first().map(|extra| (extra.kind, extra.path.to_string()));
             (hidden_from.map(str::to_owned), also)
         };
         let web = Some("/services/web".to_owned());
-        let at = |kind, path: &str| Some((kind, path.to_owned()));
+        let event_at = |kind, path: &str| Some((kind, path.to_owned()));
+
         let created = create(&mut tree, session, "/services/web/providers/b", OWN);
-        assert_eq!(told(&tree, &created), (web.clone(), at(EventKind::Created, "/services/web/b")));
+        assert_eq!(
+            translate(&tree, &created),
+            (web.clone(), event_at(EventKind::Created, "/services/web/b"))
+        );
         assert_eq!(tree.client_event(&created[0], false), ClientEvent::default());
+
         let consumer = create(&mut tree, session, "/services/web/consumers/y", "{}");
-        assert_eq!(told(&tree, &consumer), (web.clone(), None));
-        // An instance of Curator with the same id hides the provider until it leaves.
+        assert_eq!(translate(&tree, &consumer), (web.clone(), None));
+
+        // A Curator instance with the same id hides the provider until it is deleted.
         let same = create(&mut tree, session, "/services/web/b", CURATOR);
-        assert_eq!(told(&tree, &same), (None, None));
+        assert_eq!(translate(&tree, &same), (None, None));
         let left = delete(&mut tree, "/services/web/b");
-        assert_eq!(told(&tree, &left), (None, at(EventKind::Created, "/services/web/b")));
+        assert_eq!(
+            translate(&tree, &left),
+            (None, event_at(EventKind::Created, "/services/web/b"))
+        );
+
         let gone = delete(&mut tree, "/services/web/providers/b");
-        assert_eq!(told(&tree, &gone), (web, at(EventKind::Deleted, "/services/web/b")));
+        assert_eq!(translate(&tree, &gone), (web, event_at(EventKind::Deleted, "/services/web/b")));
     }
 
     #[test]
-    fn a_client_deletes_a_service_that_is_empty_and_no_provider_by_mistake() {
+    fn a_client_can_delete_an_empty_service_but_not_a_provider() {
         let (mut tree, _) = web();
         let deletion =
             |tree: &Tree, path: &str| tree.deletion(&ZnodePath::parse(path).unwrap(), None, true);
@@ -685,12 +807,14 @@ mod tests {
         {
             assert_eq!(deletion(&tree, path), Ok(None), "{path}");
         }
+
         delete(&mut tree, "/services/web/c");
         delete(&mut tree, "/services/web/providers/a");
         assert_eq!(deletion(&tree, "/services/web"), Err(Code::NoAuth), "it has a consumer");
+
         delete(&mut tree, "/services/web/consumers/x");
-        let all = deletion(&tree, "/services/web").unwrap().unwrap();
-        apply(&mut tree, SessionId::NONE, all);
+        let op = deletion(&tree, "/services/web").unwrap().unwrap();
+        apply(&mut tree, SessionId::NONE, op);
         assert!(tree.get("/services/web").is_none());
     }
 }

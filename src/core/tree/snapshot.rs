@@ -1,9 +1,16 @@
 //! Encodes the tree as a snapshot.
 //!
-//! Layout: the bytes `roost-t` and a format number, then records, each with its length as a little-endian u32. The records are,
-//! in this order: the feature level (only in format 2, which is for levels above 0); the clock; origins, sessions and kept
-//! results, each kind in ascending order; the znodes from the root, parents first and siblings by name; the end, with the
-//! digest. Equal states have equal snapshots.
+//! A snapshot starts with the bytes `roost-t` and a format number. Records follow, each prefixed
+//! with its length as a little-endian `u32`, in this order:
+//!
+//! 1. The feature level (only in format 2, which is used for levels above 0).
+//! 2. The clock.
+//! 3. Origins, sessions, stored results, deleted keys and the watch history, each in ascending
+//!    order.
+//! 4. The znodes, depth-first from the root, with siblings ordered by name.
+//! 5. The end record, with the digest.
+//!
+//! Equal states produce identical snapshots.
 
 use core::net::IpAddr;
 use std::ops::Bound;
@@ -23,12 +30,15 @@ use crate::types::{
 
 /// The first bytes of a snapshot, before the format number.
 pub(super) const MAGIC: [u8; 7] = *b"roost-t";
-/// The format of the first version, without a feature level.
+/// The format of the first release, which has no feature level.
 pub(super) const FORMAT_PLAIN: u8 = 1;
 /// The format that begins with a feature level.
 pub(super) const FORMAT_LEVEL: u8 = 2;
 
-/// A record of a snapshot. They come in the order of the variants, except for the level, which comes first, and those after `End`.
+/// A record in a snapshot.
+///
+/// The variants up to `End` appear in declaration order. `Level` comes before all of them, and the
+/// positions of the remaining variants are given below.
 #[derive(Serialize, Deserialize)]
 pub(super) enum Record {
     Clock {
@@ -64,16 +74,16 @@ pub(super) enum Record {
         sessions: u64,
     },
     Level(Requirement),
-    // The address of the client of the session before it.
+    // The client address of the preceding session.
     Source(IpAddr),
-    // Comes before the znodes, from [`Feature::Keys`](crate::types::Feature::Keys) on.
+    // Precedes the znodes. Requires `Feature::Keys`.
     DeletedKey {
         zxid: Zxid,
         key: Data,
     },
-    // The state of the key before it, from feature level 5 on.
+    // The state of the preceding key. Requires feature level 5.
     KeyState(KeyState),
-    // Follows the deleted keys, from `Feature::WatchHistory` on.
+    // Follows the deleted keys. Requires `Feature::WatchHistory`.
     WatchHistory {
         kind: HistoryKind,
         name: Data,
@@ -81,24 +91,26 @@ pub(super) enum Record {
     },
 }
 
-/// Writes a tree in chunks, so that the caller can pause in between.
+/// Serializes a tree in chunks, so that the caller can yield in between.
 pub struct SnapshotWriter {
     tree: Tree,
-    /// The last record that it has written, except for addresses and the states of keys.
+    /// The last record written, which serves as the cursor. `Source` and `KeyState` records are
+    /// never stored here.
     last: Option<Record>,
-    /// The rest of a record that did not fit into the last chunk.
+    /// Encoded bytes that did not fit into the previous chunk.
     pending: Vec<u8>,
-    /// The number of written znodes.
+    /// The number of znodes written so far.
     pub znodes_written: u64,
 }
 
 impl SnapshotWriter {
-    /// Returns a writer for a clone of a tree.
+    /// Creates a writer for `tree`, which is usually a clone of the current state.
     pub fn new(tree: Tree) -> SnapshotWriter {
         SnapshotWriter { tree, last: None, pending: Vec::new(), znodes_written: 0 }
     }
 
-    /// Returns the next chunk, at most [`SNAPSHOT_CHUNK_BYTES_MAX`] bytes, or `None` at the end. Cost: some hundred znodes.
+    /// Returns the next chunk of at most [`SNAPSHOT_CHUNK_BYTES_MAX`] bytes, or `None` at the end.
+    /// Each call encodes a few hundred znodes.
     pub fn next_chunk(&mut self) -> Option<Vec<u8>> {
         let mut chunk = Vec::with_capacity(SNAPSHOT_CHUNK_BYTES_MAX);
         loop {
@@ -108,19 +120,23 @@ impl SnapshotWriter {
                     None => break,
                 }
             }
+
             if chunk.len() + self.pending.len() <= SNAPSHOT_CHUNK_BYTES_MAX {
                 chunk.append(&mut self.pending);
             } else if chunk.is_empty() {
+                // The record is larger than a whole chunk, so split it.
                 let rest = self.pending.split_off(SNAPSHOT_CHUNK_BYTES_MAX);
                 return Some(std::mem::replace(&mut self.pending, rest));
             } else {
                 break;
             }
         }
+
         (!chunk.is_empty()).then_some(chunk)
     }
 
-    /// Returns the next record. The header comes with the first one, and the address of a client with its session.
+    /// Encodes the next record. The first one is preceded by the header, a session is followed by
+    /// its address, and a key by its state.
     fn next_record(&mut self) -> Option<Vec<u8>> {
         let level = Requirement::of(self.tree.level);
         let mut framed = Vec::new();
@@ -128,6 +144,7 @@ impl SnapshotWriter {
             framed.extend(MAGIC);
             framed.push(if level.is_some() { FORMAT_LEVEL } else { FORMAT_PLAIN });
         }
+
         let record = match (&self.last, level) {
             (None, Some(level)) => Record::Level(level),
             (None | Some(Record::Level(_)), _) => {
@@ -149,6 +166,7 @@ impl SnapshotWriter {
             }
             (Some(Record::End { .. } | Record::Source(_) | Record::KeyState(_)), _) => return None,
         };
+
         self.znodes_written += u64::from(matches!(record, Record::Znode { .. }));
         frame(&mut framed, &record);
         if let Record::Session { id, .. } = record
@@ -161,10 +179,13 @@ impl SnapshotWriter {
         {
             frame(&mut framed, &Record::KeyState(*state));
         }
+
         self.last = Some(record);
         Some(framed)
     }
 
+    /// Returns the record that follows the origin `node`. Like the other `after_` methods, it moves
+    /// on to the next section when its own is exhausted.
     fn after_origin(&self, node: NodeId) -> Record {
         match self.tree.origins.iter().find(|(next, _)| *next > node) {
             Some(&(node, (incarnation, seq))) => Record::Origin { node, incarnation, seq },
@@ -184,9 +205,9 @@ impl SnapshotWriter {
 
     fn after_kept(&self, zxid: Zxid) -> Record {
         match self.tree.results.iter_after(zxid).next() {
-            Some((&zxid, kept)) => {
-                let (key, result) = (Arc::clone(&kept.key), Arc::clone(&kept.result));
-                Record::StoredResult { zxid, session: kept.session, key, result }
+            Some((&zxid, stored)) => {
+                let (key, result) = (Arc::clone(&stored.key), Arc::clone(&stored.result));
+                Record::StoredResult { zxid, session: stored.session, key, result }
             }
             None => self.after_deleted(Bound::Unbounded),
         }
@@ -218,7 +239,7 @@ impl SnapshotWriter {
     }
 }
 
-/// Appends a record with its length.
+/// Appends `record` to `out`, prefixed with its length.
 fn frame(out: &mut Vec<u8>, record: &Record) {
     let record = codec::encode(record);
     out.extend_from_slice(&(record.len() as u32).to_le_bytes());

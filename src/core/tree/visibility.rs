@@ -1,4 +1,5 @@
-//! Which clients see the same services, so that an interface can make an answer once for all of them.
+//! Groups clients that see the same services, so that a protocol can build one response for all of
+//! them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,22 +9,25 @@ use crate::policy::{Pattern, denying_following};
 use crate::registry::ROOTS;
 use crate::types::{AclId, KEYS};
 
-/// What decides which services of a namespace a client sees. In one state, clients with the same visibility see the same. Their names and
-/// addresses do not matter unless a rule names them.
+/// Everything that determines which services of a namespace a client can see.
+///
+/// For a given state, clients with equal visibility see the same services. Their names and
+/// addresses matter only if a rule refers to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Visibility {
-    /// The paths that its grants allow it to read, as patterns; `None` for all paths.
+    /// The patterns that the client's grants allow it to read, or `None` for all paths.
     readable: Option<BTreeSet<Arc<str>>>,
-    /// What access control lists say of it.
+    /// The client's identities that matter to access control lists.
     reads_as: BTreeSet<AclId>,
-    /// The policies that do not let it follow the services of their patterns.
+    /// The policies that deny the client a subscription to the services that they match.
     denying: BTreeSet<Arc<str>>,
 }
 
 impl Tree {
-    /// Returns the visibility for a client with these identities in a namespace. Cost: O(rules about the client).
+    /// Returns the visibility of a client with `authority` in `namespace`. Takes O(rules that refer
+    /// to the client).
     pub fn visibility(&self, authority: &[AclId], namespace: &str) -> Visibility {
-        let is_of_services = |pattern: &Pattern| {
+        let covers_services = |pattern: &Pattern| {
             if !namespace.is_empty() {
                 return pattern.is_below(&format!("/ns/{namespace}"));
             }
@@ -31,7 +35,8 @@ impl Tree {
             roots.any(|root| pattern.is_below(root))
                 || self.layouts().custom_roots().any(|root| pattern.is_below(&root))
         };
-        let readable = self.access().readable(authority, is_of_services);
+
+        let readable = self.access().readable(authority, covers_services);
         Visibility {
             readable: readable.map(|patterns| patterns.into_iter().map(Arc::from).collect()),
             reads_as: self.reads_as(authority),
@@ -50,9 +55,9 @@ mod tests {
     fn put(tree: &mut Tree, path: &str, data: &str) {
         for op in tree.put_ops(&ZnodePath::parse(path).unwrap(), Data::new(data.as_bytes())) {
             let txn = Txn::new(SessionId::NONE, vec![superuser()], op);
-            let done = tree.apply(TxnTime::default(), &txn);
-            let is_done = matches!(&done, Outcome::Applied(it) if it.result.is_ok());
-            assert!(is_done, "{path}: {done:?}");
+            let outcome = tree.apply(TxnTime::default(), &txn);
+            let succeeded = matches!(&outcome, Outcome::Applied(applied) if applied.result.is_ok());
+            assert!(succeeded, "{path}: {outcome:?}");
         }
     }
 
@@ -62,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn logins_see_the_same_unless_a_rule_about_services_tells_them_apart() {
+    fn users_share_a_visibility_unless_a_service_rule_distinguishes_them() {
         let mut tree = Tree::new();
         for (name, own) in
             [("ann", "/config/ann/**"), ("bob", "/config/bob/**"), ("eve", "/ns/x/**")]
@@ -72,6 +77,7 @@ mod tests {
         }
         grant(&mut tree, "all", "/services/**", "anyone");
         put(&mut tree, LOGINS, r#"{"required":true}"#);
+
         let visibilities = |tree: &Tree| {
             [("ann", "10.0.0.1"), ("bob", "10.0.0.2"), ("eve", "11.0.0.3")].map(
                 |(name, address)| {
