@@ -1,5 +1,6 @@
-//! The document at `/openapi.json`. The operations come from the handlers. This file adds what all of them have in common: the
-//! headers of requests and answers, the answer to a failed request, and authentication.
+//! Builds the document at `/openapi.json`. The handlers declare the operations. This module adds
+//! what they all share: request and response headers, the error response, and the authentication
+//! schemes.
 
 use axum::http::Method;
 use utoipa::openapi::header::Header;
@@ -16,9 +17,10 @@ use super::error::ErrorBody;
 
 const PASSWORD: &str = "password";
 const TOKEN: &str = "token";
-/// The rest of a URL, as the router writes it.
+/// The router's syntax for a parameter that matches the rest of the URL.
 pub(crate) const WILDCARD: &str = "{*path}";
-/// What the segments of URLs are, unless an operation describes them itself.
+/// The default descriptions of path parameters, by the URL segment that contains them. An operation
+/// may provide its own.
 const SEGMENTS: [(&str, &str); 11] = [
     ("ns/{namespace}", "The namespace"),
     (WILDCARD, "The path of the znode"),
@@ -33,10 +35,12 @@ const SEGMENTS: [(&str, &str); 11] = [
     ("tokens/{id}", "The id of the token"),
 ];
 
+/// Converts a route template to OpenAPI syntax, which has no wildcards.
 pub(crate) fn plain(template: &str) -> String {
     template.replace(WILDCARD, "{path}")
 }
 
+/// Returns a document that has only the `info` section.
 pub(crate) fn head() -> OpenApi {
     let info = InfoBuilder::new()
         .title("roost")
@@ -49,27 +53,32 @@ pub(crate) fn head() -> OpenApi {
     OpenApiBuilder::new().info(info).build()
 }
 
-/// Completes a document that has only the operations.
+/// Adds the shared schemas, security schemes, parameters and responses to a document that has only
+/// the operations.
 pub(crate) fn complete(mut api: OpenApi) -> OpenApi {
     let components = api.components.get_or_insert_default();
     components.schemas.insert(ErrorBody::name().into_owned(), ErrorBody::schema());
+
     let mut password = Http::new(HttpAuthScheme::Basic);
     password.description = Some("A name and a password. Together they are the `digest` identity that access control lists name".to_owned());
     components.add_security_scheme(PASSWORD, SecurityScheme::Http(password));
+
     let mut token = Http::new(HttpAuthScheme::Bearer);
     token.description = Some("A token of a user".to_owned());
     components.add_security_scheme(TOKEN, SecurityScheme::Http(token));
+
     let paths = std::mem::take(&mut api.paths.paths);
     for (template, mut item) in paths {
-        for (writes, operation) in operations(&mut item) {
-            complete_operation(&template, writes, operation);
+        for (is_write, operation) in operations(&mut item) {
+            complete_operation(&template, is_write, operation);
         }
         api.paths.paths.insert(plain(&template), item);
     }
     api
 }
 
-/// Returns the operations of URLs below `/v1/services` as they are for the services of a namespace.
+/// Derives the namespaced variants (`/v1/ns/{namespace}/...`) of the operations under
+/// `/v1/services`.
 pub(crate) fn in_namespace(mut paths: Paths) -> Paths {
     for (template, mut item) in std::mem::take(&mut paths.paths) {
         for (_, operation) in operations(&mut item) {
@@ -77,24 +86,31 @@ pub(crate) fn in_namespace(mut paths: Paths) -> Paths {
             let summary = operation.summary.take();
             operation.summary = summary.map(|text| format!("{} In a namespace.", text.trim_end()));
         }
+
         let template = template.replacen("/v1/", "/v1/ns/{namespace}/", 1);
         paths.paths.insert(template, item);
     }
     paths
 }
 
+/// Returns the methods of a path that take no query parameters. HEAD falls back to GET.
 pub(crate) fn without_query(item: &PathItem) -> Vec<Method> {
     let PathItem { get, head, post, put, delete, .. } = item;
     let methods = [Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE];
     let operations = [get, if head.is_some() { head } else { get }, post, put, delete];
-    let is_bare = |operation: &Operation| {
+
+    let mut without_query = Vec::new();
+    for (method, operation) in methods.into_iter().zip(operations) {
+        let Some(operation) = operation else { continue };
         let mut parameters = operation.parameters.iter().flatten();
-        !parameters.any(|parameter| parameter.parameter_in == ParameterIn::Query)
-    };
-    let all = methods.into_iter().zip(operations);
-    all.filter(|(_, one)| one.as_ref().is_some_and(is_bare)).map(|(method, _)| method).collect()
+        if !parameters.any(|parameter| parameter.parameter_in == ParameterIn::Query) {
+            without_query.push(method);
+        }
+    }
+    without_query
 }
 
+/// Iterates over the operations of a path, each with a flag that says whether it is a write.
 fn operations(item: &mut PathItem) -> impl Iterator<Item = (bool, &mut Operation)> {
     let PathItem { get, head, post, put, delete, .. } = item;
     let reads = [get, head].into_iter().flatten().map(|operation| (false, operation));
@@ -102,46 +118,55 @@ fn operations(item: &mut PathItem) -> impl Iterator<Item = (bool, &mut Operation
     reads.chain(writes)
 }
 
-fn complete_operation(template: &str, writes: bool, operation: &mut Operation) {
+fn complete_operation(template: &str, is_write: bool, operation: &mut Operation) {
+    // Describe the path parameters that the operation has not described itself.
     let parameters = operation.parameters.get_or_insert_default();
     let segments = SEGMENTS.iter().filter(|(segment, _)| template.contains(segment));
-    for (segment, about) in segments.rev() {
+    for (segment, description) in segments.rev() {
         let name = segment.rsplit('{').next().unwrap_or_default().trim_matches(['*', '}']);
-        let is_it =
+        let is_same =
             |known: &Parameter| known.name == name && known.parameter_in == ParameterIn::Path;
-        if !parameters.iter().any(is_it) {
-            parameters.insert(0, text_parameter(ParameterIn::Path, name, about));
+        if !parameters.iter().any(is_same) {
+            parameters.insert(0, text_parameter(ParameterIn::Path, name, description));
         }
     }
-    let stale = parameters.iter().any(|parameter| parameter.name == "consistency");
-    let client = template.starts_with("/v1/")
+
+    let allows_stale = parameters.iter().any(|parameter| parameter.name == "consistency");
+    let is_client_route = template.starts_with("/v1/")
         && !template.starts_with("/v1/cluster")
         && template != "/v1/digest";
-    let mut offer = |name: &str, about: &str| {
+    let mut add_header = |name: &str, description: &str| {
         if !parameters.iter().any(|parameter| parameter.name.eq_ignore_ascii_case(name)) {
-            parameters.push(text_parameter(ParameterIn::Header, name, about));
+            parameters.push(text_parameter(ParameterIn::Header, name, description));
         }
     };
-    if client {
-        let nobody = SecurityRequirement::default();
-        let somebody =
-            [PASSWORD, TOKEN].map(|it| SecurityRequirement::new(it, Vec::<String>::new()));
-        operation.security = Some([nobody].into_iter().chain(somebody).collect());
-        offer("Roost-Session", "The token of a session. The request also renews the session");
+
+    // Client routes accept credentials and a session, and most of their writes accept an
+    // idempotency key.
+    if is_client_route {
+        let anonymous = SecurityRequirement::default();
+        let authenticated =
+            [PASSWORD, TOKEN].map(|scheme| SecurityRequirement::new(scheme, Vec::<String>::new()));
+        operation.security = Some([anonymous].into_iter().chain(authenticated).collect());
+        add_header("Roost-Session", "The token of a session. The request also renews the session");
     }
+
     let takes_no_key = ["renew_session", "create_token"];
     let takes_key = |id: &str| !takes_no_key.contains(&id);
-    if client && writes && operation.operation_id.as_deref().is_none_or(takes_key) {
-        offer(
+    if is_client_route && is_write && operation.operation_id.as_deref().is_none_or(takes_key) {
+        add_header(
             "Idempotency-Key",
             "Makes the request safe to repeat: a retry with the same key gets the first answer. 1 to 128 bytes",
         );
     }
+
+    // Document the response headers and the error response.
     for response in operation.responses.responses.values_mut() {
         if let RefOr::T(response) = response {
-            answer_headers(response, stale);
+            answer_headers(response, allows_stale);
         }
     }
+
     let mut error = Response::new("The request failed. `code` and `message` contain the reason");
     let schema = Ref::from_schema_name(ErrorBody::name());
     error.content.insert("application/json".to_owned(), Content::new(Some(RefOr::Ref(schema))));
@@ -149,30 +174,33 @@ fn complete_operation(template: &str, writes: bool, operation: &mut Operation) {
     operation.responses.responses.insert("default".to_owned(), RefOr::T(error));
 }
 
-/// Returns the description of a parameter that is a text. In the URL, utoipa makes it required.
-fn text_parameter(place: ParameterIn, name: &str, about: &str) -> Parameter {
+/// Builds an optional string parameter. utoipa makes it required if it is part of the path.
+fn text_parameter(location: ParameterIn, name: &str, description: &str) -> Parameter {
     ParameterBuilder::new()
         .name(name)
-        .parameter_in(place)
+        .parameter_in(location)
         .required(Required::False)
-        .description(Some(about))
+        .description(Some(description))
         .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
         .build()
 }
 
-fn answer_headers(response: &mut Response, stale: bool) {
+fn answer_headers(response: &mut Response, allows_stale: bool) {
     let age =
         "Only for stale reads: the time since the node was last known to be up to date, in ms";
-    let always = [
+    let common = [
         (
             "Roost-Zxid",
             "The zxid of the state that the answer shows, or of the write that it confirms",
         ),
         ("Roost-Node", "The node that answered"),
     ];
-    for (name, about) in always.into_iter().chain(stale.then_some(("Roost-Age-Ms", age))) {
+
+    for (name, description) in
+        common.into_iter().chain(allows_stale.then_some(("Roost-Age-Ms", age)))
+    {
         let number = ObjectBuilder::new().schema_type(Type::Integer);
-        let header = Header::builder().schema(number).description(Some(about)).build();
+        let header = Header::builder().schema(number).description(Some(description)).build();
         response.headers.insert(name.to_owned(), header);
     }
 }

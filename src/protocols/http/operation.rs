@@ -10,20 +10,21 @@ use crate::access::Right;
 use crate::api::{DigestAnswer, NodeStatus};
 use crate::types::{AclId, Error, map_of};
 
-/// Shows the digest of this node's state.
+/// Returns the digest of this node's state.
 #[utoipa::path(get, path = "/v1/digest", tag = "cluster",
     responses((status = 200, description = "The digest", body = NodeStatus)))]
 pub(crate) async fn get_digest(server: HttpServer) -> HttpResult {
     let node = server.node();
-    // Read before the tree, so that the index is never newer than the state.
+    // Read the index before the tree, so that it is never newer than the state.
     let applied = node.applied();
     let tree = node.local();
     let zxid = tree.zxid();
+
     let state =
         DigestAnswer { zxid: zxid.0, digest: tree.digest().to_string(), applied, node: node.id() };
     let mut body = NodeStatus::new(state, node.monitoring().stalled_percent());
-    let serves = server.0.extras.addresses.iter();
-    body.serves = map_of(serves.map(|(name, at)| ((*name).to_owned(), at.to_string())));
+    let addresses = server.0.extras.addresses.iter();
+    body.serves = map_of(addresses.map(|(name, addr)| ((*name).to_owned(), addr.to_string())));
     body.not_ready = node.readiness().err();
     answer::ok(zxid, &body)
 }
@@ -41,7 +42,7 @@ fn ok(server: &HttpServer) -> HttpResult {
     answer::ok(zxid, &Health { status: "ok", zxid: zxid.0 })
 }
 
-/// Checks that the process works.
+/// Liveness check: succeeds if the process is running.
 #[utoipa::path(get, path = "/healthz", tag = "operation",
     responses((status = 200, description = "The process works", body = Health)))]
 pub(crate) async fn healthz(server: HttpServer) -> HttpResult {
@@ -51,59 +52,65 @@ pub(crate) async fn healthz(server: HttpServer) -> HttpResult {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ReadyParams {
-    /// Stale reads are enough: a node that was ready stays it when the cluster loses its majority.
+    /// Require only that the node can serve stale reads. A node that was ready then stays ready
+    /// when the cluster loses quorum.
     #[serde(default)]
     stale: bool,
 }
 
-/// Checks that the node is ready for requests: it knows a leader and has caught up.
+/// Readiness check: succeeds if the node knows a leader and has caught up.
 #[utoipa::path(get, path = "/readyz", tag = "operation", params(ReadyParams),
     responses((status = 200, description = "The node is ready", body = Health)))]
 pub(crate) async fn readyz(Asked { server, params, .. }: Asked<ReadyParams>) -> HttpResult {
     if server.stop().is_cancelled() {
         return Err(Error::Stopping.into());
     }
+
     let node = server.node();
     let readiness = if params.stale { node.readiness_to_show() } else { node.readiness() };
     readiness.map_err(ServiceError::not_ready)?;
     ok(&server)
 }
 
-/// Returns the metrics of this node for Prometheus.
+/// Returns this node's metrics for Prometheus.
 #[utoipa::path(get, path = "/metrics", tag = "operation",
     responses((status = 200, description = "OpenMetrics text", body = String,
         content_type = "application/openmetrics-text")))]
 pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
     let node = server.node();
-    // Prometheus asks again, and would be cut off without a login.
+    // Prometheus polls, so it counts as a client that mandatory authentication would cut off.
     node.access().note_poll(&caller.authority);
+
     let losing = node.monitoring().losing_services(&caller.authority);
     let outages = server.outages(&caller).await;
     let cluster = node.cluster_id().map(cluster_id);
     let cluster = cluster.as_deref().zip(node.cluster().is_voter());
     let gauges = node.monitoring().gauges().into_iter().chain(server.gauges()).collect();
+
     let (services, problems) = ((&losing[..], &outages), node.monitoring().problems());
     let page = server.0.meters.page(gauges, services, &problems, cluster);
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    Ok(answer::with_type(HeaderValue::from_static(kind), page))
+    let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    Ok(answer::with_type(HeaderValue::from_static(content_type), page))
 }
 
-/// Lists the supported commands of ZooKeeper's AdminServer. Browsers get a page with links, as from ZooKeeper.
+/// Lists the supported ZooKeeper AdminServer commands. As with ZooKeeper, browsers get a page of
+/// links.
 #[utoipa::path(get, path = "/commands", tag = "operation",
     responses((status = 200, description = "The names of the commands", body = serde_json::Value)))]
 pub(crate) async fn commands(server: HttpServer, headers: HeaderMap) -> HttpResult {
     if is_browser(&headers) {
         let commands = server.0.extras.commands.iter();
-        let names =
-            commands.flat_map(|all| all.commands().into_iter().filter(|name| !all.is_change(name)));
+        let names = commands
+            .flat_map(|admin| admin.commands().into_iter().filter(|name| !admin.is_change(name)));
         let links = names.map(|name| format!("<a href=\"/commands/{name}\">{name}</a>\n<br/>\n"));
-        let kind = HeaderValue::from_static("text/html; charset=utf-8");
-        return Ok(answer::with_type(kind, links.collect::<String>()));
+        let content_type = HeaderValue::from_static("text/html; charset=utf-8");
+        return Ok(answer::with_type(content_type, links.collect::<String>()));
     }
+
     commanded(&server, "", &[])
 }
 
-/// Answers a command of ZooKeeper's AdminServer.
+/// Runs a read-only ZooKeeper AdminServer command.
 #[utoipa::path(get, path = "/commands/{name}", tag = "operation",
     params(("name" = String, Path, description = "The name of the command or its four-letter word, such as `monitor` or `mntr`")),
     responses((status = 200, description = "The answer of the command", body = serde_json::Value)))]
@@ -112,15 +119,16 @@ pub(crate) async fn command(
     Url(name): Url<String>,
     caller: Caller,
 ) -> HttpResult {
-    if server.0.extras.commands.as_ref().is_some_and(|all| all.is_change(&name)) {
-        let why = format!("{name} changes something: send it with POST");
-        return Err(ServiceError::bad_request(why));
+    if server.0.extras.commands.as_ref().is_some_and(|admin| admin.is_change(&name)) {
+        let message = format!("{name} changes something: send it with POST");
+        return Err(ServiceError::bad_request(message));
     }
+
     server.node().access().permit_at(caller.session, &caller.authority, "/", Right::Read)?;
     commanded(&server, &name, &caller.authority)
 }
 
-/// Carries out a command of ZooKeeper's AdminServer that changes something, such as `stat_reset`.
+/// Runs a ZooKeeper AdminServer command that changes state, such as `stat_reset`.
 #[utoipa::path(post, path = "/commands/{name}", tag = "operation",
     params(("name" = String, Path, description = "The name of the command or its four-letter word")),
     responses((status = 200, description = "The answer of the command", body = serde_json::Value)))]
@@ -133,17 +141,17 @@ pub(crate) async fn run_command(
     commanded(&server, &name, &caller.authority)
 }
 
-/// Returns the answer to a command; for the empty name, the names of all commands.
+/// Runs an AdminServer command and returns its output. An empty `name` lists all commands.
 fn commanded(server: &HttpServer, name: &str, authority: &[AclId]) -> HttpResult {
     let zxid = server.node().local().zxid();
-    let answer = match &server.0.extras.commands {
+    let output = match &server.0.extras.commands {
         Some(commands) => commands.command(name, authority),
         None => {
-            let why = "this node does not serve ZooKeeper clients: zk.listen is not set in its configuration";
-            json!({ "command": null, "error": why })
+            let message = "this node does not serve ZooKeeper clients: zk.listen is not set in its configuration";
+            json!({ "command": null, "error": message })
         }
     };
-    answer::ok(zxid, &answer)
+    answer::ok(zxid, &output)
 }
 
 /// Returns this OpenAPI document.

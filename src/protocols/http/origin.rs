@@ -1,6 +1,8 @@
-//! Keeps web pages from changing a cluster that the browser can reach, except for known ones, which may also read the answers. A browser
-//! sends the header `Origin` with each request by which a page could change something, and with those to other hosts; other clients do
-//! not.
+//! Cross-origin protection and CORS. A web page must not be able to modify a cluster just because
+//! the browser can reach it. Only trusted origins may do so, and only they may read responses.
+//!
+//! Browsers send `Origin` with every request that could modify something, and with every
+//! cross-origin request. Other clients do not send it.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,7 +14,7 @@ use axum::response::Response;
 use super::ServiceError;
 use crate::types::Code;
 
-/// Where a web page comes from: scheme, host and port.
+/// The origin of a web page: scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebOrigin {
     scheme: String,
@@ -31,23 +33,26 @@ impl fmt::Display for WebOrigin {
 }
 
 impl WebOrigin {
-    /// Reads `https://ui.example.com` or `http://host:port`, also with a slash at the end.
+    /// Parses an origin such as `https://ui.example.com` or `http://host:port`. A trailing slash is
+    /// allowed.
     pub fn parse(text: &str) -> Option<WebOrigin> {
         let text = text.trim().to_ascii_lowercase();
         let (scheme, rest) = text.split_once("://")?;
         let rest = rest.strip_suffix('/').unwrap_or(rest);
-        // The last colon of an IPv6 address without a port stands before the bracket.
+
+        // In an IPv6 address without a port, the last colon is inside the brackets.
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, port)) if !port.ends_with(']') => (host, port.parse().ok()?),
             _ if scheme == "https" => (rest, 443),
             _ => (rest, 80),
         };
-        let is_host = |c: char| c.is_ascii_alphanumeric() || "-_.:[]".contains(c);
-        let is_whole = !scheme.is_empty() && !host.is_empty() && host.chars().all(is_host);
-        is_whole.then(|| WebOrigin { scheme: scheme.to_owned(), host: host.to_owned(), port })
+
+        let is_host_char = |c: char| c.is_ascii_alphanumeric() || "-_.:[]".contains(c);
+        let is_valid = !scheme.is_empty() && !host.is_empty() && host.chars().all(is_host_char);
+        is_valid.then(|| WebOrigin { scheme: scheme.to_owned(), host: host.to_owned(), port })
     }
 
-    /// Returns the host, in small letters.
+    /// Returns the host, in lowercase.
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -60,6 +65,7 @@ impl WebOrigin {
         self.host.trim_matches(['[', ']']).parse().ok()
     }
 
+    /// Returns whether the origin's host and port equal `addr` (`host:port`).
     fn is_at(&self, addr: &str) -> bool {
         addr.rsplit_once(':').is_some_and(|(host, port)| {
             host.eq_ignore_ascii_case(&self.host) && port.parse() == Ok(self.port)
@@ -67,23 +73,26 @@ impl WebOrigin {
     }
 }
 
-/// Returns whether the page that has sent a request is known: it comes from this machine, from the HTTP address of a member, from an
-/// origin that the configuration lists, or from the IP address to which the request goes.
+/// Returns whether the origin `text` is trusted: it is on the local machine, is the HTTP address of
+/// a member, is listed in the configuration, or is the IP address that the request was sent to.
 fn is_known(
     text: &str,
     headers: &HeaderMap,
-    listed: &[WebOrigin],
+    configured: &[WebOrigin],
     members: impl Fn() -> Vec<String>,
 ) -> bool {
     let Some(origin) = WebOrigin::parse(text) else { return false };
+
     let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    // Browsers leave out the port that is usual for the scheme.
+    // Browsers omit the scheme's default port.
     let target = host.and_then(|host| WebOrigin::parse(&format!("{}://{host}", origin.scheme)));
-    // A name proves nothing: its owner can let it point to this node after the browser has loaded the page.
-    let is_from_here = origin.ip().is_some() && target.as_ref() == Some(&origin);
+    // A matching host name proves nothing: with DNS rebinding, its owner can point it at this node
+    // after the page has loaded.
+    let is_same_ip = origin.ip().is_some() && target.as_ref() == Some(&origin);
+
     origin.is_local()
-        || is_from_here
-        || listed.contains(&origin)
+        || is_same_ip
+        || configured.contains(&origin)
         || members().iter().any(|addr| origin.is_at(addr))
 }
 
@@ -91,51 +100,53 @@ const EXPOSED: HeaderValue = HeaderValue::from_static(
     "etag, retry-after, roost-age-ms, roost-node, roost-zxid, www-authenticate",
 );
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE");
-/// For how long a browser remembers what a page may do, in seconds.
+/// How long a browser may cache a preflight response, in seconds.
 const REMEMBERED_S: HeaderValue = HeaderValue::from_static("600");
 
-/// Lets a page read an answer (the protocol is CORS, in the Fetch standard).
-pub(super) fn share(response: &mut Response, page: HeaderValue) {
+/// Adds the CORS headers that let a page from `origin` read the response.
+pub(super) fn share(response: &mut Response, origin: HeaderValue) {
     let headers = response.headers_mut();
-    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, page);
+    headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
     headers.append(header::VARY, HeaderValue::from_static("origin"));
 }
 
-/// Returns the answer to a browser that asks whether a known page may send a request; `None` if this is another request.
+/// Returns the response to a CORS preflight request from a trusted origin, or `None` if the request
+/// is not a preflight.
 pub(super) fn permission(method: &Method, headers: &HeaderMap) -> Option<Response> {
     if *method != Method::OPTIONS || !headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD) {
         return None;
     }
+
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
-    let answer = response.headers_mut();
-    answer.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
-    answer.insert(header::ACCESS_CONTROL_MAX_AGE, REMEMBERED_S);
-    if let Some(wanted) = headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
-        answer.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
+    let response_headers = response.headers_mut();
+    response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, METHODS);
+    response_headers.insert(header::ACCESS_CONTROL_MAX_AGE, REMEMBERED_S);
+    if let Some(requested) = headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, requested.clone());
     }
     Some(response)
 }
 
-/// Returns the origin of the page that has sent a request; `None` if no known page has sent it. Error: an unknown page wants to change
-/// something.
+/// Returns the request's `Origin` if it is trusted. Returns `None` if there is no `Origin`, or for
+/// a read from an untrusted one. Fails for any other request from an untrusted origin.
 pub(super) fn known_page(
     method: &Method,
     headers: &HeaderMap,
-    listed: &[WebOrigin],
+    configured: &[WebOrigin],
     members: impl Fn() -> Vec<String>,
 ) -> Result<Option<HeaderValue>, ServiceError> {
-    let all = headers.get_all(header::ORIGIN).iter();
-    let mut all = all.map(|origin| origin.to_str().unwrap_or_default());
-    match all.find(|text| !is_known(text, headers, listed, &members)) {
+    let origins = headers.get_all(header::ORIGIN).iter();
+    let mut origins = origins.map(|origin| origin.to_str().unwrap_or_default());
+    match origins.find(|text| !is_known(text, headers, configured, &members)) {
         None => Ok(headers.get(header::ORIGIN).cloned()),
         Some(_) if [Method::GET, Method::HEAD].contains(method) => Ok(None),
         Some(text) => {
-            let why = format!(
+            let message = format!(
                 "web pages from {text:?} may not change this cluster: to allow it, add the origin to http.origins in the configuration"
             );
-            Err(ServiceError::because(Code::NoAuth, why))
+            Err(ServiceError::because(Code::NoAuth, message))
         }
     }
 }
@@ -157,13 +168,14 @@ mod tests {
     }
 
     #[test]
-    fn a_page_at_the_ip_address_of_the_request_is_known_and_one_at_its_name_is_not() {
+    fn same_origin_is_trusted_by_ip_address_but_not_by_name() {
         let is_allowed = |host: &str, origin: &str| {
             let mut headers = HeaderMap::new();
             headers.append("host", host.parse().unwrap());
             headers.append("origin", origin.parse().unwrap());
             known_page(&Method::POST, &headers, &[], Vec::new).is_ok()
         };
+
         assert!(is_allowed("10.0.0.7:8081", "http://10.0.0.7:8081"));
         assert!(
             is_allowed("10.0.0.7", "https://10.0.0.7")
@@ -175,8 +187,8 @@ mod tests {
     }
 
     #[test]
-    fn only_known_pages_may_change_something() {
-        for known in [
+    fn only_trusted_origins_may_write() {
+        for trusted in [
             "http://localhost:3000",
             "http://127.0.0.1",
             "https://[::1]:8",
@@ -185,9 +197,10 @@ mod tests {
             "http://roost-1:8081",
             "http://[fd00::1]",
         ] {
-            assert!(is_allowed(Method::POST, &[known]), "{known}");
+            assert!(is_allowed(Method::POST, &[trusted]), "{trusted}");
         }
-        for foreign in [
+
+        for untrusted in [
             "http://ui.example.com",
             "https://ui.example.com:8443",
             "https://example.com",
@@ -197,10 +210,11 @@ mod tests {
             "",
             "http://",
         ] {
-            assert!(!is_allowed(Method::DELETE, &[foreign]), "{foreign}");
-            assert!(!is_allowed(Method::PUT, &["http://localhost", foreign]), "{foreign}");
-            assert!(is_allowed(Method::GET, &[foreign]), "{foreign}");
+            assert!(!is_allowed(Method::DELETE, &[untrusted]), "{untrusted}");
+            assert!(!is_allowed(Method::PUT, &["http://localhost", untrusted]), "{untrusted}");
+            assert!(is_allowed(Method::GET, &[untrusted]), "{untrusted}");
         }
+
         assert!(is_allowed(Method::POST, &[]), "other clients do not say where they come from");
     }
 }

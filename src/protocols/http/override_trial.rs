@@ -1,4 +1,4 @@
-//! Shows which znodes an override would change, without setting it.
+//! Dry run of an override: shows which znodes it would change, without setting it.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -11,60 +11,76 @@ use crate::policy::{Kind, Policy};
 use crate::tree::Tree;
 use crate::types::{Data, Op, SessionId, Txn, ZnodePath};
 
-/// What overrides would change in a znode.
+/// A change that an override would make to a znode.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct OverrideChange {
     /// The path of the znode.
     pub(super) path: String,
-    /// `set`, `create` or `delete`.
+    /// The kind of change: `set`, `create` or `delete`.
     op: &'static str,
-    /// Its present data, as text; null if there are none.
+    /// The znode's current data as a string, or null if it has none.
     before: Option<String>,
-    /// Its data afterwards.
+    /// The znode's data after the change.
     after: Option<String>,
 }
 
-/// Returns what overrides would change, as far as the client may see it.
+/// Returns the changes that the override `name` would make, limited to those that the client may
+/// see.
 pub(super) fn changes(
     readable: &ReadableTree<'_>,
     name: &str,
-    wanted: (&Policy, &Data),
+    draft: (&Policy, &Data),
 ) -> Result<Vec<OverrideChange>, ServiceError> {
     let tree = readable.tree;
-    let tried = with_policy(tree, (Kind::Overrides, name), wanted)?;
-    let planned = |tree: &Tree| {
-        let ops = node::planned_effects(tree).into_iter().flat_map(|op| match op {
-            Op::Multi(ops) => ops,
-            op => vec![op],
-        });
-        ops.collect::<Vec<Op>>()
+    let simulated = with_policy(tree, (Kind::Overrides, name), draft)?;
+
+    // Changes that existing policies still have to make are not caused by the new one.
+    let already_planned = planned_ops(tree);
+    let ops = planned_ops(&simulated).into_iter().filter(|op| !already_planned.contains(op));
+    let changes = ops.filter_map(|op| describe_op(readable, &simulated, op));
+    Ok(changes.take(CONCERNED_MAX).collect())
+}
+
+/// Returns the ops that would bring `tree` in line with its overrides, with multis flattened.
+fn planned_ops(tree: &Tree) -> Vec<Op> {
+    let ops = node::planned_effects(tree).into_iter().flat_map(|op| match op {
+        Op::Multi(ops) => ops,
+        op => vec![op],
+    });
+    ops.collect()
+}
+
+/// Describes an op that was planned for the `simulated` tree. Returns `None` if the op changes no
+/// znode that the client may see.
+fn describe_op(readable: &ReadableTree<'_>, simulated: &Tree, op: Op) -> Option<OverrideChange> {
+    let (op, path, after) = match op {
+        Op::SetData { path, data, .. } => ("set", path, data),
+        Op::ApplyOverrides { path } => {
+            let data = data_with_overrides(simulated, &path);
+            ("set", path, data)
+        }
+        Op::Delete { path, .. } => ("delete", path, None),
+        Op::Create { parent, name, data, .. } => ("create", parent.child(&name).ok()?, data),
+        _ => return None,
     };
-    // Pending changes of the present policies are not caused by the new one.
-    let anyway = planned(tree);
-    let ops = planned(&tried).into_iter().filter(|op| !anyway.contains(op));
-    let text = |data: &[u8]| String::from_utf8_lossy(data).into_owned();
-    let change = |op| {
-        let (op, path, after) = match op {
-            Op::SetData { path, data, .. } => ("set", path, data),
-            Op::ApplyOverrides { path } => {
-                let data = data_with_overrides(&tried, &path);
-                ("set", path, data)
-            }
-            Op::Delete { path, .. } => ("delete", path, None),
-            Op::Create { parent, name, data, .. } => ("create", parent.child(&name).ok()?, data),
-            _ => return None,
-        };
-        let before = tree.get(path.as_str()).and_then(|znode| znode.data());
-        let is_shown = !path.as_str().starts_with("/roost/")
-            && if op == "create" {
-                readable.of_created(&path)
-            } else {
-                readable.of_data(path.as_str())
-            };
-        let (before, after) = (before.map(|data| text(data)), after.map(|data| text(&data)));
-        is_shown.then(|| OverrideChange { path: path.to_string(), op, before, after })
-    };
-    Ok(ops.filter_map(change).take(CONCERNED_MAX).collect())
+
+    if path.as_str().starts_with("/roost/") {
+        return None;
+    }
+    let is_visible =
+        if op == "create" { readable.of_created(&path) } else { readable.of_data(path.as_str()) };
+    if !is_visible {
+        return None;
+    }
+
+    let to_text = |data: &[u8]| String::from_utf8_lossy(data).into_owned();
+    let before = readable.tree.get(path.as_str()).and_then(|znode| znode.data());
+    Some(OverrideChange {
+        path: path.to_string(),
+        op,
+        before: before.map(|data| to_text(data)),
+        after: after.map(|data| to_text(&data)),
+    })
 }
 
 /// Returns the data that the instance at `path` will have once the overrides in `tree` apply to it.

@@ -14,45 +14,49 @@ use crate::types::hash;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct OverviewParams {
-    /// Only services of this namespace; empty for the default namespace. Default: all namespaces.
+    /// Return only services in this namespace. An empty value means the default namespace. Default:
+    /// all namespaces.
     namespace: Option<String>,
-    /// Only services whose names contain all these words, in any case.
+    /// Return only services whose names contain all of these words, ignoring case.
     #[serde(default)]
     text: String,
-    /// Only services with problems.
+    /// Return only services that are down or degraded.
     #[serde(default)]
     troubled: bool,
-    /// Also count the instances of each service by the values of this label: `zone`, `region`, `rack`, `team` or `version`.
+    /// Also break down each service's instances by this label: `zone`, `region`, `rack`, `team` or
+    /// `version`.
     by: Option<String>,
-    /// Also services that have neither instances nor consumers, and have lost none within the last hour.
+    /// Include services that have no instances or consumers, and have lost no instances in the last
+    /// hour.
     #[serde(default)]
     empty: bool,
-    /// The maximum number of services, 1 to 10000. Default: 10000.
+    /// The maximum number of services, from 1 to 10000. Default: 10000.
     limit: Option<usize>,
-    /// How many services to leave out at the beginning.
+    /// The number of services to skip.
     #[serde(default)]
     skip: usize,
-    /// Sort by name, and continue after this service: the last one of the previous page, or empty text for the first page. Only with
-    /// `namespace`.
+    /// Sort by name and start after this service. Pass an empty string for the first page, and the
+    /// last name of the previous page after that. Requires `namespace`.
     after: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Overview<'a> {
-    /// The services, the worst first, then by name.
+    /// The services, worst first and then by name.
     services: Vec<ServiceStanding<'a>>,
-    /// How many services the request matches.
+    /// The total number of services that match the request.
     matched: usize,
-    /// With `after`: the `after` of the next page, if there is one.
+    /// If `after` was set: its value for the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<&'a str>,
-    /// The sums over all services that the caller may see.
+    /// Totals across all services that the caller may see.
     totals: ServiceTotals,
     zxid: u64,
 }
 
 impl Overview<'_> {
-    /// Returns the entity tag. It does not depend on the zxid, which also changes with writes that concern no service.
+    /// Returns the ETag. It excludes the zxid, which also advances with writes that affect no
+    /// service.
     fn tag(&self) -> String {
         format!("\"{:x}\"", hash(&(&self.services, self.matched, &self.totals)))
     }
@@ -60,37 +64,39 @@ impl Overview<'_> {
 
 #[derive(Debug, Hash, Serialize, ToSchema)]
 pub(crate) struct ServiceStanding<'a> {
-    /// The namespace; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     namespace: &'a str,
-    /// The name.
+    /// The service name.
     name: &'a str,
-    /// How it is.
+    /// The service's current condition.
     condition: Condition,
     /// The number of registered instances.
     providers: u64,
     /// The number of registered consumers.
     consumers: u64,
-    /// The number of instances that are silent and kept by removal protection.
+    /// The number of unresponsive instances that removal protection is keeping.
     suspect: u64,
     /// The number of instances whose health probes fail.
     unhealthy: u64,
-    /// The number of other instances that report that they are out of service.
+    /// The number of other instances that report themselves as out of service.
     failed: u64,
-    /// The number of instances that have expired within the last hour and have not returned. If the service has no instances, those of
-    /// the last day count.
+    /// The number of instances that expired in the last hour and have not returned. If the service
+    /// has no instances, the period is one day.
     lost: u64,
-    /// When the last of them expired, in ms since 1970.
+    /// When the last lost instance expired, in ms since the Unix epoch.
     lost_at_ms: Option<u64>,
-    /// The number of instances that operators have removed in this time and that have not returned.
+    /// The number of instances that operators removed in the same period, and that have not
+    /// returned.
     removed: u64,
-    /// Since when it is `down` or `degraded`, in ms since 1970.
+    /// When the service became `down` or `degraded`, in ms since the Unix epoch.
     since_ms: Option<u64>,
-    /// The layouts of its registrations.
+    /// The layouts that the service's registrations use.
     layouts: &'a BTreeSet<&'a str>,
-    /// Its instances by what they do; null if the caller may not read all of them.
+    /// The number of instances in each state, or null if the caller may not read all of them.
     #[schema(value_type = Option<ServiceInstances>)]
     instances: Option<&'a ServiceInstances>,
-    /// With `by`: its instances by the values of the label. Those without it have an empty value.
+    /// If `by` was set: the instances grouped by the value of that label. Instances without the
+    /// label are listed under the empty string.
     #[serde(skip_serializing_if = "Option::is_none")]
     labels: Option<BTreeMap<String, LabelShare>>,
 }
@@ -125,7 +131,7 @@ impl ServiceTotals {
     }
 }
 
-/// Shows all services with their problems, the worst first.
+/// Lists all services with their problems, worst first.
 #[utoipa::path(get, path = "/v1/overview", tag = "services",
     params(OverviewParams, ReadParams,
         ("If-None-Match" = Option<String>, Header, description = "The `ETag` of an earlier answer")),
@@ -133,22 +139,24 @@ impl ServiceTotals {
         (status = 304, description = "Nothing has changed since the earlier answer")))]
 pub(crate) async fn get_overview(
     Read { server, caller, params, fresh }: Read<OverviewParams>,
-    known: IfNoneMatch,
+    if_none_match: IfNoneMatch,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     if params.after.is_some() && params.namespace.is_none() {
         return Err(ServiceError::bad_arguments("after needs a namespace; it may be empty"));
     }
     if let Some(by) = params.by.as_deref().filter(|by| !LABELS.contains(by)) {
-        let why = format!("by is {by:?}: expected {}", LABELS.join(", "));
-        return Err(ServiceError::bad_arguments(why));
+        let message = format!("by is {by:?}: expected {}", LABELS.join(", "));
+        return Err(ServiceError::bad_arguments(message));
     }
+
     let view = fresh.view(&server).await?;
     long_read(server.node().clone(), caller.site(), view, None, move |tree| {
         let fleet = Fleet::of(server.node(), tree, &caller.authority, &server.0.glances);
         let body = overview(&fleet, &params, limit, tree);
+
         let tag = body.tag();
-        let response = if known.has(&tag) {
+        let response = if if_none_match.has(&tag) {
             answer::empty_at(StatusCode::NOT_MODIFIED, tree.zxid())
         } else {
             answer::json_at(StatusCode::OK, tree.zxid(), &body)
@@ -166,47 +174,50 @@ fn overview<'a>(
 ) -> Overview<'a> {
     let text = params.text.to_lowercase();
     let words: Vec<&str> = text.split_whitespace().collect();
-    let is_used = |one: &&ServiceCondition<'_>| params.empty || one.is_used();
-    let is_wanted = |one: &&ServiceCondition<'_>| {
+    let is_used = |service: &&ServiceCondition<'_>| params.empty || service.is_used();
+    let is_wanted = |service: &&ServiceCondition<'_>| {
         let has_words = || {
-            let full_name = format!("{}/{}", one.namespace, one.name).to_lowercase();
+            let full_name = format!("{}/{}", service.namespace, service.name).to_lowercase();
             words.iter().all(|word| full_name.contains(word))
         };
-        params.namespace.as_ref().is_none_or(|wanted| *wanted == one.namespace)
-            && (!params.troubled || one.condition <= Condition::Degraded)
+        params.namespace.as_ref().is_none_or(|wanted| *wanted == service.namespace)
+            && (!params.troubled || service.condition <= Condition::Degraded)
             && (words.is_empty() || has_words())
     };
+
     let mut services: Vec<&ServiceCondition<'_>> =
         fleet.services.iter().filter(is_used).filter(is_wanted).collect();
     let matched = services.len();
     match &params.after {
-        // This keeps the order of the names among services with equal problems.
-        None => services.sort_by_key(|one| (one.condition, Reverse(one.problems()))),
+        // The sort is stable, so services with equal problems stay in name order.
+        None => services.sort_by_key(|service| (service.condition, Reverse(service.problems()))),
         Some(after) => {
-            services.retain(|one| *one.name > **after);
+            services.retain(|service| *service.name > **after);
             services.sort_by(|a, b| a.name.cmp(&b.name));
         }
     }
-    let mut rest = services.into_iter().skip(params.skip);
-    let page: Vec<&ServiceCondition<'_>> = rest.by_ref().take(limit).collect();
-    let standing = |one: &'a ServiceCondition<'_>| ServiceStanding {
-        namespace: &one.namespace,
-        name: &one.name,
-        condition: one.condition,
-        providers: one.providers,
-        consumers: one.consumers,
-        suspect: one.suspect,
-        unhealthy: one.unhealthy,
-        failed: one.failed(),
-        lost: one.lost,
-        lost_at_ms: one.lost_at_ms,
-        removed: one.removed,
-        since_ms: one.since_ms,
-        layouts: &one.layouts,
-        instances: one.glance.as_ref().map(|glance| &glance.instances),
-        labels: params.by.as_deref().map(|by| fleet.by_label(one, by)),
+
+    let mut remaining = services.into_iter().skip(params.skip);
+    let page: Vec<&ServiceCondition<'_>> = remaining.by_ref().take(limit).collect();
+    let standing = |service: &'a ServiceCondition<'_>| ServiceStanding {
+        namespace: &service.namespace,
+        name: &service.name,
+        condition: service.condition,
+        providers: service.providers,
+        consumers: service.consumers,
+        suspect: service.suspect,
+        unhealthy: service.unhealthy,
+        failed: service.failed(),
+        lost: service.lost,
+        lost_at_ms: service.lost_at_ms,
+        removed: service.removed,
+        since_ms: service.since_ms,
+        layouts: &service.layouts,
+        instances: service.glance.as_ref().map(|glance| &glance.instances),
+        labels: params.by.as_deref().map(|by| fleet.by_label(service, by)),
     };
-    let last = page.last().filter(|_| params.after.is_some() && rest.next().is_some());
+
+    let last = page.last().filter(|_| params.after.is_some() && remaining.next().is_some());
     Overview {
         next: last.map(|last| &*last.name),
         services: page.into_iter().map(standing).collect(),

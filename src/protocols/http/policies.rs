@@ -23,34 +23,34 @@ use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath};
 
 impl From<FieldError> for ServiceError {
-    fn from(wrong: FieldError) -> ServiceError {
-        ServiceError::bad_arguments(wrong.to_string())
+    fn from(err: FieldError) -> ServiceError {
+        ServiceError::bad_arguments(err.to_string())
     }
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PoliciesParams {
-    /// Only policies of this kind.
+    /// Return only policies of this kind.
     kind: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct PolicyEntry {
-    /// The kind of the policy.
+    /// The policy kind.
     #[schema(value_type = String)]
     kind: &'static str,
-    /// Its name.
+    /// The policy name.
     name: String,
     /// Whether the policy is built in. Built-in policies have no znode.
     built_in: bool,
-    /// The fields of the policy, as in its znode.
+    /// The policy's fields, as stored in its znode.
     policy: Value,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Policies {
-    /// Sorted by kind and name.
+    /// The policies, sorted by kind and name.
     policies: Vec<PolicyEntry>,
     /// The number of policies that the caller may not read.
     hidden: usize,
@@ -65,19 +65,20 @@ pub(crate) struct PolicyBody {
     zxid: u64,
 }
 
-/// Returns a policy for an answer; `None` if it does not exist or the caller may not read it.
+/// Returns the JSON form of a policy, or `None` if it does not exist or the caller may not read it.
 fn entry(tree: &Tree, authority: &[AclId], kind: Kind, name: &str) -> Option<PolicyEntry> {
-    let known = tree.policies().get(kind, name)?;
-    let data = if known.is_built_in {
+    let stored = tree.policies().get(kind, name)?;
+    let data = if stored.is_built_in {
         policy::built_in_data(kind, name)?.into_bytes()
     } else {
         tree.readable(&policy::path_of(kind, name), authority).ok()?.data()?.to_vec()
     };
+
     let policy = serde_json::from_slice(&data).ok()?;
     Some(PolicyEntry {
         kind: kind.name(),
         name: name.to_owned(),
-        built_in: known.is_built_in,
+        built_in: stored.is_built_in,
         policy,
     })
 }
@@ -92,18 +93,24 @@ fn is_none(kind: Kind, name: &str) -> String {
 pub(crate) async fn list_policies(
     Read { server, caller, params, fresh }: Read<PoliciesParams>,
 ) -> HttpResult {
-    let only = params.kind.as_deref().map(Kind::parse).transpose()?;
+    let kind_filter = params.kind.as_deref().map(Kind::parse).transpose()?;
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
-    let all = view.tree.policies().iter().filter(|(kind, _)| only.is_none_or(|only| only == *kind));
-    let entries: Vec<Option<PolicyEntry>> =
-        all.map(|(kind, (name, _))| entry(&view.tree, &caller.authority, kind, name)).collect();
+
+    let matching = view
+        .tree
+        .policies()
+        .iter()
+        .filter(|(kind, _)| kind_filter.is_none_or(|kind_filter| kind_filter == *kind));
+    let entries: Vec<Option<PolicyEntry>> = matching
+        .map(|(kind, (name, _))| entry(&view.tree, &caller.authority, kind, name))
+        .collect();
     let hidden = entries.iter().filter(|entry| entry.is_none()).count();
     let policies = entries.into_iter().flatten().collect();
     read::answer(&view, &Policies { policies, hidden, zxid: zxid.0 })
 }
 
-/// Shows a policy.
+/// Returns a policy.
 #[utoipa::path(get, path = "/v1/policies/{kind}/{name}", tag = "policies", params(ReadParams),
     responses((status = 200, description = "The policy", body = PolicyBody)))]
 pub(crate) async fn get_policy(
@@ -113,15 +120,16 @@ pub(crate) async fn get_policy(
     let kind = Kind::parse(&kind)?;
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
+
     let entry = entry(&view.tree, &caller.authority, kind, &name).ok_or_else(|| {
-        let refusal = read::readable(&view, &policy::path_of(kind, &name), &caller).err();
-        let refusal = refusal.unwrap_or_else(|| ServiceError::code(Code::NoNode).at(zxid));
-        refusal.explained(Code::NoNode, || is_none(kind, &name))
+        let err = read::readable(&view, &policy::path_of(kind, &name), &caller).err();
+        let err = err.unwrap_or_else(|| ServiceError::code(Code::NoNode).at(zxid));
+        err.explained(Code::NoNode, || is_none(kind, &name))
     })?;
     read::answer(&view, &PolicyBody { entry, zxid: zxid.0 })
 }
 
-/// A policy that a client wants to set, completed and checked.
+/// A validated policy that a client wants to set, with the server-side fields filled in.
 pub(super) struct PolicyDraft {
     pub(super) name: String,
     pub(super) policy: Policy,
@@ -134,14 +142,15 @@ impl PolicyDraft {
         Ok(ZnodePath::parse(&policy::path_of(kind, &self.name))?)
     }
 
-    /// Returns the ops that store the policy at `path`. With `is_new`, they fail if it exists.
-    fn plan(&self, tree: &Tree, path: &ZnodePath, is_new: bool) -> Vec<Op> {
+    /// Returns the ops that store the policy at `path`. With `create_only`, they fail if it exists.
+    fn plan(&self, tree: &Tree, path: &ZnodePath, create_only: bool) -> Vec<Op> {
         let data = self.data.clone();
         let mode = self.ttl_ms.map_or(CreateMode::Persistent, CreateMode::Ttl);
-        if is_new {
+        if create_only {
             return tree.create_ops(path, Some(data), mode);
         }
 
+        // A znode's TTL is fixed, so changing it means replacing the znode.
         let current_ttl_ms = tree.get(path.as_str()).map(|znode| match znode.lifetime() {
             Lifetime::Ttl { ttl_ms, .. } => Some(ttl_ms),
             _ => None,
@@ -154,8 +163,8 @@ impl PolicyDraft {
     }
 }
 
-/// Returns what a policy does to the registered instances, as far as the client may see them, and
-/// possible problems. Only an override can consist of several `drafts`.
+/// Previews the effect of a policy on the registered instances that the client may see, and
+/// collects warnings. Only an override can consist of several `drafts`.
 pub(super) fn examine(
     server: &HttpServer,
     authority: &[AclId],
@@ -172,8 +181,8 @@ pub(super) fn examine(
             return examine_override(server, authority, drafts, removes_traffic);
         }
         Terms::Admission(_) if is_enforced => {
-            let refused = refused_by(&ReadableTree { tree: &tree, authority }, name, policy);
-            effect.harmed = shown_harm(&tree, authority, &refused).harmed;
+            let rejected = refused_by(&ReadableTree { tree: &tree, authority }, name, policy);
+            effect.harmed = shown_harm(&tree, authority, &rejected).harmed;
             let warning = |service: &HarmedService| {
                 format!(
                     "the policy refuses instances that are registered now, judged by their addresses: {service}"
@@ -200,17 +209,18 @@ fn examine_override(
 ) -> PolicyTested {
     let tree = server.node().local();
 
-    // A client that may take traffic from instances learns which ones, even if it may not list them.
+    // A client that may steer traffic away from instances gets to see which ones are affected, even
+    // if it may not list them.
     let may_steer = drafts
         .iter()
         .all(|draft| tree.access().covers(authority, &draft.policy.pattern, Right::Steer));
-    let registry = [superuser()];
-    let authority: &[AclId] = if may_steer { &registry } else { authority };
+    let as_superuser = [superuser()];
+    let authority: &[AclId] = if may_steer { &as_superuser } else { authority };
 
-    let is_seen = |tree: &Tree, path: &str| ReadableTree { tree, authority }.of_data(path);
+    let is_visible = |tree: &Tree, path: &str| ReadableTree { tree, authority }.of_data(path);
     let mut paths = Vec::new();
     for draft in drafts {
-        paths.extend(server.node().instances().overridden(&draft.policy, is_seen));
+        paths.extend(server.node().instances().overridden(&draft.policy, is_visible));
     }
 
     let mut effect = PolicyTested::default();
@@ -242,35 +252,50 @@ fn has_fixed_format(tree: &Tree, path: &ZnodePath) -> bool {
     })
 }
 
-/// Returns the instances that could not register again because of an admission policy. Nobody knows the logins of all programs, so their
-/// addresses count.
+/// Returns the instances that a new admission policy would prevent from registering again. The
+/// providers' credentials are not known, so they are judged by their IP addresses.
 fn refused_by(readable: &ReadableTree<'_>, name: &str, policy: &Policy) -> Vec<ZnodePath> {
     let tree = readable.tree;
     let mut policies = tree.policies().clone();
     policies.set(Kind::Admission, name, policy.clone());
-    let is_refused = |path: &str, znode: &Znode| {
-        let data = znode.bytes();
-        let Some(claim) = tree.layouts().claim(path, data) else { return false };
-        let host = claim.addresses.first().and_then(|(host, _)| host.parse::<IpAddr>().ok());
-        let client = znode.ephemeral_owner().and_then(|owner| tree.session(owner)?.source());
-        let client: Vec<AclId> = client.or(host).map(of_address).into_iter().collect();
-        let proposed = Proposed { path, data, is_ephemeral: true, authority: &client };
-        let denies = |policies: &policy::Policies| {
-            policy::denial(policies, &proposed).is_some_and(|denial| denial.is_enforced)
-        };
-        denies(&policies) && !denies(tree.policies())
-    };
-    let below = tree.subtree(&policy.pattern.prefix).take(POLICY_TEST_ZNODES_MAX);
-    let refused = below.filter(|(path, znode)| {
+
+    let subtree = tree.subtree(&policy.pattern.prefix).take(POLICY_TEST_ZNODES_MAX);
+    let rejected = subtree.filter(|(path, znode)| {
         let path = path.as_str();
-        policy.pattern.matches(path) && readable.of_data(path) && is_refused(path, znode)
+        policy.pattern.matches(path)
+            && readable.of_data(path)
+            && is_newly_denied(tree, &policies, path, znode)
     });
-    refused.map(|(path, _)| path.clone()).collect()
+    rejected.map(|(path, _)| path.clone()).collect()
+}
+
+/// Returns whether `new_policies` deny the registration at `path`, while the tree's current
+/// policies allow it.
+fn is_newly_denied(
+    tree: &Tree,
+    new_policies: &policy::Policies,
+    path: &str,
+    znode: &Znode,
+) -> bool {
+    let data = znode.bytes();
+    let Some(claim) = tree.layouts().claim(path, data) else { return false };
+
+    // Prefer the source address of the owning session to the registered host.
+    let host = claim.addresses.first().and_then(|(host, _)| host.parse::<IpAddr>().ok());
+    let source = znode.ephemeral_owner().and_then(|owner| tree.session(owner)?.source());
+    let client: Vec<AclId> = source.or(host).map(of_address).into_iter().collect();
+
+    let proposed = Proposed { path, data, is_ephemeral: true, authority: &client };
+    let denies = |policies: &policy::Policies| {
+        policy::denial(policies, &proposed).is_some_and(|denial| denial.is_enforced)
+    };
+    denies(new_policies) && !denies(tree.policies())
 }
 
 const TTL_S_MAX: u64 = TTL_MS_MAX / 1000;
 
-/// Returns the policies that a request sets, completed and checked.
+/// Validates and completes the policies that a request sets. An override for a service can expand
+/// to several.
 pub(super) async fn prepare_drafts(
     server: &HttpServer,
     caller: &Caller,
@@ -284,80 +309,91 @@ pub(super) async fn prepare_drafts(
     Ok(drafts)
 }
 
-/// Completes a client's policy: with the time at which it is set, the client's name if `set_by` is missing, and the time at which
-/// it ends if it has a `ttl_s`.
+/// Validates a client's policy and fills in the server-side fields: `set_at_ms`, `set_by` if it is
+/// missing, and `expires_at_ms` if the policy has a `ttl_s`.
 fn complete(
     server: &HttpServer,
     caller: &Caller,
     (kind, name): (Kind, &str),
     mut fields: Map<String, Value>,
 ) -> Result<PolicyDraft, ServiceError> {
-    // The name becomes the name of a znode.
+    // The policy name must be a valid znode name.
     ZnodePath::parse(policy::ROOT)?.child(name)?;
+
     let wall_ms = server.node().wall_ms();
-    for own in ["set_at_ms", "expires_at_ms"] {
-        if fields.contains_key(own) {
+    for reserved in ["set_at_ms", "expires_at_ms"] {
+        if fields.contains_key(reserved) {
             return Err(
-                FieldError::new(own, "the node sets this field: write ttl_s instead").into()
+                FieldError::new(reserved, "the node sets this field: write ttl_s instead").into()
             );
         }
     }
+
     let ttl = fields.remove("ttl_s").unwrap_or_default();
     let ttl_ms = match fields::read::<Option<u64>>(ttl.clone()) {
         Ok(None) => None,
         Ok(Some(seconds @ 1..=TTL_S_MAX)) => Some(seconds * 1000),
         _ => {
-            let why = format!("expected a whole number from 1 to {TTL_S_MAX}, got {ttl}");
-            return Err(FieldError::new("ttl_s", why).into());
+            let message = format!("expected a whole number from 1 to {TTL_S_MAX}, got {ttl}");
+            return Err(FieldError::new("ttl_s", message).into());
         }
     };
+
     fields.entry("set_by").or_insert_with(|| Value::from(called(&caller.authority)));
     fields.insert("set_at_ms".to_owned(), Value::from(wall_ms));
     if let Some(ttl_ms) = ttl_ms {
         fields.insert("expires_at_ms".to_owned(), Value::from(wall_ms.saturating_add(ttl_ms)));
     }
+
     let (policy, data) = parse(kind, fields)?;
     policy::check_sense(kind, name, &data)?;
     policy::check_end(kind, &policy, ttl_ms.is_some())?;
     Ok(PolicyDraft { name: name.to_owned(), policy, data: Data::new(&data), ttl_ms })
 }
 
-/// Reads a policy, and returns the data of its znode. Numbers may be written as text, and words in capitals, as in all requests.
+/// Parses a policy, and returns it with the data for its znode. As in all requests, numbers may be
+/// written as strings and keywords in any case: a field that fails to parse is normalized, and
+/// parsing is retried.
 fn parse(kind: Kind, mut fields: Map<String, Value>) -> Result<(Policy, Vec<u8>), FieldError> {
     loop {
         let data = serde_json::to_vec(&fields).expect("JSON that was parsed is JSON");
-        let wrong = match Policy::parse(kind, &data) {
+        let err = match Policy::parse(kind, &data) {
             Ok(policy) => return Ok((policy, data)),
-            Err(wrong) => wrong,
+            Err(err) => err,
         };
-        let field = fields.get_mut(&wrong.field);
-        match field.and_then(|field| Some((plainer(field)?, field))) {
-            Some((plainer, field)) => *field = plainer,
-            None => return Err(wrong),
-        }
+
+        let Some(field) = fields.get_mut(&err.field) else { return Err(err) };
+        let Some(normalized) = plainer(field) else { return Err(err) };
+        *field = normalized;
     }
 }
 
-/// Returns a value as programs write it, if it is written in another way: `5` for `"5"` and `5.0`, and `draining` for `Draining`.
+/// Returns the canonical form of `value`, or `None` if it has no other form. For example, `"5"` and
+/// `5.0` become `5`, and `Draining` becomes `draining`.
 fn plainer(value: &Value) -> Option<Value> {
     match value {
         Value::String(text) => {
             let text = text.trim();
             let number = || text.parse::<u64>().ok().map(Value::from);
-            let fraction = || text.parse::<f64>().ok().filter(|it| it.is_finite()).map(Value::from);
+            let fraction =
+                || text.parse::<f64>().ok().filter(|float| float.is_finite()).map(Value::from);
             let word = || Some(text.to_ascii_lowercase()).filter(|word| word != text);
             let bool = || text.parse::<bool>().ok().map(Value::from);
             number().or_else(fraction).or_else(bool).or_else(|| word().map(Value::from))
         }
         Value::Number(number) if !number.is_u64() => {
-            let whole = number.as_f64().filter(|it| it.fract() == 0.0 && (0.0..1e15).contains(it));
+            let whole =
+                number.as_f64().filter(|float| float.fract() == 0.0 && (0.0..1e15).contains(float));
             whole.map(|whole| Value::from(whole as u64))
         }
         _ => None,
     }
 }
 
-/// Sets a policy, with `ttl_s` for a limited time. From the zxid of the answer on it applies on every node.
+/// Creates or replaces a policy.
+///
+/// Set `ttl_s` to make it expire. The policy is in force on every node as of the zxid in the
+/// response.
 #[utoipa::path(put, path = "/v1/policies/{kind}/{name}", tag = "policies",
     params(("If-None-Match" = Option<String>, Header, description = "`*`: only if no policy of this name is set")),
     request_body(content = serde_json::Value, description = "The policy. docs/PROTECTION.md explains the fields. An override can have `service` and `namespace` instead of `pattern`"),
@@ -369,7 +405,7 @@ pub(crate) async fn set_policy(
     Sent { server, caller, body }: Sent<Map<String, Value>>,
 ) -> HttpResult {
     if_match.refuse("write the znode of the policy with PUT /v1/znodes instead")?;
-    let is_new = if_none_match.is_for_new()?;
+    let create_only = if_none_match.is_for_new()?;
     let kind = Kind::parse(&kind)?;
     let path = ZnodePath::parse(policy::ROOT)?.child(kind.name())?.child(&name)?;
     let drafts = prepare_drafts(&server, &caller, (kind, &name), body).await?;
@@ -387,11 +423,12 @@ pub(crate) async fn set_policy(
         let mut ops = Vec::new();
         for (draft, path) in drafts.iter().zip(&paths) {
             // Each part creates the missing parents, which must happen only once.
-            let mut part_ops = draft.plan(tree, path, is_new);
+            let mut part_ops = draft.plan(tree, path, create_only);
             part_ops.retain(|op| !ops.contains(op));
             ops.append(&mut part_ops);
         }
 
+        // Delete the parts of an earlier version that this one no longer has.
         for path in find_additional_parts(tree, kind, &name) {
             if !paths.contains(&path) {
                 ops.push(Op::Delete { path, version: None });
@@ -399,12 +436,12 @@ pub(crate) async fn set_policy(
         }
         Ok(write::together(ops))
     };
-    let settle = error::settle(is_new, &path);
+    let settle = error::settle(create_only, &path);
     let (_, zxid) = write::submit_planned(server.node(), &caller, plan, settle).await?;
     answer::ok(zxid, &PolicySet { warnings: effect.warnings, zxid: zxid.0 })
 }
 
-/// Removes a policy. If there is a built-in policy of the same name, it applies again.
+/// Removes a policy. If a built-in policy has the same name, it takes effect again.
 #[utoipa::path(delete, path = "/v1/policies/{kind}/{name}", tag = "policies", params(RemoveParams),
     responses((status = 200, description = "The policy is removed", body = Done)))]
 pub(crate) async fn remove_policy(
@@ -414,11 +451,11 @@ pub(crate) async fn remove_policy(
 ) -> HttpResult {
     if_match.refuse("delete the znode of the policy with DELETE /v1/znodes instead")?;
     let kind = Kind::parse(&kind)?;
-    if server.node().local().policies().get(kind, &name).is_some_and(|known| known.is_built_in) {
-        let why = format!(
+    if server.node().local().policies().get(kind, &name).is_some_and(|stored| stored.is_built_in) {
+        let message = format!(
             "{name} is a built-in policy and cannot be removed: set a policy of the same name with the max_ratio 1, or with the mode off for a limited time"
         );
-        return Err(Error::Refused(why).into());
+        return Err(Error::Refused(message).into());
     }
     let path = ZnodePath::parse(&policy::path_of(kind, &name))?;
     let caller = caller.saying(params.reason.as_deref())?;
@@ -429,9 +466,9 @@ pub(crate) async fn remove_policy(
     }
     let ops = paths.into_iter().map(|path| Op::Delete { path, version: None }).collect();
 
-    let removed = write::submit(server.node(), caller, write::together(ops)).await;
-    match removed {
+    let result = write::submit(server.node(), caller, write::together(ops)).await;
+    match result {
         Ok((_, zxid)) => answer::done(zxid),
-        Err(failed) => Err(failed.explained(Code::NoNode, || is_none(kind, &name))),
+        Err(err) => Err(err.explained(Code::NoNode, || is_none(kind, &name))),
     }
 }

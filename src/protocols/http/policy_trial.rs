@@ -1,4 +1,4 @@
-//! Checks policies, and finds out what they would do. Nothing is changed.
+//! Dry runs of policies: validates a policy and shows what it would do, without changing anything.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -28,16 +28,17 @@ use crate::types::{AclId, CreateMode, Data, Feature, Op, SessionId, Txn, ZnodePa
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct PolicyTest {
-    /// The kind of policy.
+    /// The policy kind.
     kind: String,
-    /// The name of the policy. Default: `test`.
+    /// The policy name. Default: `test`.
     name: Option<String>,
-    /// The policy to test. Without it, only the present policies are checked.
+    /// The policy to test. If omitted, `write` and `follow` are checked against the current
+    /// policies only.
     #[schema(value_type = Option<Object>)]
     policy: Option<Map<String, Value>>,
-    /// A write: would the `admission` policies allow it?
+    /// A write to check against the `admission` policies.
     write: Option<ProposedWrite>,
-    /// A subscription: would the `admission` policies allow it?
+    /// A subscription to check against the `admission` policies.
     follow: Option<ProposedSubscription>,
 }
 
@@ -46,9 +47,9 @@ pub(crate) struct PolicyTest {
 pub(crate) struct ProposedWrite {
     /// The path of the znode.
     path: String,
-    /// The data as text.
+    /// The data, as a string.
     data: Option<String>,
-    /// The IP address of the client. Default: that of the caller.
+    /// The client's IP address. Default: the caller's address.
     #[schema(value_type = Option<String>)]
     address: Option<IpAddr>,
 }
@@ -56,134 +57,144 @@ pub(crate) struct ProposedWrite {
 /// A subscription to check.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct ProposedSubscription {
-    /// The path to follow.
+    /// The path to subscribe to.
     path: String,
-    /// `data`, `children`, `children_data` (default) or `subtree`.
+    /// The kind of subscription: `data`, `children`, `children_data` (default) or `subtree`.
     kind: Option<String>,
-    /// The IP address of the client. Default: that of the caller.
+    /// The client's IP address. Default: the caller's address.
     #[schema(value_type = Option<String>)]
     address: Option<IpAddr>,
 }
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct PolicyTested {
-    /// How many znodes the pattern matches. Only znodes that the caller may see count.
+    /// The number of znodes that match the pattern, counting only those that the caller may see.
     #[serde(skip_serializing_if = "Option::is_none")]
     matches: Option<usize>,
-    /// Whether there may be more znodes, which were not counted.
+    /// Whether the scan stopped early, so that there may be more matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     more: Option<bool>,
-    /// Some of these znodes.
+    /// Examples of matching znodes.
     examples: Vec<String>,
-    /// For `overrides`: the number of registered instances that it selects.
+    /// For `overrides`: the number of registered instances that the override selects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) instances: Option<usize>,
-    /// For `overrides` that take traffic away: the services of which no other instance gets any.
+    /// For `overrides` that remove traffic: the services in which no instance would receive
+    /// traffic.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) unserved: Vec<String>,
-    /// For `overrides` that take traffic away, and `admission`: the services that would lose living instances.
+    /// For `admission`, and for `overrides` that remove traffic: the services that would lose live
+    /// instances.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) harmed: Vec<HarmedService>,
-    /// For `overrides`: what would change. The list may be incomplete.
+    /// For `overrides`: the changes that would be made. The list may be truncated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changes: Vec<OverrideChange>,
-    /// For `disconnect`: the sessions to which the policy would apply. The list may be incomplete.
+    /// For `disconnect`: the sessions that the policy would apply to. The list may be truncated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sessions: Vec<SessionGrace>,
-    /// For `removal`: the state of some services under this policy.
+    /// For `removal`: the protection state of the example services under this policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     services: Option<Vec<ProtectedService>>,
-    /// For `layout`: how existing registrations and the `write` would be read. The list may be incomplete.
+    /// For `layout`: how existing registrations, and the `write`, would be parsed. The list may be
+    /// truncated.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     entries: Vec<LayoutEntry>,
-    /// For `notify`: how notifications would be spread.
+    /// For `notify`: how notifications would be spread over time.
     #[serde(skip_serializing_if = "Option::is_none")]
     spread: Option<Spread>,
-    /// Possible problems, although the policy is valid.
+    /// Warnings about a policy that is valid, but may not do what was intended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) warnings: Vec<String>,
-    /// Why the write or subscription would be denied; null if it would be allowed.
+    /// Why the write or subscription would be denied, or null if it would be allowed.
     denied: Option<DenialBody>,
-    /// How many policies, networks and rules the write was compared with.
+    /// The number of policies, networks and rules that the write was checked against.
     #[serde(skip_serializing_if = "Option::is_none")]
     compared: Option<usize>,
-    /// The state that was read.
+    /// The zxid of the state that was tested.
     zxid: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Denial)]
 pub(crate) struct DenialBody {
-    /// The policy and, after a slash, its rule.
+    /// The rule that denies the request, as `policy/rule`.
     rule: String,
-    /// The explanation.
+    /// The rule's explanation.
     why: String,
-    /// Whether the request would be refused. Otherwise it would only be logged.
+    /// Whether the request would be rejected. If false, it would only be logged.
     enforced: bool,
 }
 
-/// Checks a policy and shows what it would do, without setting it. Or checks whether the present policies allow a write or a
+/// Tests a policy without setting it, or checks whether the current policies allow a write or a
 /// subscription.
 #[utoipa::path(post, path = "/v1/policies/test", tag = "policies", request_body = PolicyTest,
     responses((status = 200, description = "The result of the test", body = PolicyTested)))]
 pub(crate) async fn test_policy(Sent { server, caller, body }: Sent<PolicyTest>) -> HttpResult {
     if body.write.is_some() || body.follow.is_some() {
-        // The answer names rules.
+        // The response reveals admission rules, so the caller must be allowed to read them.
         let (rules, access) = (policy::folder_of(Kind::Admission), server.node().access());
         access.permit_at(caller.session, &caller.authority, &rules, Right::Read)?;
     }
+
     let kind = Kind::parse(&body.kind)?;
     let name = body.name.as_deref().unwrap_or("test");
     let drafts = match body.policy {
         Some(fields) => prepare_drafts(&server, &caller, (kind, name), fields).await?,
         None => Vec::new(),
     };
-    let mut answer =
+    let mut result =
         work_on(POLICY_TEST_ZNODES_MAX, || examine(&server, &caller.authority, &drafts));
+
     let view = server.latest().await?;
     let tree = &view.tree;
     let readable = ReadableTree { tree, authority: &caller.authority };
     let mut policies: Policies = tree.policies().clone();
+
     for PolicyDraft { name, policy, data, .. } in drafts {
         let name = name.as_str();
-        let (matches, more, examples) = matched(&readable, &policy.pattern);
-        *answer.matches.get_or_insert(0) += matches;
-        *answer.more.get_or_insert(false) |= more;
-        answer.examples.extend(examples);
-        let set = (&policy, &data);
+        let matches = matched(&readable, &policy.pattern);
+        *result.matches.get_or_insert(0) += matches.count;
+        *result.more.get_or_insert(false) |= matches.is_truncated;
+        result.examples.extend(matches.examples);
+
+        let draft = (&policy, &data);
         let Policy { pattern, mode, terms, .. } = &policy;
         match terms {
-            Terms::Overrides(_) => answer.changes.extend(changes(&readable, name, set)?),
+            Terms::Overrides(_) => result.changes.extend(changes(&readable, name, draft)?),
             Terms::Disconnect { .. } => {
-                answer.sessions = graces(&readable, &with_policy(tree, (kind, name), set)?)
+                result.sessions = graces(&readable, &with_policy(tree, (kind, name), draft)?)
             }
             Terms::Removal(removal) => {
-                let services = states(&readable, (name, *mode), removal, &answer.examples);
-                answer.services = Some(services);
+                let services = states(&readable, (name, *mode), removal, &result.examples);
+                result.services = Some(services);
             }
-            Terms::Notify(notify) => answer.spread = spread(&server, &readable, (pattern, notify)),
+            Terms::Notify(notify) => result.spread = spread(&server, &readable, (pattern, notify)),
             Terms::Layout(layout) => {
-                let write = body.write.as_ref().map(|it| (it.path.as_str(), it.data.as_deref()));
-                answer.entries = entries(&readable, name, (pattern, layout), write)?;
+                let write =
+                    body.write.as_ref().map(|write| (write.path.as_str(), write.data.as_deref()));
+                result.entries = entries(&readable, name, (pattern, layout), write)?;
             }
             Terms::Admission(_) | Terms::Probe(_) | Terms::Curator => {}
         }
         policies.set(kind, name, policy);
     }
-    answer.zxid = tree.zxid().0;
+    result.zxid = tree.zxid().0;
+
+    // Check the proposed requests against the current policies plus the drafts.
     if let Some(write) = &body.write {
         let verdict = weigh(&policies, &caller.authority, write)?;
-        (answer.denied, answer.compared) =
-            (verdict.denial.map(denial_body), Some(verdict.compared));
+        result.denied = verdict.denial.map(denial_body);
+        result.compared = Some(verdict.compared);
     }
     if let Some(follow) = &body.follow {
         let denied = follow_denied(&policies, &caller.authority, follow)?.map(denial_body);
-        answer.denied = answer.denied.or(denied);
+        result.denied = result.denied.or(denied);
     }
-    answer::ok(tree.zxid(), &answer)
+    answer::ok(tree.zxid(), &result)
 }
 
-/// Returns the identities that a client would have at another IP address.
+/// Returns the identities that the client would have if it connected from `address`.
 fn from(authority: &[AclId], address: Option<IpAddr>) -> Vec<AclId> {
     let mut authority = authority.to_vec();
     if let Some(address) = address {
@@ -223,54 +234,56 @@ fn denial_body(denial: Denial) -> DenialBody {
 }
 
 const EXAMPLES_MAX: usize = 10;
+
+/// The maximum length of each list in a test result.
 pub(super) const CONCERNED_MAX: usize = 100;
 
-/// How a registration would be read in a layout.
+/// How a layout would parse a registration.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct LayoutEntry {
     /// The path of the registration.
     path: String,
-    /// The service; null if the path does not match the layout.
+    /// The service name, or null if the path does not match the layout.
     service: Option<String>,
-    /// The namespace.
+    /// The service's namespace.
     namespace: Option<String>,
     /// The group within the service.
     group: Option<String>,
-    /// `host:port`; null if the registration cannot be read.
+    /// The instance's `host:port`, or null if the registration cannot be parsed.
     address: Option<String>,
-    /// The weight.
+    /// The instance's weight.
     weight: Option<u32>,
-    /// The status.
+    /// The instance's status.
     status: Option<String>,
-    /// The metadata.
+    /// The instance's metadata.
     metadata: BTreeMap<String, String>,
-    /// Why the registration cannot be read.
+    /// Why the registration cannot be parsed.
     reason: Option<String>,
 }
 
 /// How notifications would be spread over time.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Spread {
-    /// The number of waves until all clients are notified.
+    /// The number of waves needed to notify all clients.
     waves: u64,
-    /// The time that all waves take, in ms.
+    /// The total duration of all waves, in ms.
     round_ms: u64,
-    /// The ZooKeeper connections of this node that watch a matching path.
+    /// The number of ZooKeeper connections on this node that watch a matching path.
     connections: usize,
-    /// The streams and polls of this node that watch a matching path.
+    /// The number of streams and long polls on this node that watch a matching path.
     subscriptions: usize,
 }
 
-/// How long a session would live after its client has closed the connection.
+/// How long a session would survive after its client disconnects.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct SessionGrace {
-    /// The id of the session.
+    /// The session ID.
     session: String,
-    /// The time in ms.
+    /// The grace period, in ms.
     grace_ms: u32,
 }
 
-/// What a client may see of the tree, according to access control lists and the policies about following.
+/// Decides what a client may see of the tree, according to ACLs and the policies on subscriptions.
 pub(super) struct ReadableTree<'a> {
     pub(super) tree: &'a Tree,
     pub(super) authority: &'a [AclId],
@@ -298,8 +311,8 @@ impl ReadableTree<'_> {
             && self.may_follow(path, Reach::Znode)
     }
 
-    /// Returns whether the client may learn about a znode that would be created. A Dubbo rule contains the address of a provider, so
-    /// the client must be allowed to list the providers.
+    /// Returns whether the client may see a znode that an override would create. A Dubbo rule
+    /// contains a provider's address, so the client must be allowed to list the providers.
     pub(super) fn of_created(&self, path: &ZnodePath) -> bool {
         match path.as_str().rsplit_once("/configurators") {
             Some((service, _)) => self.of_children(&format!("{service}/providers")),
@@ -312,12 +325,21 @@ impl ReadableTree<'_> {
     }
 }
 
-/// Returns how many znodes a pattern matches that the client may see, whether there may be more, and some examples.
-fn matched(readable: &ReadableTree<'_>, pattern: &Pattern) -> (usize, bool, Vec<String>) {
-    let tree = readable.tree;
-    let mut all = tree.subtree(&pattern.prefix).map(|(path, _)| path.to_string());
-    let (mut count, mut examples) = (0, Vec::new());
-    for path in all.by_ref().take(POLICY_TEST_ZNODES_MAX) {
+/// The znodes that match a pattern.
+struct PatternMatches {
+    count: usize,
+    /// Whether the scan stopped at its limit, so that there may be more matches.
+    is_truncated: bool,
+    examples: Vec<String>,
+}
+
+/// Finds the znodes that match `pattern` and that the client may see.
+fn matched(readable: &ReadableTree<'_>, pattern: &Pattern) -> PatternMatches {
+    let mut paths = readable.tree.subtree(&pattern.prefix).map(|(path, _)| path.to_string());
+    let mut count = 0;
+    let mut examples = Vec::new();
+
+    for path in paths.by_ref().take(POLICY_TEST_ZNODES_MAX) {
         if !pattern.matches(&path) || !readable.of_name(&path) {
             continue;
         }
@@ -326,10 +348,11 @@ fn matched(readable: &ReadableTree<'_>, pattern: &Pattern) -> (usize, bool, Vec<
             examples.push(path);
         }
     }
-    (count, all.next().is_some(), examples)
+    PatternMatches { count, is_truncated: paths.next().is_some(), examples }
 }
 
-/// Returns the state as it would be with a policy. A policy in the mode `observe` is enforced in it.
+/// Returns a copy of `tree` in which the policy is set. A policy in `observe` mode is enforced in
+/// the copy.
 pub(super) fn with_policy(
     tree: &Tree,
     (kind, name): (Kind, &str),
@@ -339,31 +362,34 @@ pub(super) fn with_policy(
     let mut data = data.clone();
     if policy.mode == Mode::Observe {
         let mut fields: Map<String, Value> = serde_json::from_slice(&data)
-            .map_err(|why| ServiceError::bad_arguments(why.to_string()))?;
+            .map_err(|err| ServiceError::bad_arguments(err.to_string()))?;
         fields.remove("mode");
         data = Data::new(Value::Object(fields).to_string().as_bytes());
     }
-    // A limited lifetime is allowed for every policy.
+
+    // Use a TTL, because that is valid for every kind of policy.
     let ops = tree.replace_ops(&path, data, CreateMode::Ttl(1));
     let txn = Txn::new(SessionId::NONE, vec![superuser()], Op::Multi(ops));
-    let mut tried = tree.clone();
-    tried.apply(tree.time(), &txn);
-    Ok(tried)
+    let mut simulated = tree.clone();
+    simulated.apply(tree.time(), &txn);
+    Ok(simulated)
 }
 
-/// Returns the sessions to which a `disconnect` policy applies. The client must be able to read one of their registrations.
-fn graces(readable: &ReadableTree<'_>, tried: &Tree) -> Vec<SessionGrace> {
-    let sessions = tried.sessions().take(POLICY_TEST_ZNODES_MAX);
+/// Returns the sessions that a `disconnect` policy applies to in the `simulated` tree. A session is
+/// listed only if the client may read one of its registrations.
+fn graces(readable: &ReadableTree<'_>, simulated: &Tree) -> Vec<SessionGrace> {
+    let sessions = simulated.sessions().take(POLICY_TEST_ZNODES_MAX);
     let sessions = sessions
         .filter(|(_, session)| session.ephemerals().any(|path| readable.of_data(path.as_str())));
     let graces = sessions.filter_map(|(session, _)| {
-        let grace_ms = node::grace_ms(tried, session)?;
+        let grace_ms = node::grace_ms(simulated, session)?;
         Some(SessionGrace { session: session.to_string(), grace_ms })
     });
     graces.take(CONCERNED_MAX).collect()
 }
 
-/// Returns the state of services under a `removal` policy. The client must be able to list their instances.
+/// Returns the protection state of `services` under a `removal` policy, omitting those whose
+/// instances the client may not list.
 fn states(
     readable: &ReadableTree<'_>,
     (policy, mode): (&str, Mode),
@@ -371,17 +397,17 @@ fn states(
     services: &[String],
 ) -> Vec<ProtectedService> {
     let tree = readable.tree;
-    let standing = |service: &String| {
+    let state_of = |service: &String| {
         let (present, lost) = tree.providers(service, tree.cluster_ms());
         let budget = removal.budget(present.saturating_add(lost), tree.has(Feature::DeadPrograms));
-        let standing = ProtectionState { service, policy, removal, mode, present, lost, budget };
-        ProtectedService::new(&standing)
+        let state = ProtectionState { service, policy, removal, mode, present, lost, budget };
+        ProtectedService::new(&state)
     };
-    services.iter().filter(|service| readable.of_children(service)).map(standing).collect()
+    services.iter().filter(|service| readable.of_children(service)).map(state_of).collect()
 }
 
-/// Returns how registrations would be read in a layout: the first existing ones that the client may see, and a new one with this
-/// path and data.
+/// Shows how `layout` would parse the first existing registrations that the client may see, and a
+/// new one with the path and data in `write`.
 fn entries(
     readable: &ReadableTree<'_>,
     name: &str,
@@ -391,11 +417,13 @@ fn entries(
     let layout = CustomLayout { name: Arc::from(name), ..layout.clone() };
     let tree = readable.tree;
     let layouts = Layouts::new([Arc::new(layout)], tree.zxid());
-    let below = tree.descendants(&pattern.prefix).take(POLICY_TEST_ZNODES_MAX);
-    let there =
-        below.filter(|(path, _)| pattern.matches(path.as_str()) && readable.of_data(path.as_str()));
-    let there = there.map(|(path, znode)| read_entry(&layouts, path, znode.bytes()));
-    let mut entries: Vec<LayoutEntry> = there.take(CONCERNED_MAX).collect();
+
+    let descendants = tree.descendants(&pattern.prefix).take(POLICY_TEST_ZNODES_MAX);
+    let existing = descendants
+        .filter(|(path, _)| pattern.matches(path.as_str()) && readable.of_data(path.as_str()));
+    let existing = existing.map(|(path, znode)| read_entry(&layouts, path, znode.bytes()));
+    let mut entries: Vec<LayoutEntry> = existing.take(CONCERNED_MAX).collect();
+
     if let Some((path, data)) = write {
         let path = ZnodePath::parse(path)?;
         entries.push(read_entry(&layouts, &path, data.map(str::as_bytes)));
@@ -405,27 +433,30 @@ fn entries(
 
 fn read_entry(layouts: &Layouts, path: &ZnodePath, data: Option<&[u8]>) -> LayoutEntry {
     let list = layouts.entry_at(path).map(|(list, _)| list);
-    let read =
-        list.as_ref().ok_or_else(|| "its path does not match the pattern of the layout".to_owned());
-    let read = read.and_then(|list| registry::instance(list, path.name(), data));
-    let (instance, reason) = match read {
+    let parsed = match &list {
+        Some(list) => registry::instance(list, path.name(), data),
+        None => Err("its path does not match the pattern of the layout".to_owned()),
+    };
+    let (instance, reason) = match parsed {
         Ok(instance) => (Some(instance), None),
         Err(reason) => (None, Some(reason)),
     };
+
     LayoutEntry {
         path: path.to_string(),
         service: list.as_ref().map(|list| list.service.to_string()),
         namespace: list.as_ref().map(|list| list.namespace.to_owned()),
-        group: instance.as_ref().and_then(|it| it.group.clone()),
+        group: instance.as_ref().and_then(|instance| instance.group.clone()),
         address: instance.as_ref().map(Instance::addr),
-        weight: instance.as_ref().map(|it| it.weight),
-        status: instance.as_ref().map(|it| it.status.clone()),
-        metadata: instance.map(|it| it.metadata).unwrap_or_default(),
+        weight: instance.as_ref().map(|instance| instance.weight),
+        status: instance.as_ref().map(|instance| instance.status.clone()),
+        metadata: instance.map(|instance| instance.metadata).unwrap_or_default(),
         reason,
     }
 }
 
-/// Returns how a `notify` policy would spread notifications on this node. `None` if the client may not read all that it concerns.
+/// Returns how a `notify` policy would spread notifications on this node, or `None` unless the
+/// client may read everything that its pattern matches.
 fn spread(
     server: &HttpServer,
     readable: &ReadableTree<'_>,
@@ -445,7 +476,7 @@ mod tests {
     use crate::node::testing::{put, with_session};
 
     #[test]
-    fn what_other_overrides_still_have_to_do_is_not_among_the_changes_of_a_new_one() {
+    fn preview_omits_pending_changes_of_other_overrides() {
         let (mut tree, session) = with_session();
         for id in ["a", "b"] {
             let data = format!(
@@ -454,19 +485,22 @@ mod tests {
             );
             put(&mut tree, session, &format!("/services/app/{id}"), &data);
         }
-        let of = |id: &str| {
+
+        let override_for = |id: &str| {
             format!(
                 r#"{{"set_by":"a","reason":"b","pattern":"/services/app/{id}","status":"out_of_service"}}"#
             )
         };
-        let present = path_of(Kind::Overrides, "present");
-        put(&mut tree, SessionId::NONE, &present, &of("a"));
+        let existing = path_of(Kind::Overrides, "present");
+        put(&mut tree, SessionId::NONE, &existing, &override_for("a"));
         assert!(!node::planned_effects(&tree).is_empty(), "it has not been done yet");
-        let data = of("b");
+
+        let data = override_for("b");
         let policy = Policy::parse(Kind::Overrides, data.as_bytes()).unwrap();
         let data = Data::new(data.as_bytes());
         let readable = ReadableTree { tree: &tree, authority: &[] };
         let changed = changes(&readable, "new", (&policy, &data)).unwrap();
+
         let paths: Vec<&str> = changed.iter().map(|change| change.path.as_str()).collect();
         assert_eq!(paths, ["/services/app/b"]);
     }

@@ -15,11 +15,13 @@ use crate::types::{Code, SessionId, ZnodePath};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Protection {
-    /// The suspect sessions, sorted by id: they are silent, but removal protection keeps them.
+    /// The suspect sessions, sorted by ID. These sessions are unresponsive, but removal protection
+    /// is holding them.
     suspects: Vec<SuspectBody>,
-    /// The services of these sessions, and services that have lost silent instances within the window, sorted by path.
+    /// The services of these sessions, plus those that have lost unresponsive instances within the
+    /// policy's window, sorted by path.
     services: Vec<ProtectedService>,
-    /// The `after` of the next page, if there is one.
+    /// The value of `after` for the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
     zxid: u64,
@@ -28,39 +30,40 @@ pub(crate) struct Protection {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Suspect)]
 pub(crate) struct SuspectBody {
-    /// The id of the session.
+    /// The session ID.
     session: String,
-    /// The node to which its client was connected last; null if that is unknown.
+    /// The node that the client was last connected to, or null if unknown.
     node: Option<u64>,
-    /// How long it has been suspect, in ms.
+    /// How long the session has been suspect, in ms.
     since_ms: u64,
-    /// When it will end if it stays silent, in ms from now.
+    /// The time until the session expires if it stays unresponsive, in ms.
     left_ms: u64,
-    /// The services that would lose too many instances, as the paths of their lists of instances. Services that the caller may not
-    /// read are left out.
+    /// The services that would lose too many instances, given as the paths of their instance lists.
+    /// Services that the caller may not read are omitted.
     services: Vec<String>,
     /// The `removal` policy that applies to the first service.
     policy: String,
-    /// Whether it is kept because its instance answers a probe.
+    /// Whether the session is being held because its instance responds to probes.
     answers: bool,
-    /// Why it is kept, in words.
+    /// A human-readable explanation of why the session is being held.
     reason: &'static str,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ProtectedService {
-    /// The path of the service's list of instances.
+    /// The path of the service's instance list.
     service: String,
-    /// The `removal` policy that applies to it.
+    /// The `removal` policy that applies to the service.
     policy: String,
-    /// The mode of the policy.
+    /// The policy's mode.
     #[schema(value_type = String)]
     mode: &'static str,
-    /// The number of its instances, including suspect ones.
+    /// The number of registered instances, including suspect ones.
     present: u64,
-    /// How many silent instances it has lost within the window.
+    /// The number of unresponsive instances that were removed within the window.
     lost: u64,
-    /// How many silent instances it may lose within the window. The first session of a window may have more.
+    /// The number of unresponsive instances that may be removed within the window. The first
+    /// session to expire in a window may exceed it.
     budget: u64,
 }
 
@@ -77,7 +80,7 @@ impl ProtectedService {
     }
 }
 
-/// Shows the suspect sessions and the services that removal protection affects.
+/// Lists the suspect sessions, and the services affected by removal protection.
 #[utoipa::path(get, path = "/v1/protection", tag = "services", params(PageParams, ReadParams),
     responses((status = 200, description = "One page of the sessions", body = Protection)))]
 pub(crate) async fn get_protection(
@@ -91,14 +94,16 @@ pub(crate) async fn get_protection(
             Suspect::note_of(session).to_string()
         }
     };
+
     let view = fresh.view(&server).await?;
     let (tree, now_ms) = (&view.tree, view.tree.cluster_ms());
     let mut services = BTreeSet::new();
-    let found = tree.suspects_after(&after).filter_map(|(note, session)| {
-        tree.readable(note.as_str(), &caller.authority).ok()?;
+    let found = tree.suspects_after(&after).filter_map(|(record, session)| {
+        tree.readable(record.as_str(), &caller.authority).ok()?;
         Some((session, tree.suspect(session)?))
     });
-    // Services that the caller may not read are left out.
+
+    // Omit services that the caller may not read.
     let is_shown = |service: &str| tree.readable(service, &caller.authority).is_ok();
     let (suspects, more) = read::page(found, limit, |(session, mut suspect)| {
         suspect.services.retain(|service| is_shown(service));
@@ -116,83 +121,98 @@ pub(crate) async fn get_protection(
         };
         (body, 0)
     });
+
     services.extend(tree.services_with_losses().map(|service| service.to_string()));
-    let standing = |service: &String| Some(ProtectedService::new(&tree.standing(service, now_ms)?));
-    let services = services.iter().filter(|service| is_shown(service)).filter_map(standing);
+    let state_of = |service: &String| Some(ProtectedService::new(&tree.standing(service, now_ms)?));
+    let services = services.iter().filter(|service| is_shown(service)).filter_map(state_of);
     let services = services.collect();
+
     let next = suspects.last().filter(|_| more).map(|last: &SuspectBody| last.session.clone());
     read::answer(&view, &Protection { suspects, services, next, zxid: tree.zxid().0 })
 }
 
-/// The suspect sessions to end: exactly one of `session`, `service`, `incident` and `all`.
+/// Selects the suspect sessions to close. Set exactly one of `session`, `service`, `incident` and
+/// `all`.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct ConfirmRemoval {
-    /// The id of one session.
+    /// Close the session with this ID.
     session: Option<String>,
-    /// All suspect sessions with instances of a service, given by the path of its list of instances.
+    /// Close all suspect sessions with instances of this service, given as the path of its instance
+    /// list.
     service: Option<String>,
-    /// All suspect sessions of an incident, by its id.
+    /// Close all suspect sessions of the incident with this ID.
     incident: Option<String>,
-    /// All suspect sessions.
+    /// Close all suspect sessions.
     #[serde(default)]
     all: bool,
-    /// The reason, for the audit.
+    /// The reason, recorded in the audit log.
     reason: String,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ConfirmedRemoval {
-    /// The sessions that have ended. Sessions that are no longer silent continue.
+    /// The sessions that were closed. Sessions that have resumed sending heartbeats are left open.
     ended: Vec<String>,
-    /// Whether there are more sessions. If so, repeat the request.
+    /// Whether more sessions match. If so, repeat the request.
     more: bool,
-    /// The latest transaction that ended a session.
+    /// The zxid of the last transaction that closed a session.
     zxid: u64,
 }
 
-/// Ends suspect sessions, because the operator knows that their instances are gone.
+/// Closes suspect sessions. Use this when you know that their instances are gone.
 #[utoipa::path(post, path = "/v1/protection/confirm", tag = "services", request_body = ConfirmRemoval,
     responses((status = 200, description = "The sessions have ended", body = ConfirmedRemoval)))]
 pub(crate) async fn confirm_removal(
     Sent { server, caller, body }: Sent<ConfirmRemoval>,
 ) -> HttpResult {
-    let wishes =
+    let selectors =
         [body.session.is_some(), body.service.is_some(), body.incident.is_some(), body.all];
-    if wishes.iter().filter(|is_there| **is_there).count() != 1 {
-        let why = "write exactly one of session, service, incident and all";
-        return Err(ServiceError::bad_arguments(why));
+    if selectors.iter().filter(|is_set| **is_set).count() != 1 {
+        let message = "write exactly one of session, service, incident and all";
+        return Err(ServiceError::bad_arguments(message));
     }
     if body.reason.trim().is_empty() {
         return Err(ServiceError::bad_arguments(
             "reason is empty: write why the sessions may end, for the audit",
         ));
     }
+
     let caller = caller.saying(Some(&body.reason))?;
     server.node().access().permit_anywhere(&caller.authority, Right::Operate)?;
+
     let session = body.session.as_deref().map(SessionId::from_str).transpose();
     let session = session.map_err(ServiceError::bad_arguments)?;
     let service = body.service.as_deref().map(ZnodePath::parse).transpose()?;
-    let of_incident = match &body.incident {
+    let incident_sessions = match &body.incident {
         Some(id) => Some(server.incident(&caller, id).await?.sessions),
         None => None,
     };
+
     let view = server.latest().await?;
     let tree = &view.tree;
-    let is_meant = |suspect: &Suspect| {
-        service.as_ref().is_none_or(|it| suspect.services.iter().any(|one| one == it.as_str()))
+    let matches_service = |suspect: &Suspect| {
+        service
+            .as_ref()
+            .is_none_or(|list| suspect.services.iter().any(|held_for| held_for == list.as_str()))
     };
     let suspects = tree.suspects_after(SUSPECTS).map(|(_, session)| session);
     let mut suspects = suspects
-        .filter(|known| session.is_none_or(|wanted| wanted == *known))
-        .filter(|known| of_incident.as_ref().is_none_or(|all| all.contains(known)))
-        .filter(|known| tree.suspect(*known).is_some_and(|suspect| is_meant(&suspect)));
-    let meant: Vec<SessionId> = suspects.by_ref().take(CONFIRMS_PER_REQUEST_MAX).collect();
+        .filter(|candidate| session.is_none_or(|wanted| wanted == *candidate))
+        .filter(|candidate| {
+            incident_sessions.as_ref().is_none_or(|sessions| sessions.contains(candidate))
+        })
+        .filter(|candidate| {
+            tree.suspect(*candidate).is_some_and(|suspect| matches_service(&suspect))
+        });
+    let selected: Vec<SessionId> = suspects.by_ref().take(CONFIRMS_PER_REQUEST_MAX).collect();
     let more = suspects.next().is_some();
-    if session.is_some() && meant.is_empty() {
-        let why = "this session is not suspect: it has ended, or it is alive";
-        return Err(ServiceError::because(Code::NoNode, why).at(tree.zxid()));
+
+    if session.is_some() && selected.is_empty() {
+        let message = "this session is not suspect: it has ended, or it is alive";
+        return Err(ServiceError::because(Code::NoNode, message).at(tree.zxid()));
     }
-    let (ended, zxid) = end_others(server.node(), &caller, &meant, Which::Silent).await?;
+
+    let (ended, zxid) = end_others(server.node(), &caller, &selected, Which::Silent).await?;
     tracing::info!(
         sessions = ended.len(),
         who = name_of(&caller.authority),

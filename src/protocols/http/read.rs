@@ -20,47 +20,49 @@ use crate::policy::Reach;
 use crate::tree::Znode;
 use crate::types::{Error, Zxid};
 
-/// How fresh the answer of a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Freshness {
-    /// The latest state. It needs a quorum.
+    /// Reads the latest state. Requires a quorum.
     #[default]
     Linearizable,
-    /// This node's state, at least as new as `min_zxid`.
+    /// Reads this node's state, once it is at least as new as `min_zxid`.
     Sequential,
-    /// This node's state, at once and without a quorum.
+    /// Reads this node's state immediately. Works without a quorum.
     Stale,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ReadParams {
-    /// How fresh the answer must be. Default: `linearizable`.
+    /// The consistency level of the read. Default: `linearizable`.
     #[param(inline)]
     pub(crate) consistency: Option<Freshness>,
-    /// The answer must show this state or a newer one.
+    /// Read a state that is at least as new as this zxid.
     pub(crate) min_zxid: Option<u64>,
 }
 
-/// The part of a list that a client wants.
+/// Pagination parameters.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PageParams {
-    /// The maximum number of items, 1 to 10000. Default: 10000.
+    /// The maximum number of items, from 1 to 10000. Default: 10000.
     pub(crate) limit: Option<usize>,
-    /// Continue after this item: the `next` of the previous page.
+    /// Start after this item. To get the next page, pass `next` from the previous response.
     pub(crate) after: Option<String>,
 }
 
 impl ReadParams {
-    /// Returns the state for the read. It can take long, so handlers check their parameters first.
+    /// Returns a view of the tree at the requested consistency level. This can take a while, so
+    /// handlers validate their parameters first.
     pub(crate) async fn view(self, server: &HttpServer) -> Result<View, ServiceError> {
         let consistency = match self.consistency.unwrap_or_default() {
             Freshness::Linearizable => Consistency::Linearizable,
             Freshness::Sequential => Consistency::Sequential,
             Freshness::Stale => Consistency::Stale,
         };
+
         let read = server.node().read(consistency, Zxid(self.min_zxid.unwrap_or(0))).await;
         read.map_err(|error| match error {
             Error::NoLeader => ServiceError::from(error).adding(OUTDATED),
@@ -70,13 +72,15 @@ impl ReadParams {
 }
 
 impl HttpServer {
-    /// Returns the latest state, for requests that do not say how fresh it must be.
+    /// Returns a linearizable view of the tree, for requests that do not choose a consistency
+    /// level.
     pub(crate) async fn latest(&self) -> Result<View, ServiceError> {
         ReadParams::default().view(self).await
     }
 }
 
-/// A read of a client. `params` are the parameters of the query besides [`ReadParams`].
+/// Extracts the caller and the query parameters of a read. `params` holds the parameters other than
+/// [`ReadParams`].
 pub(crate) struct Read<P = NoParams> {
     pub(crate) server: HttpServer,
     pub(crate) caller: Caller,
@@ -100,9 +104,10 @@ impl<P: DeserializeOwned + Send> FromRequestParts<HttpServer> for Read<P> {
     }
 }
 
-/// What a client can do while there is no leader.
+/// Appended to the `NoLeader` error of a read.
 const OUTDATED: &str = "; consistency=stale (--stale) reads what this node has";
 
+/// Returns the znode at `path`. Fails if it does not exist or the caller may not read it.
 pub(crate) fn readable<'a>(
     view: &'a View,
     path: &str,
@@ -113,8 +118,8 @@ pub(crate) fn readable<'a>(
     found.map(Arc::as_ref).map_err(|code| ServiceError::unreadable(tree, authority, path, code))
 }
 
-/// Checks that policies allow the caller to follow a path. Reading counts as following, because HTTP clients can follow a path by
-/// reading it repeatedly.
+/// Checks that the policies allow the caller to subscribe to `path`. A read counts as a
+/// subscription, because an HTTP client could achieve the same by polling.
 pub(crate) fn admit(
     server: &HttpServer,
     caller: &Caller,
@@ -124,11 +129,12 @@ pub(crate) fn admit(
     Ok(server.node().access().admit_subscription(caller.session, &caller.authority, path, reach)?)
 }
 
-/// Returns the answer of a read: this value as JSON, and the zxid and age of the state.
+/// Builds the response to a read: `value` as JSON, with the zxid and age of `view` in headers.
 pub(crate) fn answer<T: Serialize>(view: &View, value: &T) -> HttpResult {
     Ok(aged(view, json_at(StatusCode::OK, view.tree.zxid(), value)))
 }
 
+/// Adds `Roost-Age-Ms` to the response of a stale read.
 pub(crate) fn aged(view: &View, mut response: Response) -> Response {
     if let Some(age_ms) = view.age_ms {
         response.headers_mut().insert(AGE_MS, HeaderValue::from(age_ms));
@@ -140,7 +146,8 @@ pub(crate) fn page_limit(limit: Option<usize>) -> Result<usize, ServiceError> {
     in_range("limit", limit.unwrap_or(PAGE_CHILDREN_MAX), 1..=PAGE_CHILDREN_MAX)
 }
 
-/// Checks a number of a request, and returns it. Error: it is outside this range.
+/// Returns `value` if it is within `range`. Otherwise fails with an error about the parameter
+/// `name`.
 pub(crate) fn in_range<T: Copy + PartialOrd + Display>(
     name: &str,
     value: T,
@@ -153,18 +160,21 @@ pub(crate) fn in_range<T: Copy + PartialOrd + Display>(
     Err(ServiceError::bad_arguments(format!("{name} is {value}: it must be {min} to {max}")))
 }
 
-/// Collects one page: at most `limit` items and about [`PAGE_BYTES_MAX`] bytes, but at least one item. `make` returns an item and
-/// its size in bytes. Returns the items, and whether there are more.
+/// Collects one page of at most `limit` items and roughly [`PAGE_BYTES_MAX`] bytes. The first item
+/// is included whatever its size. `convert` returns an item and its size in bytes.
+///
+/// Returns the items, and whether more remain.
 pub(crate) fn page<S, T>(
     source: impl Iterator<Item = S>,
     limit: usize,
-    mut make: impl FnMut(S) -> (T, usize),
+    mut convert: impl FnMut(S) -> (T, usize),
 ) -> (Vec<T>, bool) {
     let mut items = Vec::new();
     let mut total_bytes = 0;
     let mut source = source.peekable();
+
     while source.peek().is_some() && items.len() < limit {
-        let Some((item, bytes)) = source.next().map(&mut make) else { break };
+        let Some((item, bytes)) = source.next().map(&mut convert) else { break };
         items.push(item);
         total_bytes += bytes;
         if total_bytes >= PAGE_BYTES_MAX {
@@ -179,18 +189,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_ends_at_its_limit_of_items_or_of_bytes_and_knows_whether_more_follow() {
-        let of = |bytes: usize| move |n: u32| (n, bytes);
-        assert_eq!(page(0..3, 5, of(1)), (vec![0, 1, 2], false));
-        assert_eq!(page(0..3, 3, of(1)), (vec![0, 1, 2], false));
-        assert_eq!(page(0..3, 2, of(1)), (vec![0, 1], true));
-        assert_eq!(page(0..3, 5, of(PAGE_BYTES_MAX / 2)), (vec![0, 1], true));
-        assert_eq!(page(0..2, 5, of(PAGE_BYTES_MAX + 1)), (vec![0], true));
-        assert_eq!(page(0..0, 5, of(1)), (vec![], false));
+    fn pages_are_limited_by_item_count_and_size() {
+        let sized = |bytes: usize| move |n: u32| (n, bytes);
+        assert_eq!(page(0..3, 5, sized(1)), (vec![0, 1, 2], false));
+        assert_eq!(page(0..3, 3, sized(1)), (vec![0, 1, 2], false));
+        assert_eq!(page(0..3, 2, sized(1)), (vec![0, 1], true));
+        assert_eq!(page(0..3, 5, sized(PAGE_BYTES_MAX / 2)), (vec![0, 1], true));
+        assert_eq!(page(0..2, 5, sized(PAGE_BYTES_MAX + 1)), (vec![0], true));
+        assert_eq!(page(0..0, 5, sized(1)), (vec![], false));
     }
 
     #[test]
-    fn a_limit_outside_its_range_is_refused() {
+    fn a_limit_outside_its_range_is_rejected() {
         assert_eq!(page_limit(None).unwrap(), PAGE_CHILDREN_MAX);
         assert_eq!(page_limit(Some(1)).unwrap(), 1);
         for bad in [0, PAGE_CHILDREN_MAX + 1] {

@@ -1,4 +1,4 @@
-//! What people say about incidents and services, for others.
+//! Operators' remarks on incidents and services: acknowledging an incident, and retiring a service.
 
 use serde::Deserialize;
 use utoipa::ToSchema;
@@ -14,41 +14,45 @@ use crate::traffic::Remark;
 use crate::tree::Tree;
 use crate::types::{Code, CreateMode, Data, Op, ZnodePath};
 
-/// How long a remark is kept, ms: longer than lost instances are known.
+/// The TTL of a remark in ms. It is longer than lost instances are remembered.
 const REMARK_MS: u64 = 25 * 3_600_000;
 
 impl HttpServer {
-    /// Returns something of all services that a client may see, in the latest state.
+    /// Runs `inspect` on a blocking thread, with the latest state of all services that `caller` may
+    /// see.
     pub(super) async fn of_fleet<T: Send + 'static>(
         &self,
         caller: &Caller,
-        make: impl FnOnce(&Fleet<'_>) -> T + Send + 'static,
+        inspect: impl FnOnce(&Fleet<'_>) -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
         let view = self.latest().await?;
-        let (server, authority) = (self.clone(), caller.authority.clone());
-        let make =
-            move || make(&Fleet::of(server.node(), &view.tree, &authority, &server.0.glances));
-        compute(self.node(), caller.site(), 0, make).await
+        let server = self.clone();
+        let authority = caller.authority.clone();
+        let work =
+            move || inspect(&Fleet::of(server.node(), &view.tree, &authority, &server.0.glances));
+        compute(self.node(), caller.site(), 0, work).await
     }
 
-    /// Returns the incident with this id. Error: it is over.
+    /// Returns the ongoing incident with `id`. Fails if there is none.
     pub(super) async fn incident(
         &self,
         caller: &Caller,
         id: &str,
     ) -> Result<Incident, ServiceError> {
         let wanted = id.to_owned();
-        let find =
-            move |fleet: &Fleet<'_>| fleet.incidents().into_iter().find(|one| one.id == wanted);
+        let find = move |fleet: &Fleet<'_>| {
+            fleet.incidents().into_iter().find(|incident| incident.id == wanted)
+        };
         self.of_fleet(caller, find).await?.ok_or_else(|| {
-            let why = format!(
+            let message = format!(
                 "there is no incident {id}, or it is over: `roost incidents` lists the present ones"
             );
-            ServiceError::because(Code::NoNode, why)
+            ServiceError::because(Code::NoNode, message)
         })
     }
 
-    /// Returns the former instances of a service that has none. Error: it has some, or none is missing.
+    /// Returns the paths of the former instances of a service that has none left. Fails if the
+    /// service still has instances, or has not lost any.
     async fn vanished(
         &self,
         caller: &Caller,
@@ -57,14 +61,18 @@ impl HttpServer {
     ) -> Result<Vec<ZnodePath>, ServiceError> {
         let wanted = (namespace.to_owned(), name.to_owned());
         let find = move |fleet: &Fleet<'_>| {
-            let is_it = |one: &ServiceCondition<'_>| {
-                (&*one.namespace, &*one.name) == (&*wanted.0, &*wanted.1)
+            let is_wanted = |service: &ServiceCondition<'_>| {
+                (&*service.namespace, &*service.name) == (&*wanted.0, &*wanted.1)
             };
-            let at = fleet.services.iter().position(is_it)?;
-            Some((fleet.services[at].providers, fleet.troubled(at).cloned().collect::<Vec<_>>()))
+            let index = fleet.services.iter().position(is_wanted)?;
+            Some((
+                fleet.services[index].providers,
+                fleet.troubled(index).cloned().collect::<Vec<_>>(),
+            ))
         };
+
         match self.of_fleet(caller, find).await? {
-            Some((0, gone)) if !gone.is_empty() => Ok(gone),
+            Some((0, lost)) if !lost.is_empty() => Ok(lost),
             Some((providers @ 1.., _)) => Err(ServiceError::bad_arguments(format!(
                 "{name} has {providers} registered instances: remove them with `roost deregister` or, if they are silent, `roost protection confirm`"
             ))),
@@ -76,24 +84,26 @@ impl HttpServer {
     }
 }
 
-/// What a person says: exactly one of `incident` and `service`.
+/// A remark on an incident or a service. Set exactly one of `incident` and `service`.
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct NewRemark {
-    /// The id of an incident. Others see that you take care of it.
+    /// The ID of an incident to acknowledge, which tells others that you are handling it.
     incident: Option<String>,
-    /// The name of a service without instances that was given up. It is no problem any more until an instance registers.
+    /// The name of a decommissioned service to retire. It must have no instances. It is not
+    /// reported as a problem again until an instance registers.
     service: Option<String>,
-    /// The namespace of the service. Default: the default namespace.
+    /// The service's namespace. Default: the default namespace.
     #[serde(default)]
     namespace: String,
-    /// What others have to know.
+    /// A note for other operators.
     reason: String,
-    /// Take it back.
+    /// Withdraw the acknowledgement or retirement.
     #[serde(default)]
     undo: bool,
 }
 
-/// Acknowledges an incident, or retires a service. This needs the permission `steer` for an instance that it concerns.
+/// Acknowledges an incident, or retires a service. Requires the `steer` permission on one of the
+/// affected instances.
 #[utoipa::path(post, path = "/v1/incidents", tag = "services", request_body = NewRemark,
     responses((status = 200, description = "All nodes know it", body = Done)))]
 pub(crate) async fn remark(Sent { server, caller, body }: Sent<NewRemark>) -> HttpResult {
@@ -101,39 +111,44 @@ pub(crate) async fn remark(Sent { server, caller, body }: Sent<NewRemark>) -> Ht
     if reason.trim().is_empty() {
         return Err(ServiceError::bad_arguments("reason is empty: write what others have to know"));
     }
+
     let caller = caller.saying(Some(&reason))?;
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Steer)?;
-    let note = match (&incident, &service) {
+
+    let record_path = match (&incident, &service) {
         (Some(id), None) => Remark::on_incident(id)?,
         (None, Some(name)) => Remark::on_service(&namespace, name)?,
         _ => return Err(ServiceError::bad_arguments("write exactly one of incident and service")),
     };
+
+    // The remark is tied to an affected instance that the caller may steer.
     let (tree, authority) = (server.latest().await?.tree, &caller.authority);
     let instances = match (incident, service) {
         _ if undo => {
-            let present = tree.get(note.as_str()).and_then(|znode| Remark::read(znode.data()?));
-            let present = present.ok_or_else(|| {
+            let existing =
+                tree.get(record_path.as_str()).and_then(|znode| Remark::read(znode.data()?));
+            let existing = existing.ok_or_else(|| {
                 ServiceError::because(Code::NoNode, "nobody has said this, or it was taken back")
             })?;
-            vec![ZnodePath::parse(&present.at)?]
+            vec![ZnodePath::parse(&existing.at)?]
         }
         (Some(id), _) => server.incident(&caller, &id).await?.instances,
         (_, name) => server.vanished(&caller, &namespace, &name.unwrap_or_default()).await?,
     };
     let may_steer = |path: &&ZnodePath| tree.may(authority, path.as_str(), Right::Steer);
-    let at = instances.iter().find(may_steer).or(instances.first()).map_or("/", ZnodePath::as_str);
-    node.access().permit_at(caller.session, authority, at, Right::Steer)?;
-    let remark = Remark { at: at.to_owned(), set_by: called(authority), reason };
+    let instance =
+        instances.iter().find(may_steer).or(instances.first()).map_or("/", ZnodePath::as_str);
+    node.access().permit_at(caller.session, authority, instance, Right::Steer)?;
+
+    let remark = Remark { at: instance.to_owned(), set_by: called(authority), reason };
     let plan = |tree: &Tree| {
-        Ok(match undo {
-            true => vec![Op::Delete { path: note.clone(), version: None }],
-            false => {
-                let data = Data::new(&remark.to_data());
-                tree.replace_ops(&note, data, CreateMode::Ttl(REMARK_MS))
-            }
-        })
+        if undo {
+            return Ok(vec![Op::Delete { path: record_path.clone(), version: None }]);
+        }
+        let data = Data::new(&remark.to_data());
+        Ok(tree.replace_ops(&record_path, data, CreateMode::Ttl(REMARK_MS)))
     };
-    // The permission to steer does not include writing the notes.
+    // `steer` does not allow writing system znodes, so write on the caller's behalf.
     answer::done(write::change(node, &caller.on_behalf(), plan).await?)
 }

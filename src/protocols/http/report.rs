@@ -1,5 +1,9 @@
-//! The leader notes each incident below `/roost/incidents/`, so that it keeps its id while instances join it and return, and tells a webhook of its
-//! begin and end. The notes are replicated: the next leader goes on where the last one has stopped, and nobody hears of an incident twice.
+//! The leader's task that records incidents and reports them to a webhook.
+//!
+//! Each incident has a record under `/roost/incidents/`, so that it keeps its ID while instances
+//! join it and recover. The webhook is called when an incident starts and when it is resolved. The
+//! records are replicated, so a new leader continues where the previous one stopped, and does not
+//! report an incident again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -20,34 +24,53 @@ use crate::traffic::IncidentNote;
 use crate::tree::Tree;
 use crate::types::{Data, Op, Zxid};
 
-/// Sends a message to the webhook. Error: it was not accepted.
+/// Sends a message to the webhook. Fails if the message was not accepted.
 pub type Messenger = Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
-/// The pause after a look is so many times as long as the look, so that it costs little in a large fleet.
+/// The pause between scans, as a multiple of the last scan's duration. This keeps the cost low in a
+/// large fleet.
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 const MESSAGES_AT_ONCE_MAX: usize = 32;
-/// How long an incident lasts before anybody hears of it, ms: it grows within its first seconds, and a restarted program is back.
+/// How long an incident must last before it is reported, in ms. Incidents grow during their first
+/// seconds, and a provider that merely restarted is back by then.
 const SETTLED_MS: u64 = 10_000;
-/// The pause after the first failed message, ms. Each further one is twice as long.
+/// The base of the exponential backoff for webhook calls, in ms. It is doubled for every failure,
+/// including the first.
 const RETRY_MS: u64 = 2_000;
 
-/// What the leader remembers between two looks.
+/// A pending webhook call.
+struct Notification {
+    id: String,
+    message: Value,
+    /// The incident's record once the call is done, or `None` to delete the record.
+    record: Option<IncidentNote>,
+}
+
+/// The backoff state of a webhook call that has failed.
+struct Retry {
+    failures: u32,
+    /// The earliest time for the next attempt, in ms since the Unix epoch.
+    not_before_ms: u64,
+}
+
+/// The state that the leader keeps between scans.
 #[derive(Default)]
 pub(super) struct Reporter {
-    /// Since when an incident is over, ms since 1970.
-    over: BTreeMap<String, u64>,
-    /// How often a message has failed, and when to try again, ms since 1970.
-    failed: HashMap<String, (u32, u64)>,
-    /// The last state if there was nothing to do.
+    /// When each recorded incident was first seen to be resolved, in ms since the Unix epoch.
+    resolved_at_ms: BTreeMap<String, u64>,
+    /// The failed webhook calls, by incident ID.
+    retries: HashMap<String, Retry>,
+    /// The zxid of the last scan, if it found nothing to do. Scans are skipped until the tree
+    /// changes.
     quiet_at: Option<Zxid>,
-    /// How long to wait before the next look.
+    /// How long to wait before the next scan.
     pause: Duration,
 }
 
 impl HttpServer {
-    /// Reports incidents while this node leads. Never returns.
+    /// Records and reports incidents whenever this node is the leader. Never returns.
     pub async fn report_incidents(self, send: Messenger) {
         let mut reporter = Reporter::default();
         loop {
@@ -60,35 +83,38 @@ impl HttpServer {
         }
     }
 
-    /// Returns the URL of the console: the first configured origin, or else the address of this node.
+    /// Returns the console's base URL: the first configured origin, or else this node's address.
     fn console(&self) -> String {
         if let Some(origin) = self.0.extras.origins.first() {
             return origin.to_string();
         }
+
         let (members, id) = (self.node().cluster().local_status().members, self.node().id());
         let own = members.into_iter().map(|status| status.member).find(|member| member.node == id);
         format!("http://{}", own.map_or_else(String::new, |member| member.http_addr))
     }
 
-    /// Returns the notes about the present incidents as they are when people have been told. Incidents that are only worth a notice have none.
+    /// Returns the ID of each ongoing incident, and the record that it will have once it has been
+    /// reported. Incidents that only merit a notice are omitted.
     async fn seen(&self) -> Result<Vec<(String, IncidentNote)>, ServiceError> {
         let (caller, node) = (Caller::of(vec![superuser()]), self.node().clone());
         self.of_fleet(&caller, move |fleet| {
             let mut incidents = fleet.incidents();
             incidents.retain(|incident| incident.cause != Cause::Left);
             let bodies = IncidentBody::all(&node, fleet, &incidents, &[]);
-            let seen = incidents.iter().zip(&bodies).map(|(incident, body)| {
+            let records = incidents.iter().zip(&bodies).map(|(incident, body)| {
                 let (told, is_critical) = (Some(body.text()), incident.down > 0);
                 (incident.id.clone(), IncidentNote { to_ms: incident.to_ms, told, is_critical })
             });
-            seen.collect()
+            records.collect()
         })
         .await
     }
 }
 
 impl Reporter {
-    /// Looks once for incidents that are new, have grown, or are over.
+    /// Scans once for incidents that are new, have grown or are resolved, updates their records,
+    /// and calls the webhook.
     pub(super) async fn look(
         &mut self,
         server: &HttpServer,
@@ -98,99 +124,119 @@ impl Reporter {
         if self.quiet_at == Some(tree.zxid()) {
             return Ok(());
         }
-        let begun = Instant::now();
-        let seen = server.seen().await?;
-        self.pause = (PAUSE_FACTOR * begun.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX);
+
+        let started = Instant::now();
+        let ongoing = server.seen().await?;
+        self.pause = (PAUSE_FACTOR * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX);
+
         let now_ms = server.node().wall_ms();
-        let mut notes = noted(&tree);
-        self.quiet_at = Some(tree.zxid()).filter(|_| seen.is_empty() && notes.is_empty());
-        let mut room = INCIDENTS_NOTED_MAX.saturating_sub(notes.len());
-        // What people have to hear, and the note about the incident after that.
-        let mut news: Vec<(String, Value, Option<IncidentNote>)> = Vec::new();
-        for (id, mut present) in seen {
-            let Some(known) = notes.remove(&id) else {
-                if room > 0 {
-                    room -= 1;
-                    put(server, &id, Some(IncidentNote { told: None, ..present })).await?;
+        let mut records = noted(&tree);
+        let is_idle = ongoing.is_empty() && records.is_empty();
+        self.quiet_at = if is_idle { Some(tree.zxid()) } else { None };
+
+        // Record new incidents, and report those that have settled.
+        let mut free_slots = INCIDENTS_NOTED_MAX.saturating_sub(records.len());
+        let mut notifications = Vec::new();
+        for (id, mut current) in ongoing {
+            let Some(stored) = records.remove(&id) else {
+                if free_slots > 0 {
+                    free_slots -= 1;
+                    put(server, &id, Some(IncidentNote { told: None, ..current })).await?;
                 }
                 continue;
             };
-            present.to_ms = present.to_ms.max(known.to_ms);
+
+            current.to_ms = current.to_ms.max(stored.to_ms);
             let is_settled = IncidentNote::from_ms(&id).saturating_add(SETTLED_MS) <= now_ms;
-            if known.told.is_none() && is_settled && self.may_tell(now_ms, &id) {
-                let begin = message(server, &id, &present, None);
-                news.push((id, begin, Some(present)));
-            } else if present.to_ms > known.to_ms {
-                put(server, &id, Some(IncidentNote { to_ms: present.to_ms, ..known })).await?;
+            if stored.told.is_none() && is_settled && self.is_attempt_due(now_ms, &id) {
+                let message = message(server, &id, &current, None);
+                notifications.push(Notification { id, message, record: Some(current) });
+            } else if current.to_ms > stored.to_ms {
+                put(server, &id, Some(IncidentNote { to_ms: current.to_ms, ..stored })).await?;
             }
         }
-        self.over.retain(|id, _| notes.contains_key(id));
-        for (id, note) in notes {
-            // A program that dies again and again is one incident.
-            let since_ms = *self.over.entry(id.clone()).or_insert(now_ms);
-            if since_ms.saturating_add(PAUSE_MS_MAX) > now_ms {
+
+        // The remaining records belong to incidents that are resolved.
+        self.resolved_at_ms.retain(|id, _| records.contains_key(id));
+        for (id, record) in records {
+            // Wait before closing the incident, so that a crash loop counts as one.
+            let resolved_at_ms = *self.resolved_at_ms.entry(id.clone()).or_insert(now_ms);
+            if resolved_at_ms.saturating_add(PAUSE_MS_MAX) > now_ms {
                 continue;
             }
-            if note.told.is_none() {
+
+            if record.told.is_none() {
                 put(server, &id, None).await?;
-            } else if self.may_tell(now_ms, &id) {
-                let end = message(server, &id, &note, Some(since_ms));
-                news.push((id, end, None));
+            } else if self.is_attempt_due(now_ms, &id) {
+                let message = message(server, &id, &record, Some(resolved_at_ms));
+                notifications.push(Notification { id, message, record: None });
             }
         }
-        // A slow receiver delays no other message. The rest has to wait for the next look.
-        news.truncate(MESSAGES_AT_ONCE_MAX);
-        let sending = news.iter().map(|(_, message, _)| send(message.clone()));
-        for (sent, (id, _, note)) in join_all(sending).await.into_iter().zip(news) {
-            if self.is_told(now_ms, &id, sent) {
-                put(server, &id, note).await?;
+
+        // Send concurrently, so that one slow call does not delay the others. Messages beyond the
+        // limit wait for the next scan.
+        notifications.truncate(MESSAGES_AT_ONCE_MAX);
+        let calls = notifications.iter().map(|notification| send(notification.message.clone()));
+        let results = join_all(calls).await;
+        for (result, Notification { id, record, .. }) in results.into_iter().zip(notifications) {
+            if self.record_attempt(now_ms, &id, result) {
+                put(server, &id, record).await?;
             }
         }
         Ok(())
     }
 
-    fn may_tell(&self, now_ms: u64, id: &str) -> bool {
-        self.failed.get(id).is_none_or(|(_, again_ms)| *again_ms <= now_ms)
+    /// Returns whether the webhook may be called for incident `id`, or its backoff is still
+    /// running.
+    fn is_attempt_due(&self, now_ms: u64, id: &str) -> bool {
+        self.retries.get(id).is_none_or(|retry| retry.not_before_ms <= now_ms)
     }
 
-    /// Returns whether nothing more has to be sent: the message has arrived, or failed too often.
-    fn is_told(&mut self, now_ms: u64, id: &str, sent: Result<(), String>) -> bool {
-        let failures = 1 + self.failed.remove(id).map_or(0, |(failures, _)| failures);
-        let Err(error) = sent else { return true };
+    /// Records the result of a webhook call. Returns `true` if no retry is needed, because the call
+    /// succeeded or has failed too often.
+    fn record_attempt(&mut self, now_ms: u64, id: &str, result: Result<(), String>) -> bool {
+        let failures = 1 + self.retries.remove(id).map_or(0, |retry| retry.failures);
+        let Err(error) = result else { return true };
+
         tracing::warn!(id, error, failures, "the webhook has refused a message about an incident");
-        if failures < REPORT_ATTEMPTS_MAX {
-            self.failed.insert(id.to_owned(), (failures, now_ms + (RETRY_MS << failures)));
+        if failures >= REPORT_ATTEMPTS_MAX {
+            return true;
         }
-        failures >= REPORT_ATTEMPTS_MAX
+        let not_before_ms = now_ms + (RETRY_MS << failures);
+        self.retries.insert(id.to_owned(), Retry { failures, not_before_ms });
+        false
     }
 }
 
+/// Stores the record of incident `id`, or deletes it if `record` is `None`.
 async fn put(
     server: &HttpServer,
     id: &str,
-    note: Option<IncidentNote>,
+    record: Option<IncidentNote>,
 ) -> Result<(), ServiceError> {
     let path = IncidentNote::path(id)?;
     let plan = |tree: &Tree| {
-        Ok(match &note {
+        Ok(match &record {
             None => vec![Op::Delete { path: path.clone(), version: None }],
-            Some(note) => tree.put_ops(&path, Data::new(&note.to_data())),
+            Some(record) => tree.put_ops(&path, Data::new(&record.to_data())),
         })
     };
-    let registry = Caller::of(vec![superuser()]);
-    write::change(server.node(), &registry, plan).await.map(drop)
+    let system = Caller::of(vec![superuser()]);
+    write::change(server.node(), &system, plan).await.map(drop)
 }
 
-/// Returns a message that chats and pagers understand: the former read `text`, the latter the fields of Alertmanager's webhook.
-fn message(server: &HttpServer, id: &str, note: &IncidentNote, ended_ms: Option<u64>) -> Value {
-    let text = note.told.as_deref().unwrap_or_default();
+/// Builds a webhook message for both chat tools, which read `text`, and pagers, which read the
+/// fields of Alertmanager's webhook format. `ended_ms` is set if the incident is resolved.
+fn message(server: &HttpServer, id: &str, record: &IncidentNote, ended_ms: Option<u64>) -> Value {
+    let text = record.told.as_deref().unwrap_or_default();
     let console = server.console();
     let url = format!("{console}/ui/overview?incident={id}");
-    let severity = if note.is_critical { "critical" } else { "warning" };
-    let (status, mark) = match ended_ms {
+    let severity = if record.is_critical { "critical" } else { "warning" };
+    let (status, headline) = match ended_ms {
         None => ("firing", severity),
         Some(_) => ("resolved", "over"),
     };
+
     let labels = json!({"alertname": "RoostIncident", "incident": id, "severity": severity});
     let annotations = json!({"summary": text});
     let never = || "0001-01-01T00:00:00Z".to_owned();
@@ -198,8 +244,9 @@ fn message(server: &HttpServer, id: &str, note: &IncidentNote, ended_ms: Option<
         "status": status, "labels": labels, "annotations": annotations, "generatorURL": url, "fingerprint": id,
         "startsAt": rfc3339(IncidentNote::from_ms(id)), "endsAt": ended_ms.map_or_else(never, rfc3339),
     });
+
     json!({
-        "text": format!("{}: {text}\n{url}", mark.to_uppercase()), "version": "4", "status": status, "receiver": "roost",
+        "text": format!("{}: {text}\n{url}", headline.to_uppercase()), "version": "4", "status": status, "receiver": "roost",
         "groupKey": id, "externalURL": console, "groupLabels": {"incident": id}, "commonLabels": labels,
         "commonAnnotations": annotations, "truncatedAlerts": 0, "alerts": [alert],
     })

@@ -20,14 +20,14 @@ const READERS: Gate = Gate::Cluster(Right::Read);
 const OPERATORS: Gate = Gate::Cluster(Right::Operate);
 const ADMINISTRATORS: Gate = Gate::Cluster(Right::Administer);
 
-/// Returns the service that answers all requests. Errors are answered with the documented JSON, too.
+/// Builds the router of the HTTP API. Unknown URLs get the documented JSON error body as well.
 pub fn router(server: HttpServer) -> Router {
     let (router, operations) = declare(Some(&server));
     server.0.document.get_or_init(|| Bytes::from(json(operations)));
     router.fallback(nowhere).with_state(server)
 }
 
-/// Returns the OpenAPI document.
+/// Returns the OpenAPI document as JSON.
 pub fn document() -> String {
     json(declare(None).1)
 }
@@ -36,7 +36,8 @@ fn json(operations: OpenApi) -> String {
     openapi::complete(operations).to_json().expect("the document is plain JSON")
 }
 
-/// Declares all routes. Without a node they only describe themselves.
+/// Declares all routes. If `server` is `None`, no middleware is attached, and the result is only
+/// useful for its OpenAPI document.
 fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
     let routes = Routes { server, api: OpenApiRouter::with_openapi(openapi::head()) };
     routes
@@ -126,41 +127,49 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .split_for_parts()
 }
 
+/// A builder that adds each route to both the router and the OpenAPI document.
 struct Routes<'a> {
     server: Option<&'a HttpServer>,
     api: OpenApiRouter<HttpServer>,
 }
 
 impl Routes<'_> {
-    /// Adds the methods of one URL. Their requests are limited in number.
+    /// Adds a route whose requests count towards the concurrency limit.
     fn bounded(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
         let methods = self.fronted(methods, true, None);
         Self { api: self.api.routes(methods), ..self }
     }
 
-    /// Adds the methods of one URL whose requests only wait. They are not limited in number here.
+    /// Adds a route for streams or long polls. These only wait, so they do not count towards the
+    /// concurrency limit.
     fn free(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
         let methods = self.fronted(methods, false, None);
         Self { api: self.api.routes(methods), ..self }
     }
 
-    /// Adds the methods of one URL below `/v1/services`, and the same ones below `/v1/ns/{namespace}/services`.
-    fn of_services(self, methods: UtoipaMethodRouter<HttpServer>, bounded: bool) -> Self {
+    /// Adds a route under `/v1/services`, and its equivalent under `/v1/ns/{namespace}/services`.
+    fn of_services(self, methods: UtoipaMethodRouter<HttpServer>, is_limited: bool) -> Self {
         let (schemas, paths, handlers) = methods.clone();
-        let twins = (schemas, openapi::in_namespace(paths), handlers);
-        let twins = self.fronted(twins, bounded, None);
-        let methods = self.fronted(methods, bounded, None);
-        Self { api: self.api.routes(methods).routes(twins), ..self }
+        let in_namespace = (schemas, openapi::in_namespace(paths), handlers);
+        let in_namespace = self.fronted(in_namespace, is_limited, None);
+        let methods = self.fronted(methods, is_limited, None);
+        Self { api: self.api.routes(methods).routes(in_namespace), ..self }
     }
 
-    /// Adds the methods of one URL for operators. Requests that change the cluster are limited in number.
-    fn operating(self, methods: UtoipaMethodRouter<HttpServer>, bounded: bool, gate: Gate) -> Self {
-        let methods = self.fronted(methods, bounded, Some(gate));
+    /// Adds a route for operators. `is_limited` says whether it counts towards the concurrency
+    /// limit, which is set for changes to the cluster.
+    fn operating(
+        self,
+        methods: UtoipaMethodRouter<HttpServer>,
+        is_limited: bool,
+        gate: Gate,
+    ) -> Self {
+        let methods = self.fronted(methods, is_limited, Some(gate));
         Self { api: self.api.routes(methods), ..self }
     }
 
-    /// Adds the methods of a URL that ends with the path of a znode. The router needs a separate URL for the root, because its
-    /// wildcard does not match an empty text. For clients it is the same operation.
+    /// Adds a route that ends in a znode path. The root znode needs a second route, because the
+    /// router's wildcard does not match an empty string. To clients, both are the same operation.
     fn tree(self, methods: UtoipaMethodRouter<HttpServer>) -> Self {
         let root = template(&methods).trim_end_matches(openapi::WILDCARD).to_owned();
         let (schemas, paths, methods) = self.fronted(methods, true, None);
@@ -168,17 +177,27 @@ impl Routes<'_> {
         Self { api, ..self }
     }
 
+    /// Wraps the handlers in the per-route middleware. `operator_gate` is set for operator routes.
     fn fronted(
         &self,
         methods: UtoipaMethodRouter<HttpServer>,
-        bounded: bool,
-        operating: Option<Gate>,
+        is_limited: bool,
+        operator_gate: Option<Gate>,
     ) -> UtoipaMethodRouter<HttpServer> {
         let Some(server) = self.server else { return methods };
+
         let meter = server.0.meters.route(&openapi::plain(&template(&methods)));
-        let (operates, gate) = (operating.is_some(), operating.unwrap_or(Gate::Clients));
+        let (operates, gate) = (operator_gate.is_some(), operator_gate.unwrap_or(Gate::Clients));
         let without_query = methods.1.paths.values().flat_map(openapi::without_query).collect();
-        let state = Front { server: server.clone(), meter, bounded, operates, gate, without_query };
+        let state = Front {
+            server: server.clone(),
+            meter,
+            bounded: is_limited,
+            operates,
+            gate,
+            without_query,
+        };
+
         let (schemas, paths, methods) = methods;
         (schemas, paths, methods.layer(from_fn_with_state(state, front)))
     }

@@ -17,27 +17,29 @@ const LIMIT: usize = 100;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct SearchParams {
-    /// The words to find, in any case: parts of names, ids, addresses, `key=value` of metadata, and ids of sessions. All must occur.
+    /// The words to search for, ignoring case. Each word must be part of a name, ID, address,
+    /// session ID or metadata entry (`key=value`).
     text: String,
-    /// The maximum number of results, 1 to 10000. Default: 100.
+    /// The maximum number of results, from 1 to 10000. Default: 100.
     limit: Option<usize>,
-    /// Continue after the previous page: its `next`.
+    /// To get the next page, pass `next` from the previous response.
     after: Option<String>,
-    /// Also count all instances that match, beyond the page.
+    /// Also count all matching instances, including those on later pages.
     #[serde(default)]
     count: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Found<'a> {
-    /// The services whose names contain all words.
+    /// The services whose names contain all of the words.
     services: Vec<FoundService<'a>>,
-    /// The instances, after all services.
+    /// The matching instances. They are returned after all matching services.
     instances: Vec<FoundInstance<'a>>,
-    /// With `count`: the number of matching instances on this page and all later ones.
+    /// If `count` was set: the number of matching instances on this page and all later ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     instance_count: Option<usize>,
-    /// The `after` of the next page, if there may be one. A page ends early after examining 200,000 instances.
+    /// The value of `after` for the next page, if there may be one. A page is cut short after
+    /// 200,000 instances have been scanned.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
     zxid: u64,
@@ -45,26 +47,28 @@ pub(crate) struct Found<'a> {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct FoundService<'a> {
-    /// The namespace; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     namespace: &'a str,
-    /// The name.
+    /// The service name.
     name: &'a str,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct FoundInstance<'a> {
-    /// The namespace of the service; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     namespace: &'a str,
-    /// The name of the service.
+    /// The service name.
     service: &'a str,
-    /// The instance, without the effects of Dubbo's rules.
+    /// The instance, without Dubbo rules applied.
     #[serde(flatten)]
     instance: Provider,
 }
 
+/// The lowercase words of a search, all of which must match.
 pub(super) struct Words {
     all: Vec<String>,
-    /// The pieces of the words that look the same in the data of every registration, which may be JSON or a URL.
+    /// The fragments of the words that appear verbatim in a registration's raw data, whether that
+    /// is JSON or a URL.
     plain: Vec<String>,
     is_ascii: bool,
 }
@@ -76,60 +80,85 @@ impl Words {
         if all.is_empty() {
             return Err(ServiceError::bad_arguments("text is empty: write what to search for"));
         }
+
         let is_plain = |char: char| char.is_ascii_alphanumeric() || "-_.".contains(char);
-        let pieces = text.split(|char| !is_plain(char)).filter(|piece| !piece.is_empty());
-        Ok(Words { all, plain: pieces.map(str::to_owned).collect(), is_ascii: text.is_ascii() })
+        let fragments = text.split(|char| !is_plain(char)).filter(|fragment| !fragment.is_empty());
+        Ok(Words { all, plain: fragments.map(str::to_owned).collect(), is_ascii: text.is_ascii() })
     }
 
+    /// Returns whether `text`, which must be lowercase, contains all words.
     pub(super) fn are_in(&self, text: &str) -> bool {
         self.all.iter().all(|word| text.contains(word.as_str()))
     }
 
-    /// Changes a text to lower case as far as the words need it: for ASCII that is much faster.
+    /// Lowercases `text` for matching. If all words are ASCII, the much faster ASCII conversion is
+    /// enough.
     fn lower(&self, text: &mut String) {
         if self.is_ascii { text.make_ascii_lowercase() } else { *text = text.to_lowercase() }
     }
 
-    /// Returns whether a registration in a service with this name may match. Reading only its text is much faster than parsing it.
-    /// `text` is a buffer.
-    fn may_be_in(&self, service: &str, path: &ZnodePath, znode: &Znode, text: &mut String) -> bool {
-        text.clear();
-        text.push_str(path.name());
-        text.push(' ');
-        text.push_str(&znode.data().map(|data| String::from_utf8_lossy(data)).unwrap_or_default());
-        text.make_ascii_lowercase();
-        let is_in_owner = |piece: &str| {
-            piece.bytes().all(|byte| byte == b'x' || byte.is_ascii_hexdigit())
-                && znode.stat().ephemeral_owner.to_string().contains(piece)
+    /// A cheap prefilter: returns whether a registration of `service` may match. Scanning its raw
+    /// text is much faster than parsing it. `buffer` is scratch space.
+    fn may_be_in(
+        &self,
+        service: &str,
+        path: &ZnodePath,
+        znode: &Znode,
+        buffer: &mut String,
+    ) -> bool {
+        buffer.clear();
+        buffer.push_str(path.name());
+        buffer.push(' ');
+        buffer
+            .push_str(&znode.data().map(|data| String::from_utf8_lossy(data)).unwrap_or_default());
+        buffer.make_ascii_lowercase();
+
+        let is_in_owner = |fragment: &str| {
+            fragment.bytes().all(|byte| byte == b'x' || byte.is_ascii_hexdigit())
+                && znode.stat().ephemeral_owner.to_string().contains(fragment)
         };
-        let mut pieces = self.plain.iter().map(String::as_str);
-        pieces.all(|piece| text.contains(piece) || service.contains(piece) || is_in_owner(piece))
+        let mut fragments = self.plain.iter().map(String::as_str);
+        fragments.all(|fragment| {
+            buffer.contains(fragment) || service.contains(fragment) || is_in_owner(fragment)
+        })
     }
 }
 
-/// Returns everything by which an instance can be found.
+/// Returns the lowercase text that a search matches an instance against.
 pub(super) fn text_of(service: &str, id: &str, owner: SessionId, instance: &Instance) -> String {
     let Instance { host, port, status, metadata, group, .. } = instance;
     let group = group.as_deref().unwrap_or_default();
     let mut text = format!("{service} {id} {host}:{port} {status} {group} {owner}");
-    metadata.iter().for_each(|(key, value)| text += &format!(" {key}={value}"));
+    for (key, value) in metadata {
+        text += &format!(" {key}={value}");
+    }
     text.to_lowercase()
 }
 
-/// The service after which a page begins, and whether the page has only instances, because all names have been searched before.
-type After<'a> = (bool, (&'a str, &'a str));
-
-fn after(next: &str) -> Option<After<'_>> {
-    let (part, service) = next.split_once(':')?;
-    let has_names = match part {
-        "services" => false,
-        "instances" => true,
-        _ => return None,
-    };
-    Some((has_names, service.split_once('/')?))
+/// The position at which a search resumes. A search first scans all service names, then all
+/// instances.
+#[derive(Clone, Copy)]
+struct Cursor<'a> {
+    /// Whether the service names have all been scanned, so that only instances remain.
+    names_done: bool,
+    /// The namespace and name of the last service that was scanned.
+    service: (&'a str, &'a str),
 }
 
-/// Finds services and instances by their names, addresses and metadata.
+impl Cursor<'_> {
+    /// Parses the `next` value of a page.
+    fn parse(next: &str) -> Option<Cursor<'_>> {
+        let (phase, service) = next.split_once(':')?;
+        let names_done = match phase {
+            "services" => false,
+            "instances" => true,
+            _ => return None,
+        };
+        Some(Cursor { names_done, service: service.split_once('/')? })
+    }
+}
+
+/// Searches services and instances by name, address and metadata.
 #[utoipa::path(get, path = "/v1/search", tag = "services", params(SearchParams, ReadParams),
     responses((status = 200, description = "One page of the results", body = Found)))]
 pub(crate) async fn search(
@@ -138,18 +167,23 @@ pub(crate) async fn search(
     let limit = read::page_limit(Some(params.limit.unwrap_or(LIMIT)))?;
     let words = Words::new(&params.text)?;
     let next = params.after;
-    if let Some(next) = next.as_deref().filter(|next| after(next).is_none()) {
-        let why = format!("after is {next:?}: expected the `next` of a page");
-        return Err(ServiceError::bad_arguments(why));
+    if let Some(next) = next.as_deref().filter(|next| Cursor::parse(next).is_none()) {
+        let message = format!("after is {next:?}: expected the `next` of a page");
+        return Err(ServiceError::bad_arguments(message));
     }
+
     let view = fresh.view(&server).await?;
     long_read(server.node().clone(), caller.site(), view, None, move |tree| {
         let (authority, examined_max) = (&caller.authority[..], SEARCHED_ENTRIES_MAX);
         let search = Search { tree, authority, words: &words, limit, examined_max };
-        let mut body = search.page(next.as_deref().and_then(after));
+        let mut body = search.page(next.as_deref().and_then(Cursor::parse));
         if params.count {
-            let rest = body.next.as_deref().and_then(after).map_or(0, |after| search.count(after));
-            body.instance_count = Some(body.instances.len() + rest);
+            let on_later_pages = body
+                .next
+                .as_deref()
+                .and_then(Cursor::parse)
+                .map_or(0, |cursor| search.count(cursor));
+            body.instance_count = Some(body.instances.len() + on_later_pages);
         }
         answer::ok(tree.zxid(), &body)
     })
@@ -161,60 +195,82 @@ struct Search<'a> {
     authority: &'a [AclId],
     words: &'a Words,
     limit: usize,
-    /// The number of instances after which the page ends.
+    /// The number of scanned instances after which a page is cut short.
     examined_max: usize,
 }
 
 impl<'a> Search<'a> {
-    /// Returns one page. The names of all services come first. `next` names only a service that the caller may see.
-    fn page(&self, after: Option<After<'_>>) -> Found<'a> {
+    /// Returns one page of results, with matching service names before any instance. `next` never
+    /// names a service that the caller may not see.
+    fn page(&self, cursor: Option<Cursor<'_>>) -> Found<'a> {
         let zxid = self.tree.zxid().0;
-        let (mut services, mut last) = (Vec::new(), None);
-        let is_begun = after.is_some_and(|(has_names, _)| has_names);
-        let after = after.map(|(_, service)| service);
-        if !is_begun {
+        let names_done = cursor.is_some_and(|cursor| cursor.names_done);
+        let after = cursor.map(|cursor| cursor.service);
+        let mut services = Vec::new();
+        // The service at which the page ends. Set once the page is full.
+        let mut last = None;
+
+        // First, match service names.
+        if !names_done {
             let all = self.tree.services().all_after(after);
             let found = all.filter(|(_, name, lists)| self.is_named(name) && self.is_seen(*lists));
             let mut found = found.map(|(namespace, name, _)| FoundService { namespace, name });
             services.extend(found.by_ref().take(self.limit));
-            if let (Some(_), Some(FoundService { namespace, name })) =
-                (found.next(), services.last())
+
+            if found.next().is_some()
+                && let Some(FoundService { namespace, name }) = services.last()
             {
                 let next = Some(format!("services:{namespace}/{name}"));
                 return Found { services, instances: Vec::new(), instance_count: None, next, zxid };
             }
-            last = (services.len() == self.limit).then_some(("", ""));
+            if services.len() == self.limit {
+                // The names fill this page exactly. The next one starts with the first instance.
+                last = Some(("", ""));
+            }
         }
-        let after = after.filter(|_| is_begun);
-        let mut all = self.tree.services().all_after(after).peekable();
-        let (mut instances, mut examined, mut text) = (Vec::new(), 0, String::new());
+
+        // Then match instances, one whole service at a time.
+        let after = if names_done { after } else { None };
+        let mut remaining = self.tree.services().all_after(after).peekable();
+        let mut instances = Vec::new();
+        let mut examined = 0;
+        let mut buffer = String::new();
         while last.is_none()
-            && let Some((namespace, name, lists)) = all.next()
+            && let Some((namespace, name, lists)) = remaining.next()
         {
             if self.is_named(name) {
-                // Its instances contain the words, too, but are no further results.
+                // All of its instances would match, but the service itself is the result.
                 continue;
             }
-            let found = self.instances(name, lists, &mut examined, &mut text);
-            let body = |instance| FoundInstance { namespace, service: name, instance };
-            instances.extend(found.into_iter().map(body));
+            for instance in self.instances(name, lists, &mut examined, &mut buffer) {
+                instances.push(FoundInstance { namespace, service: name, instance });
+            }
+
             let is_full =
                 services.len() + instances.len() >= self.limit || examined >= self.examined_max;
-            last = (is_full && self.is_seen(lists)).then_some((namespace, name));
+            if is_full && self.is_seen(lists) {
+                last = Some((namespace, name));
+            }
         }
-        let next = last.filter(|_| all.peek().is_some());
+
+        let next = last.filter(|_| remaining.peek().is_some());
         let next = next.map(|(namespace, name)| format!("instances:{namespace}/{name}"));
         Found { services, instances, instance_count: None, next, zxid }
     }
 
-    /// Returns the number of instances on the pages after this one.
-    fn count(&self, (has_names, service): After<'_>) -> usize {
-        let all = self.tree.services().all_after(Some(service).filter(|_| has_names));
-        let (mut examined, mut text) = (0, String::new());
-        let unnamed = all.filter(|(_, name, _)| !self.is_named(name));
-        unnamed
-            .map(|(_, name, lists)| self.instances(name, lists, &mut examined, &mut text).len())
-            .sum()
+    /// Counts the matching instances on all pages from `cursor` on.
+    fn count(&self, cursor: Cursor<'_>) -> usize {
+        let after = if cursor.names_done { Some(cursor.service) } else { None };
+        let mut examined = 0;
+        let mut buffer = String::new();
+
+        let mut count = 0;
+        for (_, name, lists) in self.tree.services().all_after(after) {
+            if !self.is_named(name) {
+                count += self.instances(name, lists, &mut examined, &mut buffer).len();
+            }
+        }
+        count
     }
 
     fn is_named(&self, service: &str) -> bool {
@@ -225,37 +281,45 @@ impl<'a> Search<'a> {
         view::is_service(self.tree, lists) && view::is_shown(self.tree, self.authority, lists)
     }
 
-    /// Returns the instances of a service that contain all words. Adds the number of examined instances to `examined`.
+    /// Returns the instances of `service` that match, and adds the number of scanned instances to
+    /// `examined`. `buffer` is scratch space.
     fn instances(
         &self,
         service: &str,
         lists: Lists<'a>,
         examined: &mut usize,
-        text: &mut String,
+        buffer: &mut String,
     ) -> Vec<Provider> {
         let (tree, mut found) = (self.tree, Vec::new());
-        let lower = service.to_lowercase();
+        let lowercase_name = service.to_lowercase();
+
         for list in lists.iter() {
-            let kind = tree.layouts().list_at(list.as_str());
-            let Some(kind) = kind.filter(|kind| kind.category.is_instances()) else { continue };
+            let parsed_list = tree.layouts().list_at(list.as_str());
+            let Some(parsed_list) =
+                parsed_list.filter(|parsed_list| parsed_list.category.is_instances())
+            else {
+                continue;
+            };
+
             let entries = tree.get(list.as_str()).into_iter().flat_map(|znode| znode.children());
-            for path in entries.filter(|path| kind.layout.is_entry(path.name())) {
+            for path in entries.filter(|path| parsed_list.layout.is_entry(path.name())) {
                 *examined += 1;
                 let Some(znode) = tree.get(path.as_str()) else { continue };
-                // Permissions are checked last, because that takes longer.
-                if self.words.may_be_in(&lower, path, znode, text)
+                // Check permissions last, because that is slower than the prefilter.
+                if self.words.may_be_in(&lowercase_name, path, znode, buffer)
                     && self.is_seen(lists)
                     && tree.readable(list.as_str(), self.authority).is_ok()
                     && tree.readable(path.as_str(), self.authority).is_ok()
                     && tree.discloses(path, self.authority)
                 {
-                    found.extend(self.instance(service, path, znode, &kind));
+                    found.extend(self.instance(service, path, znode, &parsed_list));
                 }
             }
         }
         found
     }
 
+    /// Parses a registration, and returns it if it matches.
     fn instance(
         &self,
         service: &str,
@@ -267,6 +331,7 @@ impl<'a> Search<'a> {
         let instance = registry::instance(list, path.name(), data).ok()?;
         let stat = znode.stat();
         let health = self.tree.entry_health(path, list.layout, stat.czxid);
+
         let text = text_of(service, path.name(), stat.ephemeral_owner, &instance);
         let is_found = self.words.are_in(&text);
         is_found.then(|| provider(path, &stat, health, instance))
@@ -276,21 +341,23 @@ impl<'a> Search<'a> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ZnodeSearchParams {
-    /// The words to find, in any case: parts of the path, or of the first 4 KiB of the data. All must occur.
+    /// The words to search for, ignoring case. Each word must occur in the znode's path or in the
+    /// first 4 KiB of its data.
     text: String,
-    /// Only znodes below this path. Default: `/`.
+    /// Search only under this path. Default: `/`.
     below: Option<String>,
-    /// The maximum number of results, 1 to 10000. Default: 100.
+    /// The maximum number of results, from 1 to 10000. Default: 100.
     limit: Option<usize>,
-    /// Continue after this path: the `next` of the previous page.
+    /// Start after this path. To get the next page, pass `next` from the previous response.
     after: Option<String>,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct FoundZnodes<'a> {
-    /// The znodes, each before its children.
+    /// The matching znodes. Parents come before their children.
     znodes: Vec<FoundZnode<'a>>,
-    /// The `after` of the next page, if there may be one. A page ends early after examining 200,000 znodes.
+    /// The value of `after` for the next page, if there may be one. A page is cut short after
+    /// 200,000 znodes have been scanned.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<&'a str>,
     zxid: u64,
@@ -298,13 +365,13 @@ pub(crate) struct FoundZnodes<'a> {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct FoundZnode<'a> {
-    /// The path.
+    /// The path of the znode.
     path: &'a str,
-    /// The metadata.
+    /// The znode's metadata.
     stat: Stat,
 }
 
-/// Finds znodes by their paths and data.
+/// Searches znodes by path and data.
 #[utoipa::path(get, path = "/v1/search/znodes", tag = "znodes", params(ZnodeSearchParams, ReadParams),
     responses((status = 200, description = "One page of the results", body = FoundZnodes)))]
 pub(crate) async fn search_znodes(
@@ -320,17 +387,20 @@ pub(crate) async fn search_znodes(
             "after is {after}: it must be below {below}"
         )));
     }
+
     let view = fresh.view(&server).await?;
     read::readable(&view, below.as_str(), &caller)?;
     long_read(server.node().clone(), caller.site(), view, None, move |tree| {
-        let mut all = tree.descendants_after(below.as_str(), &after).peekable();
+        let mut descendants = tree.descendants_after(below.as_str(), &after).peekable();
         let (mut znodes, mut last, mut text) = (Vec::new(), None, String::new());
-        for (at, (path, znode)) in all.by_ref().enumerate() {
+
+        for (index, (path, znode)) in descendants.by_ref().enumerate() {
             let data =
                 znode.data().map_or(&[][..], |data| &data[..data.len().min(SEARCHED_BYTES_MAX)]);
             text.clear();
             write!(text, "{path} {}", String::from_utf8_lossy(data)).expect("writing to a string");
             words.lower(&mut text);
+
             let may_read = || {
                 tree.is_found(path, &caller.authority)
                     && tree.readable(path.as_str(), &caller.authority).is_ok()
@@ -340,13 +410,17 @@ pub(crate) async fn search_znodes(
             if is_found {
                 znodes.push(FoundZnode { path: path.as_str(), stat: Stat::from(&znode.stat()) });
             }
-            // The page must not end with a path that the caller may not read.
-            if znodes.len() == limit || at + 1 >= SEARCHED_ENTRIES_MAX && (is_found || may_read()) {
+
+            // `next` reveals the last path, so end the page only at one that the caller may read.
+            if znodes.len() == limit
+                || index + 1 >= SEARCHED_ENTRIES_MAX && (is_found || may_read())
+            {
                 last = Some(path.as_str());
                 break;
             }
         }
-        let next = last.filter(|_| all.peek().is_some());
+
+        let next = last.filter(|_| descendants.peek().is_some());
         let body = FoundZnodes { znodes, next, zxid: tree.zxid().0 };
         answer::ok(tree.zxid(), &body)
     })
@@ -364,15 +438,16 @@ mod tests {
         let mut tree = Tree::new();
         for (service, host) in [("a", "10.0.0.1"), ("b", "10.0.0.2"), ("c", "10.0.0.3")] {
             for port in [80, 81] {
-                let at = format!("/services/{service}/providers/{port}");
+                let instance_path = format!("/services/{service}/providers/{port}");
                 let data = format!(r#"{{"host":"{host}","port":{port}}}"#);
-                put(&mut tree, SessionId::NONE, &at, &data);
+                put(&mut tree, SessionId::NONE, &instance_path, &data);
             }
         }
+
         let id = AclId::new("digest", "ann:h");
         let rules = vec![Acl { perms: Perms::ALL, id }];
-        let closed = Op::SetAcl { path: path("/services/b"), acl: rules, aversion: None };
-        apply(&mut tree, SessionId::NONE, closed);
+        let restrict = Op::SetAcl { path: path("/services/b"), acl: rules, aversion: None };
+        apply(&mut tree, SessionId::NONE, restrict);
 
         let find = |text: &str, limit| {
             let words = Words::new(text).unwrap();
@@ -380,17 +455,18 @@ mod tests {
                 Search { tree: &tree, authority: &[], words: &words, limit, examined_max: 1 };
             let (mut found, mut next) = (Vec::new(), None::<String>);
             loop {
-                let page = search.page(next.as_deref().and_then(after));
-                found.extend(page.services.iter().map(|one| one.name.to_owned()));
-                found.extend(page.instances.iter().map(|one| one.instance.host.clone()));
-                let Some(continued) = page.next else { return found.join(" ") };
-                found.push(continued.clone());
-                next = Some(continued);
+                let page = search.page(next.as_deref().and_then(Cursor::parse));
+                found.extend(page.services.iter().map(|result| result.name.to_owned()));
+                found.extend(page.instances.iter().map(|result| result.instance.host.clone()));
+                let Some(cursor) = page.next else { return found.join(" ") };
+                found.push(cursor.clone());
+                next = Some(cursor);
             }
         };
+
         assert_eq!(find("10.0.0.3", 9), "instances:/a 10.0.0.3 10.0.0.3");
         assert_eq!(find("10.0.0.2", 9), "instances:/a");
-        // Names come first.
+        // Service names come before instances.
         assert_eq!(find("a", 1), "a instances:/");
     }
 }

@@ -15,7 +15,7 @@ use crate::types::{KEYS, ZnodePath, parse_address};
 /// Separates the name of an override from the number of an additional part.
 const PART_SEPARATOR: &str = "@list-";
 
-/// The name and the fields of one policy.
+/// The name and fields of one policy.
 pub(super) type PolicyPart = (String, Map<String, Value>);
 
 /// Returns the policies that a request sets. The first one is called `name`, and it is the only one

@@ -21,15 +21,18 @@ use crate::types::{Code, Op, Reply, SessionId, ZnodePath};
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = OpenSession)]
 pub(crate) struct OpenBody {
-    /// The session ends if it is silent for so long, in ms. The cluster adjusts it to the configured range.
+    /// The session timeout in ms: the session expires after this long without a heartbeat. The
+    /// cluster clamps it to the configured range.
     timeout_ms: Option<u32>,
-    /// Instead of `timeout_ms`: how often the client plans to renew the session, in ms. The timeout is `misses` times as long.
+    /// An alternative to `timeout_ms`: how often the client intends to renew the session, in ms.
+    /// The timeout is this interval times `misses`.
     interval_ms: Option<u32>,
-    /// How many renewals in a row may fail, 2 to 10. Default: 3.
+    /// The number of consecutive renewals that may fail, from 2 to 10. Default: 3.
     misses: Option<u32>,
 }
 
 impl OpenBody {
+    /// Returns the requested timeout in ms, and `misses`.
     fn wish(&self) -> Result<(u32, u32), ServiceError> {
         let misses = checked_misses(self.misses)?;
         match (self.timeout_ms, self.interval_ms) {
@@ -48,7 +51,7 @@ fn checked_misses(misses: Option<u32>) -> Result<u32, ServiceError> {
 pub(crate) struct SessionOpened {
     #[serde(flatten)]
     opened: OpenedSession,
-    /// When to renew the session first, in ms from now.
+    /// When to send the first renewal, in ms from now.
     next_renew_ms: u32,
 }
 
@@ -57,18 +60,21 @@ pub(crate) struct SessionOpened {
     responses((status = 201, description = "The session is open", body = SessionOpened)))]
 pub(crate) async fn open_session(Sent { server, caller, body }: Sent<OpenBody>) -> HttpResult {
     let node = server.node();
-    let (wish_ms, misses) = body.wish()?;
+    let (requested_ms, misses) = body.wish()?;
     let op = Op::OpenSession {
-        timeout_ms: node.sessions().negotiate_timeout_ms(wish_ms),
+        timeout_ms: node.sessions().negotiate_timeout_ms(requested_ms),
         password: node.sessions().new_password(),
         owner: None,
     };
     let (reply, zxid) = write::submit(node, caller, op).await?;
     let Reply::Session { session, timeout_ms } = reply else { return Err(write::other_kind(zxid)) };
-    // If the request is a retry with the same key, the session has the password of the first request.
+
+    // Read the password from the tree: if this is an idempotent retry, the session has the password
+    // of the first request.
     let password = node.local().session(session).map(|session| *session.password());
     let password = password.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(zxid))?;
     let token = Token { session, password }.to_string();
+
     let next_renew_ms = next_renew_ms(timeout_ms, misses, server.pressure());
     let opened = OpenedSession {
         session: session.to_string(),
@@ -79,12 +85,12 @@ pub(crate) async fn open_session(Sent { server, caller, body }: Sent<OpenBody>) 
     Ok(answer::json_at(StatusCode::CREATED, zxid, &SessionOpened { opened, next_renew_ms }))
 }
 
-/// Returns the session that the URL names. Error: the caller has not sent its token.
+/// Parses the session ID in the URL. Fails unless the caller sent that session's token.
 fn own(id: &str, caller: &Caller) -> Result<SessionId, ServiceError> {
     let session = SessionId::from_str(id).map_err(ServiceError::bad_arguments)?;
     if caller.need_session()? != session {
-        let why = "Roost-Session is the token of another session than the one in the URL";
-        return Err(ServiceError::because(Code::AuthFailed, why));
+        let message = "Roost-Session is the token of another session than the one in the URL";
+        return Err(ServiceError::because(Code::AuthFailed, message));
     }
     Ok(session)
 }
@@ -93,16 +99,16 @@ fn own(id: &str, caller: &Caller) -> Result<SessionId, ServiceError> {
 pub(crate) struct SessionRenewed {
     #[serde(flatten)]
     renewed: RenewedSession,
-    /// How many ephemeral znodes it has.
+    /// The number of ephemeral znodes that the session owns.
     ephemerals: usize,
-    /// The state of the node that answered.
+    /// The zxid of the responding node's state.
     zxid: u64,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct RenewParams {
-    /// The `misses` with which the session was opened. Default: 3.
+    /// The value of `misses` that the session was opened with. Default: 3.
     misses: Option<u32>,
 }
 
@@ -117,21 +123,26 @@ pub(crate) async fn renew_session(
 ) -> HttpResult {
     let session = own(&id, &caller)?;
     let misses = checked_misses(params.misses)?;
+
     let is_alive = server.node().sessions().renew(session).await?;
     let tree = server.node().local();
-    let found = tree.session(session).filter(|_| is_alive);
-    let found = found.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(tree.zxid()))?;
-    let timeout_ms = found.timeout_ms();
+    let stored = tree.session(session).filter(|_| is_alive);
+    let stored = stored.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(tree.zxid()))?;
+
+    let timeout_ms = stored.timeout_ms();
     let renewed = RenewedSession {
         session: session.to_string(),
         timeout_ms: timeout_ms.into(),
         next_renew_ms: Some(next_renew_ms(timeout_ms, misses, server.pressure()).into()),
     };
-    let (ephemerals, zxid) = (found.num_ephemerals(), tree.zxid());
+    let (ephemerals, zxid) = (stored.num_ephemerals(), tree.zxid());
     answer::ok(zxid, &SessionRenewed { renewed, ephemerals, zxid: zxid.0 })
 }
 
-/// Closes a session. Its ephemeral znodes are deleted before the answer is sent. A repeated request can get 410, which means the same.
+/// Closes a session.
+///
+/// Its ephemeral znodes are deleted before the response is sent. A retry may return 410, which also
+/// means that the session is closed.
 #[utoipa::path(delete, path = "/v1/sessions/{session}", tag = "sessions",
     params(("Roost-Session" = String, Header, description = "The token of the session")),
     responses((status = 200, description = "The session is closed", body = ClosedSession)))]
@@ -145,7 +156,7 @@ pub(crate) async fn close_session(
     answer::ok(zxid, &ClosedSession { removed: znodes.into(), zxid: zxid.0 })
 }
 
-/// Lists the sessions.
+/// Lists all sessions.
 #[utoipa::path(get, path = "/v1/sessions", tag = "sessions", params(PageParams, ReadParams),
     responses((status = 200, description = "One page of the sessions", body = Sessions)))]
 pub(crate) async fn list_sessions(
@@ -157,6 +168,7 @@ pub(crate) async fn list_sessions(
         None => SessionId::NONE,
         Some(text) => SessionId::from_str(text).map_err(ServiceError::bad_arguments)?,
     };
+
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
     let (sessions, more) = read::page(view.tree.sessions_after(after), limit, |(id, session)| {
@@ -171,7 +183,7 @@ pub(crate) async fn list_sessions(
     read::answer(&view, &Sessions { sessions, next, zxid: zxid.0 })
 }
 
-/// Shows a session.
+/// Returns a session and its ephemeral znodes.
 #[utoipa::path(get, path = "/v1/sessions/{session}", tag = "sessions", params(ReadParams),
     responses((status = 200, description = "The session", body = SessionDetail)))]
 pub(crate) async fn get_session(
@@ -183,17 +195,21 @@ pub(crate) async fn get_session(
     let zxid = view.tree.zxid();
     let session = view.tree.session(id);
     let session = session.ok_or_else(|| ServiceError::code(Code::SessionExpired).at(zxid))?;
+
     let (tree, authority) = (&view.tree, &caller.authority);
     let is_shown = |path: &&ZnodePath| {
         caller.session == id || tree.is_found(path, authority) && tree.discloses(path, authority)
     };
     let ephemerals: Vec<String> =
         session.ephemerals().filter(is_shown).map(ZnodePath::to_string).collect();
+
+    // To a caller that may see nothing of the session, it looks as if it did not exist.
     let is_known =
         caller.session == id || !ephemerals.is_empty() || tree.may(authority, "/", Right::Read);
     if !is_known {
         return Err(ServiceError::code(Code::SessionExpired).at(zxid));
     }
+
     let body = SessionDetail {
         session: id.to_string(),
         timeout_ms: session.timeout_ms().into(),

@@ -1,4 +1,4 @@
-//! Writes the body of a watch stream: snapshots, and the changes that a client may see.
+//! Encodes the body of a watch stream: snapshots, and the changes that the client may see.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::tree::{Tree, permits};
 use crate::types::{AclId, Event, EventKind, Perms, ZnodePath, Zxid};
 use crate::watch::{Filter, Message, WatchKind};
 
-/// The watches and identities of a client with a stream.
+/// The watches and identities of a subscriber, which determine what its stream contains.
 #[derive(Clone)]
 pub(crate) struct Viewer {
     pub(crate) filters: Vec<Filter>,
@@ -25,23 +25,25 @@ pub(crate) struct Viewer {
 }
 
 impl Viewer {
-    /// Returns whether changes include data: unless all watches follow only the names of children.
+    /// Returns whether changes include znode data. They do unless every watch is a plain `children`
+    /// watch.
     fn with_data(&self) -> bool {
         self.filters.iter().any(|filter| filter.kind != WatchKind::Children)
     }
 
+    /// Returns whether the client's current grants still allow all of its watches.
     fn is_permitted(&self, node: &Node) -> bool {
         let tree = node.local();
         let access = tree.access();
-        let may = |filter: &Filter| {
+        let may_watch = |filter: &Filter| {
             may_follow(access, &self.authority, filter.path.as_str(), reach_of(filter.kind))
         };
-        !access.are_logins_required() || self.filters.iter().all(may)
+        !access.are_logins_required() || self.filters.iter().all(may_watch)
     }
 
-    /// Returns whether the client may receive an event that matches its watches. It must be allowed to read the znode. If it
-    /// watches the parent's list, it must also be allowed to read the parent, whose access control list may have changed since
-    /// the client subscribed.
+    /// Returns whether the client may receive an event that matches its watches. It must be allowed
+    /// to read the znode. If it receives the event only as a watcher of the parent's children, it
+    /// must also be allowed to read the parent, whose ACL may have changed since it subscribed.
     fn sees(&self, event: &Event) -> bool {
         let may_read = |acl| permits(acl, &self.authority, Perms::READ);
         let (path, parent) = (event.path.as_str(), event.path.parent_str());
@@ -53,27 +55,30 @@ impl Viewer {
                 }))
     }
 
-    /// Appends the JSON of the events that the client may see. Returns whether there are any; if not, `out` is unchanged.
+    /// Appends the events in `message` that the client may see, as one JSON change. Returns
+    /// `false`, and leaves `out` unchanged, if there are none.
     pub(crate) fn write_change(&self, message: &Message, out: &mut Vec<u8>) -> bool {
-        let begun = out.len();
+        let start = out.len();
         let with_data = self.with_data();
         put(out, format_args!("{{\"zxid\":{},\"changes\":[", message.change.zxid()));
-        let mut any = false;
+
+        let mut has_events = false;
         for (index, event) in message.events() {
             if !self.sees(event) {
                 continue;
             }
-            if any {
+            if has_events {
                 out.push(b',');
             }
-            any = true;
+            has_events = true;
             write_encoded(&message.change.encoded(index, |_, event| encode(event)), with_data, out);
         }
+
         out.extend_from_slice(b"]}");
-        if !any {
-            out.truncate(begun);
+        if !has_events {
+            out.truncate(start);
         }
-        any
+        has_events
     }
 }
 
@@ -85,45 +90,53 @@ struct HeadBody<'a> {
     stat: Option<Stat>,
 }
 
-/// Encodes an event once for all clients, without the last brace. The first line has everything but the data. The second line has the data,
-/// for the clients that get them.
+/// Encodes an event once for all subscribers, as a JSON object without its closing brace. The first
+/// line has everything except the data. The optional second line has the data fields, for the
+/// subscribers that receive them.
 fn encode(event: &Event) -> Bytes {
     let kind = match event.kind {
         EventKind::Created => "created",
         EventKind::Deleted => "deleted",
         EventKind::DataChanged => "changed",
     };
-    let is_there = event.kind != EventKind::Deleted;
-    let stat = is_there.then(|| Stat::from(&event.stat));
+    let exists = event.kind != EventKind::Deleted;
+    let stat = exists.then(|| Stat::from(&event.stat));
+
     let mut out = Vec::new();
     json(&mut out, &HeadBody { kind, path: event.path.as_str(), stat });
-    out.pop();
-    if is_there {
-        let begun = out.len();
+    out.pop(); // Remove the closing brace.
+
+    // Splice in the data object: drop its closing brace, and turn its opening brace into a comma.
+    if exists {
+        let start = out.len();
         out.push(b'\n');
         json(&mut out, &Text::of(event.data.as_ref()));
         out.pop();
-        out[begun + 1] = b',';
+        out[start + 1] = b',';
     }
     Bytes::from(out)
 }
 
+/// Appends an event encoded by `encode_event`, with or without its data, and closes the object.
 fn write_encoded(encoded: &[u8], with_data: bool, out: &mut Vec<u8>) {
     let lines = encoded.splitn(2, |byte| *byte == b'\n').take(if with_data { 2 } else { 1 });
-    lines.for_each(|line| out.extend_from_slice(line));
+    for line in lines {
+        out.extend_from_slice(line);
+    }
     out.push(b'}');
 }
 
-/// The events of a watch stream. The subscription limits how many wait for a client that reads slowly.
+/// The event source of a watch stream. The subscription bounds the number of events that can queue
+/// up for a slow client.
 pub(crate) struct Events {
     subscription: Subscription,
     node: Node,
     viewer: Viewer,
-    /// Changes that were taken from the subscription and are not written yet.
+    /// Changes that were taken from the subscription, but not written yet.
     waiting: VecDeque<Message>,
-    /// The client has received everything up to this zxid when `waiting` is written.
+    /// The zxid up to which the client will be complete once `pending` has been written.
     upto: Zxid,
-    /// A snapshot that is being written, before anything else.
+    /// The snapshot being written, if any. It takes priority over everything else.
     snapshot: Option<UnreadAnswer<SnapshotText>>,
 }
 
@@ -143,14 +156,15 @@ impl EventSource for Events {
                     out.extend_from_slice(b"\n\n");
                     self.snapshot = None;
                 }
-                // The client ignores the incomplete event, reconnects, and gets a new snapshot.
+                // The client discards the incomplete event, reconnects, and receives a new
+                // snapshot.
                 Err(TooSlow) => return false,
             }
         } else if self.waiting.is_empty() {
             let wait = Duration::from_millis(STREAM_SILENCE_MS_MAX);
             let Some(delivery) = self.subscription.next(wait).await else { return false };
             if !self.viewer.is_permitted(&self.node) {
-                // The client reconnects and gets the reason.
+                // The client learns the reason when it reconnects.
                 return false;
             }
             self.take(delivery, out);
@@ -170,6 +184,7 @@ impl Events {
                     write_reset(out, zxid, reason);
                 }
                 put(out, format_args!("id: {zxid}\nevent: snapshot\ndata: "));
+
                 let Viewer { filters, authority } = self.viewer.clone();
                 self.snapshot =
                     Some(UnreadAnswer::new(SnapshotText::begin(tree, filters, authority, out)));
@@ -185,37 +200,48 @@ impl Events {
         }
     }
 
-    /// Writes waiting changes up to the size of a piece.
+    /// Writes pending changes until the chunk is full.
     fn write_waiting(&mut self, out: &mut Vec<u8>) {
         while out.len() < PIECE_BYTES {
             let Some(message) = self.waiting.pop_front() else { break };
-            let begun = out.len();
+            let start = out.len();
             put(out, format_args!("id: {}\nevent: change\ndata: ", message.change.zxid()));
             if self.viewer.write_change(&message, out) {
                 out.extend_from_slice(b"\n\n");
             } else {
-                out.truncate(begun);
+                out.truncate(start);
             }
         }
+
         if out.is_empty() {
-            // The client may see none of the changes, but it learns up to where it has received everything.
+            // None of the changes was visible, so just tell the client how far it has got.
             write_progress(out, self.upto);
         }
     }
 }
 
-/// A piece is sent as soon as it has so many bytes: enough to be efficient, and few enough to be written quickly.
+/// The size at which a chunk is sent: large enough to be efficient, and small enough to encode
+/// quickly.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The JSON of the znodes that some watches show in one state. It is written piece by piece, so that even a large subtree needs
-/// little memory and does not block a thread. Znodes that the client may not read are left out.
+/// Encodes a snapshot of the watched znodes as JSON. It works chunk by chunk, so that even a large
+/// subtree needs little memory and does not block a thread. Znodes that the client may not read are
+/// omitted.
 pub(crate) struct SnapshotText {
     tree: Arc<Tree>,
     authority: Arc<[AclId]>,
-    /// The watches that are not finished.
+    /// The watches that remain to be written. The first one may be in progress.
     filters: VecDeque<Filter>,
-    /// Within the first of them: the last znode, and whether a znode has been written.
-    within: Option<(Option<ZnodePath>, bool)>,
+    /// The position within the first watch, or `None` if it has not been started.
+    position: Option<Position>,
+}
+
+/// How far the znodes of one watch have been encoded.
+struct Position {
+    /// The last znode that was visited.
+    last: Option<ZnodePath>,
+    /// Whether any znode has been written, so that the next one needs a comma.
+    has_written: bool,
 }
 
 #[derive(Serialize)]
@@ -227,6 +253,7 @@ struct ItemBody<'a> {
 }
 
 impl SnapshotText {
+    /// Appends the start of the snapshot to `out`, and returns the encoder for the rest.
     pub(crate) fn begin(
         tree: Arc<Tree>,
         filters: Vec<Filter>,
@@ -234,10 +261,10 @@ impl SnapshotText {
         out: &mut Vec<u8>,
     ) -> SnapshotText {
         put(out, format_args!("{{\"zxid\":{},\"watches\":[", tree.zxid()));
-        SnapshotText { tree, authority, filters: filters.into(), within: None }
+        SnapshotText { tree, authority, filters: filters.into(), position: None }
     }
 
-    /// Appends the next piece to `out`. Returns whether there is more.
+    /// Appends the next chunk to `out`. Returns whether more chunks follow.
     pub(crate) fn write(&mut self, out: &mut Vec<u8>) -> bool {
         let end = out.len() + PIECE_BYTES;
         while out.len() < end {
@@ -245,17 +272,21 @@ impl SnapshotText {
                 out.extend_from_slice(b"]}");
                 return false;
             };
-            let Some((after, has_znode)) = self.within.take() else {
+
+            let Some(Position { last, has_written }) = self.position.take() else {
+                // Start the next watch.
                 let exists = self.tree.get(path.as_str()).is_some();
                 put(out, format_args!("{{\"kind\":\"{}\",\"path\":", kind.name()));
                 json(out, path.as_str());
                 put(out, format_args!(",\"exists\":{exists},\"znodes\":["));
-                self.within = Some((None, false));
+                self.position = Some(Position { last: None, has_written: false });
                 continue;
             };
-            if let Some(path) = self.next(after.as_ref()) {
-                let is_written = self.znode(&path, !has_znode, out);
-                self.within = Some((Some(path), has_znode || is_written));
+
+            if let Some(path) = self.next(last.as_ref()) {
+                let is_written = self.znode(&path, !has_written, out);
+                self.position =
+                    Some(Position { last: Some(path), has_written: has_written || is_written });
             } else {
                 self.filters.pop_front();
                 put(out, format_args!("]}}{}", if self.filters.is_empty() { "" } else { "," }));
@@ -264,37 +295,39 @@ impl SnapshotText {
         true
     }
 
-    /// Returns the znode after `after` in the first unfinished watch. Cost: O(depth · log n).
+    /// Returns the znode that follows `after` in the current watch. Takes O(depth · log n) time.
     fn next(&self, after: Option<&ZnodePath>) -> Option<ZnodePath> {
         let filter = self.filters.front()?;
-        let top = filter.path.as_str();
+        let root = filter.path.as_str();
         match (filter.kind, after) {
             (WatchKind::Data | WatchKind::Subtree, None) => Some(filter.path.clone()),
             (WatchKind::Data, Some(_)) => None,
             (WatchKind::Children | WatchKind::ChildrenData, None) => {
-                let parent = self.tree.get(top)?;
-                let open = permits(parent.acl(), &self.authority, Perms::READ);
-                parent.children().next().filter(|_| open).cloned()
+                let parent = self.tree.get(root)?;
+                let may_list = permits(parent.acl(), &self.authority, Perms::READ);
+                parent.children().next().filter(|_| may_list).cloned()
             }
             (WatchKind::Children | WatchKind::ChildrenData, Some(after)) => {
-                self.tree.get(top)?.children_after(after.as_str()).next().cloned()
+                self.tree.get(root)?.children_after(after.as_str()).next().cloned()
             }
             (WatchKind::Subtree, Some(after)) => {
-                self.tree.descendants_after(top, after).next().map(|(path, _)| path.clone())
+                self.tree.descendants_after(root, after).next().map(|(path, _)| path.clone())
             }
         }
     }
 
-    /// Appends a znode if it exists and the client may read it. Returns whether it did.
-    fn znode(&self, path: &ZnodePath, first: bool, out: &mut Vec<u8>) -> bool {
+    /// Appends the znode at `path` if it exists and the client may read it. Returns whether it was
+    /// written.
+    fn znode(&self, path: &ZnodePath, is_first: bool, out: &mut Vec<u8>) -> bool {
         let Some(znode) = self.tree.get(path.as_str()) else { return false };
         if !permits(znode.acl(), &self.authority, Perms::READ) {
             return false;
         }
+
         let with_data =
             self.filters.front().is_some_and(|filter| filter.kind != WatchKind::Children);
         let text = with_data.then(|| Text::of(znode.data()));
-        if !first {
+        if !is_first {
             out.push(b',');
         }
         json(out, &ItemBody { path: path.as_str(), text, stat: Stat::from(&znode.stat()) });

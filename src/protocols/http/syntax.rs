@@ -1,4 +1,4 @@
-//! Parses the texts in which requests have their fields, JSON and forms, into one kind of value.
+//! Parses JSON and URL-encoded forms into a common representation, `serde_json::Value`.
 
 use std::cell::Cell;
 use std::fmt;
@@ -9,18 +9,22 @@ use serde_json::{Map, Number, Value};
 use super::fields::quoted;
 use crate::limits::JSON_OBJECTS_MAX;
 
+/// Parses JSON. Rejects duplicate fields, trailing input and too many objects.
 pub(crate) fn of_json(text: &[u8]) -> Result<Value, String> {
     let objects = Cell::new(0);
     let mut parser = serde_json::Deserializer::from_slice(text);
-    let value = Json { objects: &objects }.deserialize(&mut parser);
-    value.and_then(|value| parser.end().map(|()| value)).map_err(|why| why.to_string())
+    let value =
+        Json { objects: &objects }.deserialize(&mut parser).map_err(|err| err.to_string())?;
+    parser.end().map_err(|err| err.to_string())?;
+    Ok(value)
 }
 
-/// Reads JSON more strictly than [`Value`] does. Of two fields with the same name, `Value` would silently drop one. And an empty
-/// object takes a hundred times as much memory as text.
+/// Deserializes a [`Value`] more strictly than its own implementation does. That one silently drops
+/// one of two fields with the same name. It also has no limit on objects, although an empty object
+/// takes about a hundred times as much memory as its text.
 #[derive(Clone, Copy)]
 struct Json<'a> {
-    /// The number of objects so far.
+    /// The number of objects parsed so far.
     objects: &'a Cell<usize>,
 }
 
@@ -79,10 +83,11 @@ impl<'de> Visitor<'de> for Json<'_> {
         let count = self.objects.get() + 1;
         self.objects.set(count);
         if count > JSON_OBJECTS_MAX {
-            let why =
+            let message =
                 format!("there are more than {JSON_OBJECTS_MAX} objects: send several requests");
-            return Err(A::Error::custom(why));
+            return Err(A::Error::custom(message));
         }
+
         let mut object = Map::new();
         while let Some(name) = fields.next_key::<String>()? {
             let value = fields.next_value_seed(self)?;
@@ -98,7 +103,8 @@ impl<'de> Visitor<'de> for Json<'_> {
     }
 }
 
-/// Returns the fields of a form (`application/x-www-form-urlencoded`) as JSON. Error: a sentence for the person who wrote it.
+/// Parses a form (`application/x-www-form-urlencoded`) into a JSON object. Errors are worded for
+/// the request's author.
 pub(crate) fn of_form(text: &str) -> Result<Value, String> {
     let mut fields = Map::new();
     for pair in text.trim().split('&').filter(|pair| !pair.is_empty()) {
@@ -108,15 +114,16 @@ pub(crate) fn of_form(text: &str) -> Result<Value, String> {
     Ok(Value::Object(fields))
 }
 
-/// Adds a field of a form or query: `metadata[zone]=a` and `metadata.zone=a` are a field of an object.
+/// Adds a form or query field to `fields`. `metadata[zone]=a` and `metadata.zone=a` both set a
+/// field of a nested object.
 pub(super) fn add(
     fields: &mut Map<String, Value>,
     name: &str,
     value: String,
 ) -> Result<(), String> {
     let bracketed = name.strip_suffix(']').and_then(|name| name.split_once('['));
-    let (holder, name) = match bracketed.or_else(|| name.split_once('.')) {
-        // `services[]=a` is how PHP and jQuery write lists.
+    let (target, name) = match bracketed.or_else(|| name.split_once('.')) {
+        // PHP and jQuery write lists as `services[]=a`.
         Some((name, "")) => (fields, name),
         Some((outer, name)) => {
             let object = fields.entry(outer).or_insert_with(|| Value::Object(Map::new()));
@@ -127,18 +134,18 @@ pub(super) fn add(
         }
         None => (fields, name),
     };
-    push(holder, name, value);
+    push(target, name, value);
     Ok(())
 }
 
-/// Adds a field. A name that is repeated makes a list.
+/// Adds a field to `fields`. A repeated name turns the field into a list.
 pub(super) fn push(fields: &mut Map<String, Value>, name: &str, value: String) {
     let value = Value::String(value);
     match fields.get_mut(name) {
         None => {
             fields.insert(name.to_owned(), value);
         }
-        Some(Value::Array(all)) => all.push(value),
+        Some(Value::Array(values)) => values.push(value),
         Some(first) => *first = Value::Array(vec![first.take(), value]),
     }
 }

@@ -1,4 +1,4 @@
-//! Shows what clients have deleted, restores it, and says before a deletion what services would lose.
+//! Lists recent deletions, restores them, and previews what a deletion would take from services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -24,13 +24,13 @@ const DELETIONS_DEFAULT: usize = 100;
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DeletionsParams {
-    /// Only deletions at or below this path, or of a znode above it.
+    /// Return only deletions at or under this path, or of one of its ancestors.
     path: Option<String>,
-    /// The maximum number of deletions, 1 to 10000. Default: 100.
+    /// The maximum number of deletions, from 1 to 10000. Default: 100.
     limit: Option<usize>,
 }
 
-/// Shows what clients have deleted within the last 12 hours, and what of it can be restored.
+/// Lists what clients have deleted in the last 12 hours, and how much of it can be restored.
 #[utoipa::path(get, path = "/v1/deletions", tag = "znodes", params(DeletionsParams),
     responses((status = 200, description = "The deletions that this node remembers", body = Deletions)))]
 pub(crate) async fn get_deletions(
@@ -40,54 +40,62 @@ pub(crate) async fn get_deletions(
     let below = ZnodePath::parse(params.path.as_deref().unwrap_or("/"))?;
     let tree = server.node().local();
     let (all, since_ms) = server.node().monitoring().deletions();
-    let is_near = |deletion: &Deletion| {
-        let top = deletion.path.as_str();
-        below.contains(top) || below.self_and_ancestors().any(|path| path == top)
+
+    let overlaps_path = |deletion: &Deletion| {
+        let root = deletion.path.as_str();
+        below.contains(root) || below.self_and_ancestors().any(|path| path == root)
     };
     let shown = all
         .iter()
         .filter_map(|deletion| describe(server.node(), &tree, &caller.authority, deletion));
-    let shown = shown.filter(is_near);
+    let shown = shown.filter(overlaps_path);
     let body = Deletions { deletions: shown.take(limit).collect(), since_ms, zxid: tree.zxid().0 };
     answer::ok(tree.zxid(), &body)
 }
 
-/// Returns whether a client could read a znode before it was deleted.
+/// Returns whether the client was allowed to read a znode before it was deleted.
 fn may_read(tree: &Tree, authority: &[AclId], znode: &DeletedZnode) -> bool {
-    let list = znode.path.parent().filter(|it| tree.layouts().list_at(it.as_str()).is_some());
+    let list =
+        znode.path.parent().filter(|parent| tree.layouts().list_at(parent.as_str()).is_some());
     tree.may(authority, znode.path.as_str(), Right::Read)
         && list.is_none_or(|list| is_admitted(tree, authority, &list))
         && permits(&znode.acl, authority, Perms::READ)
 }
 
-/// Returns what a client may know of a deletion. `None` if it may know nothing.
+/// Describes the part of a deletion that the client may see. Returns `None` if it may see nothing.
 fn describe(
     node: &Node,
     tree: &Tree,
     authority: &[AclId],
     deletion: &node::Deletion,
 ) -> Option<Deletion> {
-    let known = deletion.znodes().filter(|znode| may_read(tree, authority, znode));
-    let known: Vec<&DeletedZnode> = known.collect();
-    known.first()?;
+    let visible = deletion.znodes().filter(|znode| may_read(tree, authority, znode));
+    let visible: Vec<&DeletedZnode> = visible.collect();
+    if visible.is_empty() {
+        return None;
+    }
+
     let is_instance = |znode: &&DeletedZnode| {
         operate::role_of(tree, znode, Some(deletion)) == EntryRole::Instance
     };
     Some(Deletion {
         deletion: deletion.zxid(),
         at_ms: deletion.at_ms(),
-        path: ZnodePath::common(known.iter().map(|znode| &znode.path)).to_owned(),
-        znodes: known.len() as u64,
-        instances: known.iter().copied().filter(is_instance).count() as u64,
-        missing: operate::count_restorable(node, tree, deletion, &known) as u64,
+        path: ZnodePath::common(visible.iter().map(|znode| &znode.path)).to_owned(),
+        znodes: visible.len() as u64,
+        instances: visible.iter().copied().filter(is_instance).count() as u64,
+        missing: operate::count_restorable(node, tree, deletion, &visible) as u64,
         partial: deletion.is_partial,
         by: deletion.by(),
         reason: deletion.reason().map(str::to_owned),
     })
 }
 
-/// Restores a deletion, or znodes from a backup. Znodes that exist again are left alone. Instances return to their sessions, if these are
-/// still open. Sequence counters never go back, and a lock never returns from a backup.
+/// Undoes a deletion, or restores znodes from a backup.
+///
+/// Znodes that exist again are left unchanged. Instances are returned to their sessions, if those
+/// are still open. Sequence counters never move backwards, and locks are never restored from a
+/// backup.
 #[utoipa::path(post, path = "/v1/undo", tag = "znodes", request_body = Undo,
     responses((status = 200, description = "What has been restored", body = Undone)))]
 pub(crate) async fn undo(Sent { server, caller, body }: Sent<Undo>) -> HttpResult {
@@ -103,22 +111,23 @@ pub(crate) async fn undo(Sent { server, caller, body }: Sent<Undo>) -> HttpResul
 
     let caller = caller.saying(body.reason.as_deref())?;
     let request = RestoreRequest { dry_run: body.dry_run, ..request };
-    let mut done = operate::restore(node, &caller, request).await?;
-    done.refused.extend(omissions);
-    answer::ok(Zxid(done.zxid), &done)
+    let mut undone = operate::restore(node, &caller, request).await?;
+    undone.refused.extend(omissions);
+    answer::ok(Zxid(undone.zxid), &undone)
 }
 
-/// Returns the request that undoes a deletion, and the parts of the deletion that it lacks.
+/// Builds the request that undoes the deletion `zxid`. Also returns the parts of the deletion that
+/// cannot be restored.
 fn from_deletion(
     node: &Node,
     caller: &Caller,
     zxid: u64,
 ) -> Result<(RestoreRequest, Vec<NotRestored>), ServiceError> {
     let deletion = node.monitoring().deletion(zxid).ok_or_else(|| {
-        let why = format!(
+        let message = format!(
             "this node does not remember the deletion {zxid}: ask another node, or restore the path from a backup"
         );
-        ServiceError::because(Code::NoNode, why)
+        ServiceError::because(Code::NoNode, message)
     })?;
 
     let tree = node.local();
@@ -136,17 +145,20 @@ fn from_deletion(
         reasons.push("the deletion includes znodes that you may not read");
     }
 
-    // A client that may read nothing of a deletion learns nothing about it.
+    // A client that may read none of the deleted znodes must learn nothing about the deletion.
     let mut omissions = Vec::new();
-    for reason in reasons.into_iter().filter(|_| !paths.is_empty()) {
-        let path = ZnodePath::common(paths.iter().copied()).to_owned();
-        omissions.push(NotRestored { path, message: reason.to_owned(), failed: true });
+    if !paths.is_empty() {
+        for reason in reasons {
+            let path = ZnodePath::common(paths.iter().copied()).to_owned();
+            omissions.push(NotRestored { path, message: reason.to_owned(), failed: true });
+        }
     }
 
     Ok((RestoreRequest { znodes, counters, deletion: Some(deletion), dry_run: false }, omissions))
 }
 
-/// Checks the znodes and counters that a client has sent, and returns the request for them.
+/// Validates the znodes and counters that a client has sent, and builds the request that restores
+/// them.
 fn from_backup(
     node: &Node,
     caller: &Caller,
@@ -154,14 +166,15 @@ fn from_backup(
     counters: BTreeMap<String, u32>,
 ) -> Result<RestoreRequest, ServiceError> {
     read::in_range("the number of znodes", znodes.len(), 0..=RESTORED_AT_ONCE_MAX)?;
-    // One for each znode, and one for its parent.
+    // Each znode can have a counter, and so can its parent.
     read::in_range("the number of counters", counters.len(), 0..=2 * RESTORED_AT_ONCE_MAX)?;
 
-    let former = |(index, one)| former(one).map_err(|failed| failed.in_item(index));
+    let parse = |(index, znode)| former(znode).map_err(|err| err.in_item(index));
     let znodes: Vec<DeletedZnode> =
-        znodes.into_iter().enumerate().map(former).collect::<Result<_, _>>()?;
+        znodes.into_iter().enumerate().map(parse).collect::<Result<_, _>>()?;
 
-    // Nothing proves that the session has had this instance, and admission rules do not apply.
+    // Restoring into a session needs `operate`: nothing proves that the session owned this
+    // instance, and admission rules are not applied.
     for znode in znodes.iter().filter(|znode| !znode.session.is_none()) {
         let path = znode.path.as_str();
         node.access().permit_at(caller.session, &caller.authority, path, Right::Operate)?;
@@ -181,17 +194,20 @@ fn from_backup(
     Ok(RestoreRequest { znodes, counters: checked, deletion: None, dry_run: false })
 }
 
+/// Validates a znode from a backup, using the same checks as a create request.
 fn former(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {
     let FormerZnode { path, data, encoding, acl, mode, ttl_ms, session } = znode;
     if (mode == Mode::Ephemeral) != session.is_some() {
-        let why = "the mode ephemeral needs the id of a session, and no other mode takes it";
-        return Err(ServiceError::bad_arguments(why));
+        let message = "the mode ephemeral needs the id of a session, and no other mode takes it";
+        return Err(ServiceError::bad_arguments(message));
     }
+
     let session = session.as_deref().map(SessionId::from_str).transpose();
     let session = session.map_err(ServiceError::bad_arguments)?.unwrap_or(SessionId::NONE);
     let acl = if acl.is_empty() { Vec::new() } else { acl_in(acl)? };
-    let creation = Creation { mode, ttl_ms, session: true, ..Creation::default() };
-    match creation.op(&path, data_in(data, encoding)?, acl)? {
+
+    let options = Creation { mode, ttl_ms, session: true, ..Creation::default() };
+    match options.op(&path, data_in(data, encoding)?, acl)? {
         Op::Create { data, acl, mode, .. } => Ok(DeletedZnode {
             path: ZnodePath::parse(&path)?,
             data,
@@ -206,13 +222,15 @@ fn former(znode: FormerZnode) -> Result<DeletedZnode, ServiceError> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct EmptiedParams {
-    /// The path of a znode that would be deleted, with everything below it.
+    /// Preview the deletion of the znode at this path, and of everything under it.
     path: Option<String>,
-    /// The id of a member that would be removed: the instances whose programs are connected to it.
+    /// Preview the removal of the member with this node ID, which affects the instances whose
+    /// providers are connected to it.
     node: Option<u64>,
 }
 
-/// Shows which living instances a deletion or the removal of a member would take from consumers.
+/// Previews which live instances consumers would lose if a subtree were deleted or a member
+/// removed.
 #[utoipa::path(get, path = "/v1/emptied", tag = "znodes", params(EmptiedParams),
     responses((status = 200, description = "The services", body = Emptied)))]
 pub(crate) async fn get_emptied(
@@ -222,9 +240,10 @@ pub(crate) async fn get_emptied(
     if path.is_some() == params.node.is_some() {
         return Err(ServiceError::bad_arguments("write exactly one of path and node"));
     }
+
     let view = server.latest().await?;
     let site = caller.site();
-    let make = move |tree: &Tree| {
+    let build = move |tree: &Tree| {
         let leaving = match &path {
             Some(path) => operate::instances_below(tree, path),
             None => operate::instances_through(tree, params.node.unwrap_or_default()),
@@ -232,5 +251,5 @@ pub(crate) async fn get_emptied(
         let Harm { harmed, emptied } = operate::shown_harm(tree, &caller.authority, &leaving);
         answer::ok(tree.zxid(), &Emptied { services: emptied, harmed, zxid: tree.zxid().0 })
     };
-    long_read(server.node().clone(), site, view, None, make).await
+    long_read(server.node().clone(), site, view, None, build).await
 }

@@ -25,29 +25,30 @@ use crate::tree::Tree;
 use crate::types::{Code, Error, ZnodePath, Zxid};
 use crate::watch::{Filter, Message, WatchKind};
 
-/// What a stream or poll watches.
+/// The subject of a watch stream or long poll.
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct WatchParams {
-    /// What to watch: `<kind>:<path>`. The kinds are `data`, `children`, `children_data` and `subtree`. It can be repeated.
+    /// What to watch, as `<kind>:<path>`. The kinds are `data`, `children`, `children_data` and
+    /// `subtree`. May be repeated.
     #[param(example = json!(["children_data:/services/web/providers"]))]
     #[serde(default)]
     watch: Vec<String>,
-    /// Begin with the changes after this zxid instead of with a snapshot.
+    /// Start with the changes after this zxid, instead of with a snapshot.
     since: Option<u64>,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PollParams {
-    /// How long to wait for a change, in ms, at most 60000. Default: 0.
+    /// How long to wait for a change, in ms, up to 60000. Default: 0.
     wait_ms: Option<u64>,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct SinceParams {
-    /// Begin after this zxid instead of with a snapshot
+    /// Start with the changes after this zxid, instead of with a snapshot.
     since: Option<u64>,
 }
 
@@ -73,6 +74,7 @@ pub(super) fn kind(name: &str) -> Result<WatchKind, ServiceError> {
     })
 }
 
+/// Checks that the caller may watch all `filters`, and subscribes to them.
 fn subscribe(
     server: &HttpServer,
     caller: Caller,
@@ -89,6 +91,7 @@ fn subscribe(
         }
         read::admit(server, &caller, path, reach)?;
     }
+
     let subscription = server.node().subscribe(filters.clone(), since.map(Zxid), caller.turn())?;
     let subscription = subscription.of(&caller.authority)?;
     Ok((subscription, Viewer { filters, authority: Arc::from(caller.authority) }))
@@ -105,20 +108,20 @@ fn stream(
     Ok(events_of(retry(), events, server.stop().clone()))
 }
 
-/// Watches znodes with a stream of events.
+/// Watches znodes, and streams their changes as server-sent events.
 #[utoipa::path(get, path = "/v1/watch", tag = "watch",
     params(WatchParams, ("Last-Event-ID" = Option<u64>, Header, description = "The last received zxid. It takes precedence over `since`")),
     responses((status = 200, description = "Events `snapshot`, `change`, `reset` and `progress`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch(
     Asked { server, caller, params }: Asked<WatchParams>,
-    LastEventId(seen): LastEventId,
+    LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
-    // A client that reconnects repeats its URL, so its `Last-Event-ID` is newer than the `since` in the URL.
-    stream(&server, caller, filters(&params.watch)?, seen.or(params.since))
+    // A reconnecting client repeats its original URL, so `Last-Event-ID` is newer than `since`.
+    stream(&server, caller, filters(&params.watch)?, last_event_id.or(params.since))
 }
 
-/// Watches the providers of a service and their data with a stream of events.
+/// Watches a service's providers and their data, and streams the changes as server-sent events.
 #[utoipa::path(get, path = "/v1/services/{name}/subscribe", tag = "services",
     params(SinceParams,
         ("Last-Event-ID" = Option<u64>, Header, description = "The last received zxid. It takes precedence over `since`")),
@@ -127,26 +130,27 @@ pub(crate) async fn watch(
 pub(crate) async fn subscribe_service(
     Url(url): Url<ServiceUrl>,
     Asked { server, caller, params }: Asked<SinceParams>,
-    LastEventId(seen): LastEventId,
+    LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
     let filter = Filter { path: url.providers()?, kind: WatchKind::ChildrenData };
-    stream(&server, caller, vec![filter], seen.or(params.since))
+    stream(&server, caller, vec![filter], last_event_id.or(params.since))
 }
 
-/// The answer of a poll, for the OpenAPI document; the answer itself is written piece by piece.
+/// The result of a long poll.
+// This type only feeds the OpenAPI document. The real response is encoded in chunks.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Polled {
-    /// The `since` of the next poll.
+    /// The value of `since` for the next poll.
     zxid: u64,
-    /// Whether changes were skipped. Then there is a snapshot.
+    /// Whether changes were skipped. If so, `snapshot` is set.
     reset: bool,
     /// The changes after `since`.
     changes: Vec<Change>,
-    /// The state, if the request has no `since`, and after a reset.
+    /// The current state. Set if the request had no `since`, or after a reset.
     snapshot: Option<Snapshot>,
 }
 
-/// Watches znodes by long polling: waits for a change and answers once.
+/// Watches znodes by long polling: waits for a change, then returns a single response.
 #[utoipa::path(get, path = "/v1/poll", tag = "watch", params(WatchParams, PollParams),
     responses((status = 200, description = "The changes; none if the wait ended without one", body = Polled)))]
 pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpResult {
@@ -155,12 +159,15 @@ pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpRe
     let wait_ms = in_range("wait_ms", wait_ms.unwrap_or(0), 0..=POLL_WAIT_MS_MAX)?;
     let deadline = Instant::now() + Duration::from_millis(wait_ms.min(POLL_ANSWERED_MS_MAX));
     let (mut subscription, viewer) = subscribe(&server, caller, filters(&watch)?, since)?;
+
+    // Keep waiting while deliveries contain nothing that the client may see.
     loop {
         let wait = deadline.saturating_duration_since(Instant::now());
         let delivery = tokio::select! {
             delivery = subscription.next(wait) => delivery,
             () = server.stop().cancelled() => None,
         };
+
         match delivery.ok_or(Error::Stopping)? {
             Delivery::Snapshot { tree, reset } => {
                 return Ok(polled_snapshot(tree, reset.is_some(), viewer));
@@ -177,18 +184,20 @@ pub(crate) async fn poll(server: HttpServer, url: Uri, caller: Caller) -> HttpRe
     }
 }
 
-/// Returns the JSON of as many changes as fit in one answer, separated by commas, and the zxid up to which they are complete.
+/// Encodes as many changes as fit into one response, separated by commas. Also returns the zxid up
+/// to which they are complete.
 fn polled_changes(messages: Vec<Message>, upto: Zxid, viewer: &Viewer) -> (Vec<u8>, Zxid) {
     let mut out = Vec::new();
     let mut messages = VecDeque::from(messages);
     while let Some(message) = messages.pop_front() {
-        let begun = out.len();
-        if begun > 0 {
+        let start = out.len();
+        if start > 0 {
             out.push(b',');
         }
         if !viewer.write_change(&message, &mut out) {
-            out.truncate(begun);
+            out.truncate(start);
         }
+
         if out.len() >= PAGE_BYTES_MAX && !messages.is_empty() {
             return (out, message.change.zxid());
         }
@@ -208,21 +217,23 @@ fn polled_snapshot(tree: Arc<Tree>, reset: bool, viewer: Viewer) -> Response {
     let zxid = tree.zxid();
     let mut out = Vec::new();
     put(&mut out, format_args!("{{\"zxid\":{zxid},\"reset\":{reset},\"changes\":[],\"snapshot\":"));
-    let text =
+    let encoder =
         UnreadAnswer::new(SnapshotText::begin(tree, viewer.filters, viewer.authority, &mut out));
-    let pieces = futures::stream::unfold((out, Some(text)), |(mut out, text)| async {
-        let mut text = text?;
-        match text.write(|text| text.write(&mut out)) {
-            Ok(true) => Some((Ok(Bytes::from(out)), (Vec::new(), Some(text)))),
+
+    let chunks = futures::stream::unfold((out, Some(encoder)), |(mut out, encoder)| async {
+        let mut encoder = encoder?;
+        match encoder.write(|encoder| encoder.write(&mut out)) {
+            Ok(true) => Some((Ok(Bytes::from(out)), (Vec::new(), Some(encoder)))),
             Ok(false) => {
                 out.push(b'}');
                 Some((Ok(Bytes::from(out)), (Vec::new(), None)))
             }
-            // Breaks the connection, so that the client does not take half an answer for a complete one.
+            // Abort the connection, so that the client does not mistake a truncated response for a
+            // complete one.
             Err(TooSlow) => {
                 Some((Err(std::io::Error::other("the client reads too slowly")), (out, None)))
             }
         }
     });
-    answer::bytes_at(answer::JSON, zxid, Body::from_stream(pieces))
+    answer::bytes_at(answer::JSON, zxid, Body::from_stream(chunks))
 }

@@ -23,12 +23,12 @@ use crate::types::{self, Code, Op, Reply, ZnodePath};
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct GetParams {
-    /// Answer with only the data, as `Accept: application/octet-stream` does.
+    /// Return only the raw data, like `Accept: application/octet-stream`.
     #[serde(default)]
     raw: bool,
 }
 
-/// A [`Znode`] whose data are not copied.
+/// A [`Znode`] that borrows its data instead of copying it.
 #[derive(Debug, Serialize)]
 struct ZnodeBody<'a> {
     path: &'a str,
@@ -38,16 +38,25 @@ struct ZnodeBody<'a> {
     zxid: u64,
 }
 
-/// Returns the entity tag for a read of a znode, and whether the client has its data already. A client that asks that gets an exact tag.
-/// The version alone is enough only where the znode is the first one at its path.
-fn tag(tree: &Tree, path: &ZnodePath, stat: &types::Stat, known: &IfNoneMatch) -> (String, bool) {
+/// Returns the ETag for a read of a znode, and whether the client's cached copy is still current.
+///
+/// A conditional request gets an exact ETag. A plain version matches only if no earlier znode
+/// existed at the same path.
+fn tag(
+    tree: &Tree,
+    path: &ZnodePath,
+    stat: &types::Stat,
+    if_none_match: &IfNoneMatch,
+) -> (String, bool) {
     let version = etag(stat.version);
-    if !known.is_sent() {
+    if !if_none_match.is_sent() {
         return (version, false);
     }
+
     let exact = exact_etag(stat);
-    let is_known = known.has(&exact) || known.has(&version) && tree.is_first_at(path);
-    (exact, is_known)
+    let is_current =
+        if_none_match.has(&exact) || if_none_match.has(&version) && tree.is_first_at(path);
+    (exact, is_current)
 }
 
 /// Reads a znode.
@@ -60,15 +69,16 @@ fn tag(tree: &Tree, path: &ZnodePath, stat: &types::Stat, known: &IfNoneMatch) -
 pub(crate) async fn get_znode(
     At(path): At,
     Read { server, caller, params, fresh }: Read<GetParams>,
-    known: IfNoneMatch,
+    if_none_match: IfNoneMatch,
     Accept(accepted): Accept,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
     let znode = read::readable(&view, path.as_str(), &caller)?;
     read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
+
     let (stat, zxid) = (znode.stat(), view.tree.zxid());
-    let (tag, is_known) = tag(&view.tree, &path, &stat, &known);
-    let response = if is_known {
+    let (tag, is_current) = tag(&view.tree, &path, &stat, &if_none_match);
+    let response = if is_current {
         answer::empty_at(StatusCode::NOT_MODIFIED, zxid)
     } else if params.raw || accepted.first() == Some(&OCTETS) {
         let bytes = znode.data().map_or_else(Bytes::new, |data| Bytes::copy_from_slice(data));
@@ -90,33 +100,37 @@ pub(crate) async fn get_znode(
 pub(crate) async fn head_znode(
     At(path): At,
     Read { server, caller, fresh, .. }: Read,
-    known: IfNoneMatch,
+    if_none_match: IfNoneMatch,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
     let znode = read::readable(&view, path.as_str(), &caller)?;
     read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
-    let (tag, is_known) = tag(&view.tree, &path, &znode.stat(), &known);
-    let status = if is_known { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
+
+    let (tag, is_current) = tag(&view.tree, &path, &znode.stat(), &if_none_match);
+    let status = if is_current { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
     Ok(read::aged(&view, tagged(answer::empty_at(status, view.tree.zxid()), &tag)))
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct CreateParams {
-    /// How long the znode exists. Default: `persistent`.
+    /// The znode's lifetime. Default: `persistent`.
     #[serde(default)]
     #[param(inline, required = false)]
     mode: Mode,
-    /// Append a number of ten digits to the name, higher than that of any earlier child. Not for containers.
+    /// Append a ten-digit sequence number to the name, higher than that of any earlier child. Not
+    /// allowed for containers.
     #[serde(default)]
     sequential: bool,
-    /// With `mode=ttl`: delete the znode if it has no children and no changes for so long, in ms.
+    /// For `mode=ttl`: delete the znode if it has no children and has not been modified for this
+    /// many ms.
     ttl_ms: Option<u64>,
-    /// Create missing parents in the same transaction. They are persistent, and open to everybody; but if not everybody may read the
-    /// znode above them, they get its access control list.
+    /// Create missing parents in the same transaction. They are persistent and open to everyone,
+    /// unless their nearest existing ancestor is not readable by everyone. In that case they
+    /// inherit its ACL.
     #[serde(default)]
     parents: bool,
-    /// The access control list: rules `scheme:id:perms`, joined by commas. Default: everything is allowed to everyone.
+    /// The ACL, as comma-separated `scheme:id:perms` rules. Default: everyone has all permissions.
     acl: Option<String>,
 }
 
@@ -134,9 +148,11 @@ pub(crate) async fn create_znode(
 ) -> HttpResult {
     let CreateParams { mode, sequential, ttl_ms, parents, acl } = params;
     let acl = acl.map(|text| acl_from_text(&text)).transpose()?.unwrap_or_default();
-    let creation = Creation { mode, sequential, ttl_ms, session: !caller.session.is_none() };
-    // The name of a sequential znode is only a prefix, and may be empty.
-    let op = creation.op(&rest_of(&url)?, Some(data), acl)?;
+    let options = Creation { mode, sequential, ttl_ms, session: !caller.session.is_none() };
+    // Pass the raw path: for a sequential znode, its last segment is only a prefix and may be
+    // empty.
+    let op = options.op(&rest_of(&url)?, Some(data), acl)?;
+
     let (reply, zxid) = match &op {
         Op::Create { parent, .. } if parents => {
             let plan = |tree: &Tree| {
@@ -149,9 +165,10 @@ pub(crate) async fn create_znode(
         _ => {
             let submitted = write::submit(server.node(), caller, op).await;
             let hint = ", or add parents=true";
-            submitted.map_err(|it| if it.is(Code::NoNode) { it.adding(hint) } else { it })?
+            submitted.map_err(|err| if err.is(Code::NoNode) { err.adding(hint) } else { err })?
         }
     };
+
     let Reply::Created { path, stat } = write::last(reply) else {
         return Err(write::other_kind(zxid));
     };
@@ -159,7 +176,9 @@ pub(crate) async fn create_znode(
     Ok(answer::json_at(StatusCode::CREATED, zxid, &body))
 }
 
-/// Replaces the data of a znode. With `If-None-Match: *` it creates the znode instead, and fails if it exists.
+/// Replaces the data of a znode.
+///
+/// With `If-None-Match: *`, creates the znode instead, and fails if it already exists.
 #[utoipa::path(put, path = "/v1/znodes/{*path}", tag = "znodes",
     params(("If-Match" = Option<String>, Header, description = "Only if the znode has this version"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: only if the znode does not exist")),
@@ -175,22 +194,24 @@ pub(crate) async fn set_data(
     caller: Caller,
     RawData(data): RawData,
 ) -> HttpResult {
-    let is_new = if_none_match.is_for_new()?;
-    let submitted = if is_new {
+    let create_only = if_none_match.is_for_new()?;
+    let submitted = if create_only {
         if version.is_some() {
-            let why = "If-Match needs a znode that exists, and If-None-Match: * one that does not";
-            return Err(ServiceError::bad_arguments(why));
+            let message =
+                "If-Match needs a znode that exists, and If-None-Match: * one that does not";
+            return Err(ServiceError::bad_arguments(message));
         }
         let op = Creation::default().op(path.as_str(), Some(data), Vec::new());
-        let op = op.map_err(|failed| failed.unless_new(&path))?;
-        write::submit(server.node(), caller, op).await.map_err(|failed| failed.unless_new(&path))?
+        let op = op.map_err(|err| err.unless_new(&path))?;
+        write::submit(server.node(), caller, op).await.map_err(|err| err.unless_new(&path))?
     } else {
         write::submit(server.node(), caller, Op::SetData { path, data: Some(data), version })
             .await?
     };
+
     let (status, stat, zxid) = match submitted {
-        (Reply::DataSet { stat }, zxid) if !is_new => (StatusCode::OK, stat, zxid),
-        (Reply::Created { stat, .. }, zxid) if is_new => (StatusCode::CREATED, stat, zxid),
+        (Reply::DataSet { stat }, zxid) if !create_only => (StatusCode::OK, stat, zxid),
+        (Reply::Created { stat, .. }, zxid) if create_only => (StatusCode::CREATED, stat, zxid),
         (_, zxid) => return Err(write::other_kind(zxid)),
     };
     let body = Changed { stat: Stat::from(&stat), zxid: zxid.0 };
@@ -216,29 +237,30 @@ pub(crate) async fn delete_znode(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ChildrenParams {
-    /// The maximum number of children, 1 to 10000. Default: 10000.
+    /// The maximum number of children, from 1 to 10000. Default: 10000.
     limit: Option<usize>,
-    /// Continue after this name: the `next` of the previous page.
+    /// Start after this name. To get the next page, pass `next` from the previous response.
     after: Option<String>,
-    /// Include the data.
+    /// Include each child's data.
     #[serde(default)]
     values: bool,
-    /// Include the metadata.
+    /// Include each child's metadata.
     #[serde(default)]
     stats: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Child<'a> {
-    /// The last element of its path.
+    /// The last segment of the child's path.
     name: &'a str,
-    /// With `values`: the data, as in a znode. Left out if the caller may not read the child.
+    /// If `values` was set: the data, encoded as for a znode. Omitted if the caller may not read
+    /// the child.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     data: Option<Option<Cow<'a, str>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<Encoding>,
-    /// With `stats`: the metadata. Left out if the caller may not read the child.
+    /// If `stats` was set: the metadata. Omitted if the caller may not read the child.
     #[serde(skip_serializing_if = "Option::is_none")]
     stat: Option<Stat>,
 }
@@ -246,13 +268,13 @@ pub(crate) struct Child<'a> {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Children)]
 pub(crate) struct ChildrenBody<'a> {
-    /// The path of the znode.
+    /// The path of the parent znode.
     path: &'a str,
-    /// Its metadata.
+    /// The parent's metadata.
     stat: Stat,
-    /// Sorted by name.
+    /// The children, sorted by name.
     children: Vec<Child<'a>>,
-    /// The `after` of the next page, if there is one.
+    /// The value of `after` for the next page. Omitted on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<&'a str>,
     zxid: u64,
@@ -267,10 +289,12 @@ pub(crate) async fn get_children(
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
     let after = params.after.map(|after| path.child(&after)).transpose()?;
+
     let view = fresh.view(&server).await?;
     let znode = read::readable(&view, path.as_str(), &caller)?;
     let reach = if params.values { Reach::Entries } else { Reach::Children };
     read::admit(&server, &caller, path.as_str(), reach)?;
+
     let after = after.as_ref().map_or("", ZnodePath::as_str);
     let (children, more) = read::page(znode.children_after(after), limit, |child| {
         let readable = view.tree.readable(child.as_str(), &caller.authority).ok();
@@ -280,6 +304,7 @@ pub(crate) async fn get_children(
         let stat = readable.filter(|_| params.stats).map(|child| Stat::from(&child.stat()));
         (Child { name: child.name(), data, encoding: encoding.flatten(), stat }, bytes)
     });
+
     let zxid = view.tree.zxid();
     let next = children.last().filter(|_| more).map(|child| child.name);
     let body = ChildrenBody {
@@ -292,12 +317,14 @@ pub(crate) async fn get_children(
     read::answer(&view, &body)
 }
 
-/// Reads the access control list of a znode. Clients that may not change it see `x` in place of password hashes.
+/// Returns the ACL of a znode. Clients that may not change the ACL see `x` instead of password
+/// hashes.
 #[utoipa::path(get, path = "/v1/acl/{*path}", tag = "znodes", params(ReadParams),
     responses((status = 200, description = "The access control list", body = AclOf)))]
 pub(crate) async fn get_acl(At(path): At, Read { server, caller, fresh, .. }: Read) -> HttpResult {
     let view = fresh.view(&server).await?;
     let zxid = view.tree.zxid();
+
     let (tree, path, authority) = (&view.tree, path.as_str(), &caller.authority);
     let found = tree.visible_acl(path, authority);
     let (acl, znode) =
@@ -311,11 +338,11 @@ pub(crate) async fn get_acl(At(path): At, Read { server, caller, fresh, .. }: Re
 pub(crate) struct SetAclBody {
     /// The new rules.
     acl: Vec<AclRule>,
-    /// Only if the list has this version (`aversion`).
+    /// Fail unless the ACL has this version (the znode's `aversion`).
     aversion: Option<i32>,
 }
 
-/// Replaces the access control list of a znode.
+/// Replaces the ACL of a znode.
 #[utoipa::path(put, path = "/v1/acl/{*path}", tag = "znodes",
     request_body = SetAclBody,
     responses((status = 200, description = "The list has been replaced", body = Changed)))]
@@ -327,9 +354,11 @@ pub(crate) async fn set_acl(
 ) -> HttpResult {
     if_match.refuse("write the version of the list as aversion in the body")?;
     if if_none_match.is_for_new()? {
-        let why = "a znode always has an access control list, so If-None-Match: * cannot be met";
-        return Err(ServiceError::because(Code::BadVersion, why));
+        let message =
+            "a znode always has an access control list, so If-None-Match: * cannot be met";
+        return Err(ServiceError::because(Code::BadVersion, message));
     }
+
     let op = Op::SetAcl { path, acl: acl_in(body.acl)?, aversion: body.aversion };
     match write::submit(server.node(), caller, op).await? {
         (Reply::AclSet { stat }, zxid) => {
@@ -341,28 +370,29 @@ pub(crate) async fn set_acl(
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Watchers {
-    /// The clients that are notified when the znode is created or deleted, or its data change.
+    /// The clients that are notified when the znode is created or deleted, or when its data
+    /// changes.
     data: Vec<Watcher>,
     /// The clients that are notified when a child is created or deleted.
     children: Vec<Watcher>,
-    /// Whether there are more clients than the answer contains.
+    /// Whether the lists were truncated.
     more: bool,
-    /// Nodes that did not answer, so that their clients are missing.
+    /// The nodes that did not respond. Their clients are missing from the lists.
     unknown: Vec<u64>,
     zxid: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Watcher {
-    /// The node to which the client is connected.
+    /// The node that the client is connected to.
     node: u64,
-    /// The session of a ZooKeeper client; null for a stream.
+    /// The session of a ZooKeeper client, or null for a stream.
     session: Option<String>,
-    /// The IP address of the client of a stream. It is null if the caller may not read `/`.
+    /// For a stream, the client's IP address. Null if the caller may not read `/`.
     address: Option<String>,
 }
 
-/// Lists the clients on all nodes that watch a znode.
+/// Lists the clients that watch a znode, across all nodes.
 #[utoipa::path(get, path = "/v1/watchers/{*path}", tag = "znodes", params(ReadParams),
     responses((status = 200, description = "The clients", body = Watchers)))]
 pub(crate) async fn get_watchers(
@@ -372,14 +402,17 @@ pub(crate) async fn get_watchers(
     let view = fresh.view(&server).await?;
     read::readable(&view, path.as_str(), &caller)?;
     read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
+
     let (data, children) = futures::join!(
         server.node().watching().watchers(&path),
         server.node().watching().followers(&path)
     );
+
     let zxid = view.tree.zxid();
     let mut unknown = [data.unknown.clone(), children.unknown.clone()].concat();
     unknown.sort_unstable();
     unknown.dedup();
+
     let sees_addresses = view.tree.may(&caller.authority, "/", Right::Read);
     let body = Watchers {
         more: data.more || children.more,
@@ -392,10 +425,10 @@ pub(crate) async fn get_watchers(
 }
 
 fn watchers(found: Followers, sees_addresses: bool) -> Vec<Watcher> {
-    let one = |Follower { node, session, address, .. }| Watcher {
+    let to_watcher = |Follower { node, session, address, .. }| Watcher {
         node,
         session: session.map(|session| session.to_string()),
         address: address.filter(|_| sees_addresses),
     };
-    found.all.into_iter().map(one).collect()
+    found.all.into_iter().map(to_watcher).collect()
 }

@@ -1,36 +1,41 @@
-//! Joins the modules of the pages to one script. A browser needs more time for two dozen small files than for their text, because it loads
-//! only few at a time.
+//! Bundles the console's JavaScript modules into one script. Browsers fetch only a few files at a
+//! time, so two dozen small files would load much more slowly than one large one.
 //!
-//! Each module becomes a function that returns its exports, so equal names in two modules do not collide. The sources keep to this:
-//! imports come first, each name is exported where it is declared at the beginning of a line, and modules do not import each other in a
-//! circle.
+//! Each module becomes a function that returns its exports, so names in different modules do not
+//! collide. The bundler relies on these conventions: imports come first, each export is a
+//! declaration at the start of a line, and there are no import cycles.
 
 use std::fmt::Write;
 
-/// Returns one script for the module of this name and everything that it imports. `read` returns the text of a module.
+/// Bundles the module `name` and its transitive imports into one script. `read` returns the source
+/// of a module.
 pub(super) fn bundle(name: &str, read: &impl Fn(&str) -> String) -> String {
     let (mut script, mut done) = (String::new(), Vec::new());
     add(name, read, &mut script, &mut done);
     script
 }
 
-/// Appends a module, after the ones that it imports.
-fn add(name: &str, read: &impl Fn(&str) -> String, script: &mut String, done: &mut Vec<String>) {
-    if done.iter().any(|known| known == name) {
+/// Appends the module `name` to `script`, after its imports. `visited` lists the modules that were
+/// already added.
+fn add(name: &str, read: &impl Fn(&str) -> String, script: &mut String, visited: &mut Vec<String>) {
+    if visited.iter().any(|known| known == name) {
         return;
     }
-    done.push(name.to_owned());
+    visited.push(name.to_owned());
+
     let source = read(name);
     let (mut code, mut exports) = (String::new(), String::new());
     for mut line in source.lines() {
-        // The files of lit-html have several imports in a line.
+        // Turn imports into destructuring. The minified lit-html files have several imports on one
+        // line.
         while let Some((names, path, rest)) = import(line) {
             let module = beside(name, path);
-            add(&module, read, script, done);
+            add(&module, read, script, visited);
             let names = names.trim().trim_start_matches("* as ").replace(" as ", ": ");
             write!(code, "const {names} = {};", variable(&module)).expect("writing to a string");
             line = rest;
         }
+
         if let Some(declaration) = line.strip_prefix("export ") {
             let mut words = declaration.split(|char: char| !char.is_alphanumeric() && char != '_');
             let kinds = ["async", "function", "const", "class", ""];
@@ -39,45 +44,49 @@ fn add(name: &str, read: &impl Fn(&str) -> String, script: &mut String, done: &m
             line = declaration;
         } else if let Some((before, names)) = line.rsplit_once("export{") {
             for pair in names.trim_end_matches("};").split(',') {
-                let (own, public) = pair.split_once(" as ").unwrap_or((pair, pair));
-                write!(exports, "{public}: {own},").expect("writing to a string");
+                let (local, public) = pair.split_once(" as ").unwrap_or((pair, pair));
+                write!(exports, "{public}: {local},").expect("writing to a string");
             }
             line = before;
         }
-        // There are no source maps.
+
+        // Drop references to source maps, which are not served.
         if !line.starts_with("//#") {
             code += line;
         }
         code.push('\n');
     }
+
     let variable = variable(name);
     writeln!(script, "const {variable} = (() => {{\n{code}return {{{exports}}};\n}})();")
         .expect("writing to a string");
 }
 
-/// Reads an import at the beginning of a line: returns the names, the path, and the rest of the line.
+/// Parses an import statement at the start of `line`. Returns the imported names, the module path
+/// and the rest of the line.
 fn import(line: &str) -> Option<(&str, &str, &str)> {
     let (statement, rest) = line.strip_prefix("import")?.split_once(';')?;
     let (names, path) = statement.rsplit_once("from")?;
     Some((names, path.trim().trim_matches(['\'', '"']), rest))
 }
 
-/// Returns the name of a module that another one imports by a relative path.
+/// Resolves the relative import `path` against the importing module `name`.
 fn beside(name: &str, path: &str) -> String {
-    let mut pieces: Vec<&str> = name.split('/').collect();
-    pieces.pop();
-    for piece in path.split('/') {
-        match piece {
+    let mut segments: Vec<&str> = name.split('/').collect();
+    segments.pop();
+    for segment in path.split('/') {
+        match segment {
             "." => {}
             ".." => {
-                pieces.pop();
+                segments.pop();
             }
-            piece => pieces.push(piece),
+            segment => segments.push(segment),
         }
     }
-    pieces.join("/")
+    segments.join("/")
 }
 
+/// Returns the name of the JavaScript variable that holds a module's exports.
 fn variable(name: &str) -> String {
     format!("${}", name.replace(|char: char| !char.is_ascii_alphanumeric(), "_"))
 }
@@ -87,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modules_become_functions_after_the_ones_that_they_import() {
+    fn modules_become_functions_in_dependency_order() {
         let read = |name: &str| {
             let text = match name {
                 "app.js" => {
@@ -101,6 +110,7 @@ mod tests {
             };
             text.to_owned()
         };
+
         let expected = "\
 const $text_js = (() => {
 const one = 1;

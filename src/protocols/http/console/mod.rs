@@ -1,8 +1,8 @@
-//! The web console: pages that show a cluster to people, served at `/ui/`. They use only the documented requests, with the
-//! permissions of the user who has logged in.
+//! The web console, served at `/ui/`. It uses only the documented API, with the permissions of the
+//! user who is signed in.
 //!
-//! The pages are the files in `web/`. They are part of the program, and need no build. `web/app.js` is where to begin reading.
-//! Debug builds read the folder itself, so a reload of the page shows an edit.
+//! Its sources are the files in `web/`, starting at `web/app.js`. They are embedded in the binary
+//! and need no build step. Debug builds read them from disk, so reloading the page shows an edit.
 
 mod bundle;
 
@@ -16,7 +16,7 @@ use axum::response::Response;
 use super::answer;
 use bundle::bundle;
 
-/// The files, by their paths below `web/`.
+/// Embeds the given files, keyed by their paths under `web/`.
 macro_rules! files {
     ($($path:literal)+) => { &[$(($path, include_bytes!(concat!("web/", $path)))),+] };
 }
@@ -29,55 +29,65 @@ const FILES: &[(&str, &[u8])] = files![
 ];
 
 const FOLDER: &str = "/ui/";
-/// How `index.html` names the folder of the other files.
+/// The placeholder in `index.html` for the versioned asset directory.
 const OF_THIS_VERSION: &str = "this-version";
 
-/// The module with which the pages begin. Browsers get it with all others.
+/// The entry module. It is served bundled with all of its imports.
 const SCRIPT: &str = "app.js";
 
-/// The folder of the other files. Its name depends on their content. So browsers can keep them, and a page never gets a file of
-/// another version from a node that is upgraded sooner or later.
+/// The name of the asset directory, which includes a checksum of the files. Browsers can therefore
+/// cache assets forever, and during a rolling upgrade a page never gets an asset of another
+/// version.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let mut sum = crc32fast::Hasher::new();
-    FILES.iter().for_each(|(_, bytes)| sum.update(bytes));
-    format!("{}-{:08x}", env!("CARGO_PKG_VERSION"), sum.finalize())
+    let mut checksum = crc32fast::Hasher::new();
+    for (_, bytes) in FILES {
+        checksum.update(bytes);
+    }
+    format!("{}-{:08x}", env!("CARGO_PKG_VERSION"), checksum.finalize())
 });
 
-/// What the pages may load: only files of this node. Scripts in the text of users do not run.
+/// The console's Content-Security-Policy. Pages may load only files from this node, and scripts
+/// injected through user data do not run.
 const POLICY: HeaderValue = HeaderValue::from_static(
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types lit-html",
 );
 
-/// Returns the answer to a request for a page or a file of the console. `None` if it is for something else.
+/// Serves a page or asset of the console. Returns `None` if the request is for something else.
 pub(crate) fn page(method: &Method, path: &str, headers: &HeaderMap) -> Option<Response> {
     if ![Method::GET, Method::HEAD].contains(method) {
         return None;
     }
-    match path.strip_prefix(FOLDER) {
-        // Programs that ask for `/` expect JSON.
-        None if path == "/" && is_browser(headers) => Some(answer::moved("ui/")),
-        None if path == "/ui" => Some(answer::moved("ui/")),
-        None => None,
-        Some(rest) => match rest.split_once('/') {
-            None if rest.contains('.') => None,
-            // All pages are one document, which shows what its address names.
-            None => {
-                let text = read("index.html")?;
-                let text = String::from_utf8_lossy(&text).replace(OF_THIS_VERSION, &VERSION);
-                Some(answer::file("index.html", text.into_bytes(), "no-cache", POLICY))
-            }
-            Some((version, name)) if version == *VERSION => {
-                let kept =
-                    if cfg!(debug_assertions) { "no-store" } else { "max-age=31536000, immutable" };
-                let content = match name {
-                    SCRIPT => bundle(SCRIPT, &module).into_bytes(),
-                    name => read(name)?.into_owned(),
-                };
-                Some(answer::file(name, content, kept, POLICY))
-            }
-            Some(_) => None,
-        },
+
+    let Some(rest) = path.strip_prefix(FOLDER) else {
+        // Redirect `/` only for browsers. Other clients expect JSON.
+        if path == "/ui" || (path == "/" && is_browser(headers)) {
+            return Some(answer::moved("ui/"));
+        }
+        return None;
+    };
+
+    match rest.split_once('/') {
+        Some((version, name)) if version == *VERSION => serve_asset(name),
+        None if !rest.contains('.') => serve_index(),
+        _ => None,
     }
+}
+
+/// Serves `index.html`. The console is a single-page application, so all pages are this document.
+fn serve_index() -> Option<Response> {
+    let html = read("index.html")?;
+    let html = String::from_utf8_lossy(&html).replace(OF_THIS_VERSION, &VERSION);
+    Some(answer::file("index.html", html.into_bytes(), "no-cache", POLICY))
+}
+
+fn serve_asset(name: &str) -> Option<Response> {
+    let cache_control =
+        if cfg!(debug_assertions) { "no-store" } else { "max-age=31536000, immutable" };
+    let content = match name {
+        SCRIPT => bundle(SCRIPT, &module).into_bytes(),
+        name => read(name)?.into_owned(),
+    };
+    Some(answer::file(name, content, cache_control, POLICY))
 }
 
 pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
@@ -85,11 +95,16 @@ pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     accepted.filter_map(|value| value.to_str().ok()).any(|value| value.contains("text/html"))
 }
 
+/// Returns the content of an embedded file. Debug builds prefer the file on disk.
 fn read(name: &str) -> Option<Cow<'static, [u8]>> {
     let (name, embedded) = FILES.iter().find(|(known, _)| *known == name)?;
     let folder = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/http/console/web"));
-    let edited = cfg!(debug_assertions).then(|| std::fs::read(folder.join(name)).ok()).flatten();
-    Some(edited.map_or(Cow::Borrowed(embedded), Cow::Owned))
+    if cfg!(debug_assertions)
+        && let Ok(edited) = std::fs::read(folder.join(name))
+    {
+        return Some(Cow::Owned(edited));
+    }
+    Some(Cow::Borrowed(embedded))
 }
 
 fn module(name: &str) -> String {
@@ -108,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn every_file_of_the_folder_is_part_of_the_program() {
+    fn every_file_in_the_web_folder_is_embedded() {
         let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/http/console/web"));
         let (mut folders, mut found) = (vec![root.to_owned()], BTreeSet::new());
         while let Some(folder) = folders.pop() {
@@ -123,11 +138,12 @@ mod tests {
                 }
             }
         }
+
         assert_eq!(found, FILES.iter().map(|(name, _)| (*name).to_owned()).collect());
     }
 
     #[test]
-    fn the_script_needs_no_other_file() {
+    fn the_bundle_is_self_contained() {
         let script = bundle(SCRIPT, &module);
         let mut lines = script.lines();
         assert!(lines.all(|line| !line.starts_with("import") && !line.starts_with("export")));
@@ -135,12 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn a_browser_is_led_to_the_pages_and_a_program_is_not() {
-        let led = get("/", "text/html,application/xhtml+xml,*/*;q=0.8").unwrap();
+    fn only_browsers_are_redirected_to_the_console() {
+        let redirect = get("/", "text/html,application/xhtml+xml,*/*;q=0.8").unwrap();
         assert_eq!(
-            (led.status().as_u16(), &led.headers()[header::LOCATION]),
+            (redirect.status().as_u16(), &redirect.headers()[header::LOCATION]),
             (307, &HeaderValue::from_static("ui/"))
         );
+
         for accept in ["*/*", "application/json", ""] {
             assert!(get("/", accept).is_none(), "{accept:?}");
         }
@@ -150,14 +167,16 @@ mod tests {
     #[test]
     fn pages_and_files_are_served_and_nothing_else() {
         for page in ["/ui/", "/ui/services"] {
-            let got = get(page, "*/*").unwrap();
-            assert_eq!(got.headers()[header::CONTENT_TYPE], "text/html; charset=utf-8");
-            assert_eq!(got.headers()[header::CONTENT_SECURITY_POLICY], POLICY);
+            let response = get(page, "*/*").unwrap();
+            assert_eq!(response.headers()[header::CONTENT_TYPE], "text/html; charset=utf-8");
+            assert_eq!(response.headers()[header::CONTENT_SECURITY_POLICY], POLICY);
         }
+
         let script = get(&format!("/ui/{}/lib/lit-html.js", *VERSION), "*/*").unwrap();
         assert_eq!(script.headers()[header::CONTENT_TYPE], "text/javascript; charset=utf-8");
-        for none in ["/ui/app.js", "/ui/0.0.1/app.js", "/ui/../Cargo.toml", "/v1", "/uis"] {
-            assert!(get(none, "text/html").is_none(), "{none}");
+
+        for missing in ["/ui/app.js", "/ui/0.0.1/app.js", "/ui/../Cargo.toml", "/v1", "/uis"] {
+            assert!(get(missing, "text/html").is_none(), "{missing}");
         }
         let outside = format!("/ui/{}/../mod.rs", *VERSION);
         assert!(get(&outside, "*/*").is_none());

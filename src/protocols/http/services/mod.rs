@@ -1,5 +1,5 @@
-//! Services over HTTP: instances register, consumers find them, and operators remove them.
-//! [`crate::services`] has the rules. Here its values become JSON, in `json`.
+//! The service API: providers register instances, consumers discover them, and operators remove
+//! them. The rules live in [`crate::services`]. The `json` module converts its values to JSON.
 
 pub(crate) mod discovery;
 pub(crate) mod drain;
@@ -33,7 +33,8 @@ pub(crate) struct NamespaceParams {
     namespace: String,
 }
 
-/// What a URL names: a namespace below `/v1/ns`, and some URLs a service, and an instance or a consumer of it.
+/// The path parameters of a service route: the namespace (under `/v1/ns`), the service name, and
+/// the ID of an instance or consumer. Parameters that the route does not have are empty.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ServiceUrl {
@@ -47,7 +48,7 @@ impl ServiceUrl {
         own_directory(&self.namespace, &self.name, "providers")
     }
 
-    /// Returns the path of the instance that the URL names, in any layout.
+    /// Returns the path of the instance in the URL, whichever layout it uses.
     async fn find_provider(
         &self,
         server: &HttpServer,
@@ -69,24 +70,28 @@ impl ServiceUrl {
         own_directory(&self.namespace, &self.name, "consumers")?.child(&self.id)
     }
 
-    /// Returns a registration for the service that the URL names. Error: the registration names another one.
-    fn naming(self, wanted: Registration) -> Result<Registration, ServiceError> {
-        if let Some(service) = wanted.service.filter(|service| *service != self.name) {
-            let why = format!("service is {service:?}, but the URL names {:?}", self.name);
-            return Err(ServiceError::bad_arguments(why));
+    /// Fills in a registration's service and namespace from the URL. Fails if the registration
+    /// specifies different ones.
+    fn naming(self, registration: Registration) -> Result<Registration, ServiceError> {
+        if let Some(service) = registration.service.filter(|service| *service != self.name) {
+            let message = format!("service is {service:?}, but the URL names {:?}", self.name);
+            return Err(ServiceError::bad_arguments(message));
         }
-        let namespace = Some(one_namespace(self.namespace, wanted.namespace)?);
-        Ok(Registration { service: Some(self.name), namespace, ..wanted })
+        let namespace = Some(one_namespace(self.namespace, registration.namespace)?);
+        Ok(Registration { service: Some(self.name), namespace, ..registration })
     }
 }
 
-/// Checks that this version knows all fields of a registration. While a member runs a later version, unknown ones are accepted: programs
-/// already use them, and the registrations are for all members.
-async fn check_fields(server: &HttpServer, wanted: &Registration) -> Result<(), ServiceError> {
-    match wanted.more.keys().next() {
+/// Rejects a registration with unknown fields. They are accepted while any member runs a newer
+/// version, because providers may already use them and registrations are shared by all members.
+async fn check_fields(
+    server: &HttpServer,
+    registration: &Registration,
+) -> Result<(), ServiceError> {
+    match registration.more.keys().next() {
         Some(unknown) if !server.node().cluster().has_later_member().await => {
-            let wrong = fields::unknown::<Registration>(unknown);
-            Err(ServiceError::bad_request(wrong.to_string()))
+            let err = fields::unknown::<Registration>(unknown);
+            Err(ServiceError::bad_request(err.to_string()))
         }
         _ => Ok(()),
     }
@@ -120,13 +125,13 @@ fn split_namespace<T: DeserializeOwned>(
     Ok((namespace, extract::read(Value::Object(body))?))
 }
 
-/// Returns the namespace of a request. The query or body may only repeat the one that the URL names.
-fn one_namespace(url: String, asked: Option<String>) -> Result<String, ServiceError> {
-    match asked.filter(|asked| !asked.is_empty()) {
-        Some(asked) if !url.is_empty() && url != asked => {
-            let why = format!("namespace is {asked:?}, but the URL names {url:?}");
-            Err(ServiceError::bad_arguments(why))
+/// Returns the namespace of a request. If the URL has one, the query or body may only repeat it.
+fn one_namespace(url: String, requested: Option<String>) -> Result<String, ServiceError> {
+    match requested.filter(|requested| !requested.is_empty()) {
+        Some(requested) if !url.is_empty() && url != requested => {
+            let message = format!("namespace is {requested:?}, but the URL names {url:?}");
+            Err(ServiceError::bad_arguments(message))
         }
-        asked => Ok(asked.unwrap_or(url)),
+        requested => Ok(requested.unwrap_or(url)),
     }
 }
