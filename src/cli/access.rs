@@ -1,4 +1,4 @@
-//! `roost access`: users, tokens, permissions, and whether logins are required.
+//! `roost access`: manages users, tokens, permissions, and whether authentication is required.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -17,44 +17,51 @@ use crate::text;
 
 #[derive(Debug, Subcommand)]
 pub enum AccessCommand {
-    /// List the users, tokens and permissions.
+    /// List users, tokens and grants.
     Show,
-    /// List the clients that are connected without a login, and what they have registered.
+    /// List unauthenticated clients and what they have registered.
     Clients,
-    /// Create or change a user. Without --password-file, a new user gets a random password, which is printed.
+    /// Create or update a user.
+    ///
+    /// Without --password-file, a new user gets a random password, which is printed.
     User {
         /// Name of the user.
         name: String,
-        /// A group of the user. Repeat for each group; all others are removed.
+        /// Group that the user belongs to. Repeat for each group. Replaces the user's current
+        /// groups.
         #[arg(long = "group", value_name = "GROUP")]
         groups: Vec<String>,
-        /// File with the password, or - for standard input.
+        /// Read the password from this file, or from standard input if it is -.
         #[arg(long, value_name = "FILE", conflicts_with = "new_password")]
         password_file: Option<PathBuf>,
-        /// Replace the password by a random one.
+        /// Generate a new random password.
         #[arg(long)]
         new_password: bool,
-        /// With a new password: how long the old one also works, e.g. 7d. By default it ends at once.
+        /// Keep accepting the old password for this long, e.g. 7d. By default it stops working
+        /// immediately.
         #[arg(long, value_name = "TIME", value_parser = parse::ttl)]
         keep_old: Option<u64>,
-        /// Also allow SASL DIGEST-MD5, for ZooKeeper clients that are configured for it. It stores a weaker hash.
+        /// Also allow SASL DIGEST-MD5, for ZooKeeper clients that use it. This stores a weaker
+        /// password hash.
         #[arg(long)]
         sasl: bool,
         #[command(flatten)]
         how: Forced,
     },
-    /// Remove a user and invalidate its tokens.
+    /// Remove a user and revoke its tokens.
     RemoveUser {
         /// Name of the user.
         name: String,
         #[command(flatten)]
         how: Forced,
     },
-    /// Create a token for a machine, which logs in as a user. It is printed only once.
+    /// Create a token that authenticates a machine as a user.
+    ///
+    /// The token is printed only once.
     Token {
         /// Name of the user.
         user: String,
-        /// How long the token is valid, e.g. 90d.
+        /// Lifetime of the token, e.g. 90d.
         #[arg(long, value_name = "TIME", value_parser = parse::ttl, default_value = "90d")]
         ttl: u64,
         #[command(flatten)]
@@ -62,22 +69,27 @@ pub enum AccessCommand {
     },
     /// Revoke a token.
     RevokeToken {
-        /// Id of the token, from `roost access show`.
+        /// Token id, as listed by `roost access show`.
         id: String,
         #[command(flatten)]
         why: Why,
     },
-    /// Grant a permission: read, follow, register, write, steer, operate or administer. Each includes those before it,
-    /// except that steer includes neither register nor write.
+    /// Grant a permission on a set of paths.
+    ///
+    /// The permissions are read, follow, register, write, steer, operate and administer. Each one
+    /// includes those before it, except that steer does not include register or write.
     Grant {
-        /// The permission.
+        /// Permission to grant: read, follow, register, write, steer, operate or administer.
         permission: String,
-        /// The paths: * matches one element, ** at the end any rest. / alone is the cluster itself.
+        /// Path pattern. * matches one path element, and a trailing ** matches the rest. A lone /
+        /// means the cluster itself.
         pattern: String,
-        /// Who gets it: user:NAME, group:NAME, x509:SUBJECT or anyone. Repeat or separate by commas.
+        /// Grantee: user:NAME, group:NAME, x509:SUBJECT or anyone. Repeat the flag or separate
+        /// values with commas.
         #[arg(long, required = true, value_name = "WHO")]
         to: Vec<String>,
-        /// Name of the grant. By default it is made from the permission and the users.
+        /// Name of the grant. By default, it is derived from the permission, the pattern and the
+        /// grantees.
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
@@ -85,41 +97,42 @@ pub enum AccessCommand {
     },
     /// Revoke a grant.
     Revoke {
-        /// Name of the grant, from `roost access show`.
+        /// Name of the grant, as listed by `roost access show`.
         name: String,
         #[command(flatten)]
         how: Forced,
     },
-    /// Require a login of every client. You must be logged in as an administrator.
+    /// Require all clients to authenticate.
     ///
-    /// If this would cut off clients that are connected without a login, the command lists them and changes nothing.
+    /// You must be authenticated as an administrator. If unauthenticated clients are connected and
+    /// would be cut off, the command lists them and changes nothing.
     Require {
-        /// Require logins although clients without one lose their registrations.
+        /// Proceed even if unauthenticated clients would lose their registrations.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
         why: Why,
     },
-    /// Open the cluster: everybody may do everything without a login.
+    /// Stop requiring authentication, which gives everyone full access.
     Open {
         #[command(flatten)]
         why: Why,
     },
-    /// Answer whether somebody may do something, and name the grant.
+    /// Check whether an identity has a permission, and show the grant that allows it.
     Test {
-        /// user:NAME, group:NAME, x509:SUBJECT or anyone.
+        /// Identity to check: user:NAME, group:NAME, x509:SUBJECT or anyone.
         who: String,
-        /// The permission: read, follow, register, write, steer, operate or administer.
+        /// Permission to check: read, follow, register, write, steer, operate or administer.
         permission: String,
-        /// The path.
+        /// Path to check.
         path: String,
     },
 }
 
-/// A change that can cut off clients.
+/// Options for a change that can cut off clients.
 #[derive(Debug, clap::Args)]
 pub struct Forced {
-    /// Go on although connected clients lose a login or a permission that they use.
+    /// Proceed even if connected clients would lose credentials or a permission that they use.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -129,15 +142,16 @@ pub struct Forced {
 /// The reason for a change.
 #[derive(Debug, clap::Args)]
 pub struct Why {
-    /// Reason, shown in the audit.
+    /// Reason for the change, recorded in the audit log.
     #[arg(long)]
     reason: Option<String>,
 }
 
 pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result<(), CliError> {
     let (client, output) = (&context.client, &context.output);
-    let missing =
+    let not_found =
         |what: String| move |error| explain::named(error, &what, "`roost access show` lists all");
+
     match command {
         AccessCommand::Show => {
             let access = client.access().await?;
@@ -158,24 +172,24 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
         } => {
             let password = password_file.map(|file| read_password(&file)).transpose()?;
             let groups = (!groups.is_empty()).then_some(groups);
-            let is_new = new_password || password.is_some();
-            let instead =
-                json!({ "groups": groups, "new_password": is_new, "keep_old_s": keep_old_s });
-            check(context, &format!("user:{name}"), Some(&instead), force, KEEP_OLD).await?;
+            let has_new_password = new_password || password.is_some();
+            let replacement = json!({ "groups": groups, "new_password": has_new_password, "keep_old_s": keep_old_s });
+            check(context, &format!("user:{name}"), Some(&replacement), force, KEEP_OLD).await?;
+
             let sasl = sasl.then_some(true);
             let reason = why.reason;
             let user = SetUser { password, new_password, keep_old_s, groups, sasl, reason };
-            let done = client.set_user(&name, &user).await?;
-            output.result(&done, || match &done.password {
+            let response = client.set_user(&name, &user).await?;
+            output.result(&response, || match &response.password {
                 Some(password) => format!("{name}:{password}\n"),
                 None => String::new(),
             })
         }
         AccessCommand::RemoveUser { name, how: Forced { force, why } } => {
             check(context, &format!("user:{name}"), None, force, ANOTHER).await?;
-            let done = client.remove_user(&name, why.reason.as_deref()).await;
-            let done = done.map_err(missing(format!("the user {name}")))?;
-            output.result(&done, String::new)
+            let response = client.remove_user(&name, why.reason.as_deref()).await;
+            let response = response.map_err(not_found(format!("the user {name}")))?;
+            output.result(&response, String::new)
         }
         AccessCommand::Token { user, ttl, why } => {
             let ttl_s = Some(ttl);
@@ -184,26 +198,27 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             output.result(&token, || format!("{}\n", token.token))
         }
         AccessCommand::RevokeToken { id, why } => {
-            let done = client.revoke_token(&id, why.reason.as_deref()).await;
-            let done = done.map_err(missing(format!("the token {id}")))?;
-            output.result(&done, String::new)
+            let response = client.revoke_token(&id, why.reason.as_deref()).await;
+            let response = response.map_err(not_found(format!("the token {id}")))?;
+            output.result(&response, String::new)
         }
         AccessCommand::Grant { permission, pattern, to, name, how: Forced { force, why } } => {
             let to: Vec<String> = to.iter().flat_map(|to| split(to)).collect();
             if let Some(name) = &name {
-                let instead = json!({ "may": permission, "pattern": pattern, "to": to });
-                check(context, name, Some(&instead), force, ANOTHER).await?;
+                let replacement = json!({ "may": permission, "pattern": pattern, "to": to });
+                check(context, name, Some(&replacement), force, ANOTHER).await?;
             }
+
             let name = name.unwrap_or_else(|| default_name(&permission, &pattern, &to));
             let grant = SetGrant { may: permission, pattern, to, reason: why.reason };
-            let done = client.set_grant(&name, &grant).await?;
-            output.result(&done, || format!("{name}\n"))
+            let response = client.set_grant(&name, &grant).await?;
+            output.result(&response, || format!("{name}\n"))
         }
         AccessCommand::Revoke { name, how: Forced { force, why } } => {
             check(context, &name, None, force, ANOTHER).await?;
-            let done = client.remove_grant(&name, why.reason.as_deref()).await;
-            let done = done.map_err(missing(format!("the grant {name}")))?;
-            output.result(&done, String::new)
+            let response = client.remove_grant(&name, why.reason.as_deref()).await;
+            let response = response.map_err(not_found(format!("the grant {name}")))?;
+            output.result(&response, String::new)
         }
         AccessCommand::Require { force, why } => {
             refuse_if_needed(context, &[], force, &login_or_grants).await?;
@@ -211,17 +226,17 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
         }
         AccessCommand::Open { why } => set_logins(context, false, why).await,
         AccessCommand::Test { who, permission, path } => {
-            let question =
+            let request =
                 TestAccess { who: who.clone(), may: permission.clone(), path: path.clone() };
-            let answer = client.test_access(&question).await?;
-            output.result(&answer, || {
-                let mut text = match &answer.grant {
+            let verdict = client.test_access(&request).await?;
+            output.result(&verdict, || {
+                let mut text = match &verdict.grant {
                     Some(grant) => {
                         format!("yes: the grant {grant} allows {who} to {permission} {path}\n")
                     }
                     None => format!("no: no grant allows {who} to {permission} {path}\n"),
                 };
-                if !answer.logins_required {
+                if !verdict.logins_required {
                     text += "At present everybody may do everything: see `roost access require`\n";
                 }
                 text
@@ -230,31 +245,32 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
     }
 }
 
-/// What helps clients that use the old password.
+/// The advice for clients that still use the old password.
 const KEEP_OLD: &str = "With --keep-old 7d, the old password also works for this time";
-/// What helps clients before they lose a user or a permission.
+/// The advice for clients that would lose a user or a permission.
 const ANOTHER: &str = "Give each another login or permission first";
 
-/// Refuses the change of a grant or a user that connected clients use. `without` names the grant, or the user as `user:NAME`. `instead` is
-/// the new grant or user.
+/// Rejects a change to a grant or user that connected clients depend on. `target` is the grant's
+/// name or `user:NAME`, and `replacement` is its new definition.
 async fn check(
     context: &Context,
-    without: &str,
-    instead: Option<&Value>,
+    target: &str,
+    replacement: Option<&Value>,
     force: bool,
     advice: &str,
 ) -> Result<(), CliError> {
     let access = context.client.access().await;
-    // The change itself explains better why the caller may not do this.
+    // Skip the check if the query fails. The change itself then fails with a better error.
     if !access.is_ok_and(|access| access.logins_required) {
         return Ok(());
     }
-    let instead = instead.map(Value::to_string);
-    let parameters = [("without", Some(without)), ("instead", instead.as_deref())];
+
+    let replacement = replacement.map(Value::to_string);
+    let parameters = [("without", Some(target)), ("instead", replacement.as_deref())];
     refuse_if_needed(context, &parameters, force, &|_clients| advice.to_owned()).await
 }
 
-/// Returns what helps clients without a login before logins are required.
+/// Returns advice on how to keep unauthenticated clients working once authentication is required.
 fn login_or_grants(clients: &AccessClients) -> String {
     let at_risk = clients.clients.iter().filter(|client| client.at_risk);
     let paths = at_risk.flat_map(|client| &client.ephemerals);
@@ -262,13 +278,14 @@ fn login_or_grants(clients: &AccessClients) -> String {
     if folders.is_empty() {
         return "Give each a login".to_owned();
     }
+
     let grants = folders
         .iter()
         .map(|folder| format!("`roost access grant register '/{folder}/**' --to anyone`"));
     format!("Give each a login, or first run {}", grants.collect::<Vec<_>>().join(" and "))
 }
 
-/// Refuses a change that would cut off living clients, unless `force` is set.
+/// Rejects a change that would cut off connected clients, unless `force` is set.
 async fn refuse_if_needed(
     context: &Context,
     change: &[(&str, Option<&str>)],
@@ -277,35 +294,38 @@ async fn refuse_if_needed(
 ) -> Result<(), CliError> {
     let clients: AccessClients = match context.client.ask("/v1/access/clients", change).await {
         Ok(clients) => clients,
-        // A node of an earlier version does not know its clients, or this change.
+        // Earlier versions do not track their clients, or do not understand this query.
         Err(error) if matches!(error.status(), Some(400 | 404)) => return Ok(()),
         Err(error) => return Err(error.into()),
     };
+
     let at_risk = clients.clients.iter().filter(|client| client.at_risk).count();
     if at_risk > 0 && !context.output.json {
         eprint!("{}", listed(&clients, |client| client.at_risk));
     }
-    let why = match at_risk {
+
+    let message = match at_risk {
         0 if clients.unknown.is_empty() => return Ok(()),
         0 => format!("clients may be cut off. {}", not_known(&clients)),
         1 => format!("1 client is connected and would be cut off. {}", advice(&clients)),
         _ => format!("{at_risk} clients are connected and would be cut off. {}", advice(&clients)),
     };
+
     if force {
-        eprintln!("roost: warning: {why}");
+        eprintln!("roost: warning: {message}");
         return Ok(());
     }
-    Err(local(format!("{why} (docs/SECURITY.md). --force goes on nevertheless")))
+    Err(local(format!("{message} (docs/SECURITY.md). --force goes on nevertheless")))
 }
 
-/// Says whose clients may be missing.
+/// Describes the nodes whose clients are unknown.
 fn not_known(clients: &AccessClients) -> String {
     let nodes: Vec<String> = clients.unknown.iter().map(ToString::to_string).collect();
     let (nodes, after_s) = (nodes.join(", "), clients.known_after_ms.div_ceil(1_000));
     format!("No answer from node {nodes}: a node knows its clients {after_s} s after its start")
 }
 
-/// Returns these clients as a table, and what is not known.
+/// Formats the clients that pass `is_shown` as a table, and notes if the list may be incomplete.
 fn listed(clients: &AccessClients, is_shown: impl Fn(&AccessClient) -> bool) -> String {
     let shown: Vec<_> = clients.clients.iter().filter(|client| is_shown(client)).collect();
     let rows =
@@ -318,11 +338,13 @@ fn listed(clients: &AccessClients, is_shown: impl Fn(&AccessClient) -> bool) -> 
             let session = session.clone().unwrap_or_default();
             vec![address, session, at_risk.to_owned(), ephemerals.join(" ")]
         });
+
     let mut text = match (shown.is_empty(), clients.unknown.is_empty()) {
         (true, true) => "No client is connected without a login.\n".to_owned(),
         (true, false) => String::new(),
         (false, _) => headed(["ADDRESS", "SESSION", "AT RISK", "REGISTERED"], rows),
     };
+
     if clients.more {
         text += "There are more.\n";
     }
@@ -337,26 +359,27 @@ async fn set_logins(context: &Context, required: bool, why: Why) -> Result<(), C
     context.output.result(&done, String::new)
 }
 
-/// Splits a list at its commas. The subject of a certificate may contain some.
+/// Splits a comma-separated list of grantees. A certificate subject is kept whole, because it may
+/// contain commas.
 fn split(text: &str) -> Vec<String> {
     match text.starts_with("x509:") {
         true => vec![text.to_owned()],
-        false => text.split(',').map(|one| one.trim().to_owned()).collect(),
+        false => text.split(',').map(|grantee| grantee.trim().to_owned()).collect(),
     }
 }
 
-/// Returns a name for a grant, which is the same for the same grant.
+/// Derives a deterministic name for a grant from its content.
 fn default_name(permission: &str, pattern: &str, to: &[String]) -> String {
     let hash = Sha256::digest(format!("{pattern} {}", to.join(" ")));
     let digits: String = hash.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
     format!("{}-{digits}", permission.trim().to_lowercase())
 }
 
-/// Reads a password from a file or stdin, without the end of its line.
+/// Reads a password from `file`, or from stdin for `-`, and strips the trailing newline.
 fn read_password(file: &Path) -> Result<String, CliError> {
-    let mut typed = Vec::new();
+    let mut input = Vec::new();
     let read = match file.as_os_str() == "-" {
-        true => std::io::stdin().read_to_end(&mut typed).and_then(|_| text::decode(&typed)),
+        true => std::io::stdin().read_to_end(&mut input).and_then(|_| text::decode(&input)),
         false => text::read(file),
     };
     let text = read.map_err(at(format!("cannot read the password from {}", file.display())))?;
@@ -372,7 +395,9 @@ fn tables(access: &Access) -> String {
         vec![grant.name.clone(), grant.may.clone(), grant.pattern.clone(), grant.to.join(",")]
     });
     let tokens = access.tokens.iter();
-    let tokens = tokens.map(|it| vec![it.id.clone(), it.user.clone(), time(it.expires_at_ms)]);
+    let tokens =
+        tokens.map(|token| vec![token.id.clone(), token.user.clone(), time(token.expires_at_ms)]);
+
     let mut text = match access.logins_required {
         true => "Logins are required.\n".to_owned(),
         false => "Logins are not required: everybody may do everything.\n".to_owned(),
@@ -382,7 +407,9 @@ fn tables(access: &Access) -> String {
         (access.grants.is_empty(), headed(["GRANT", "PERMISSION", "PATTERN", "TO"], grants)),
         (access.tokens.is_empty(), headed(["TOKEN", "USER", "EXPIRES"], tokens)),
     ] {
-        text += &if is_empty { String::new() } else { format!("\n{table}") };
+        if !is_empty {
+            text += &format!("\n{table}");
+        }
     }
     text
 }
@@ -392,7 +419,7 @@ mod tests {
     use super::{AccessClient, AccessClients, default_name, login_or_grants, split};
 
     #[test]
-    fn the_same_grant_has_the_same_name_and_another_has_another() {
+    fn default_names_are_deterministic_and_distinct() {
         let name = |pattern, to: &str| default_name("register", pattern, &split(to));
         assert_eq!(name("/a/b", "user:ann"), name("/a/b", " user:ann"));
         assert_ne!(name("/a/b", "user:ann"), name("/a_b", "user:ann"));
@@ -415,6 +442,7 @@ mod tests {
             ],
             ..AccessClients::default()
         };
+
         let advice = login_or_grants(&clients);
         assert_eq!(advice.matches("'/dubbo/**'").count(), 1, "{advice}");
         assert!(!advice.contains("/services"), "{advice}");

@@ -1,4 +1,4 @@
-//! The command line as clap types, without behaviour.
+//! The command line, declared as clap types.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -53,7 +53,7 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(name = "roost", version, about = "A service registry, replicated by Raft", after_help = EXIT_CODES)]
 pub struct Args {
-    /// Options of every subcommand.
+    /// Options that apply to every subcommand.
     #[command(flatten)]
     pub global: GlobalArgs,
     /// The subcommand.
@@ -62,10 +62,10 @@ pub struct Args {
 }
 
 impl Args {
-    /// Returns the whole command tree.
+    /// Builds the complete clap command tree.
     pub fn command_tree() -> clap::Command {
-        // `create -e` means ephemeral, as in zkCli, so `--endpoint` has no short form there. An argument of the same id
-        // replaces the global one.
+        // In `create`, `-e` means ephemeral, as in zkCli, so `--endpoint` cannot have a short form
+        // there. An argument with the same id replaces the global one.
         let endpoint = Arg::new("endpoint")
             .long("endpoint")
             .visible_alias("endpoints")
@@ -78,7 +78,8 @@ impl Args {
         guess::with_groups(tree.mut_subcommand("create", |create| create.arg(endpoint)))
     }
 
-    /// Parses the process's command line. If it is wrong or asks for help, prints a text and ends the process.
+    /// Parses the process's arguments. On a usage error or a request for help, prints a message and
+    /// exits.
     pub fn from_command_line() -> Args {
         let words: Vec<OsString> = std::env::args_os().collect();
         let tree = Args::command_tree();
@@ -86,33 +87,38 @@ impl Args {
             println!("{}", guess::first_help(&tree));
             std::process::exit(0);
         }
-        if let Some(meant) = guess::meant(&tree, &words[1..]) {
-            let failure = CliError::Usage(format!("did you mean `{meant}`?"));
-            failure.report(words.iter().any(|word| word == "--json"));
-            std::process::exit(failure.exit_code().into());
+
+        if let Some(suggestion) = guess::meant(&tree, &words[1..]) {
+            let usage_error = CliError::Usage(format!("did you mean `{suggestion}`?"));
+            usage_error.report(words.iter().any(|word| word == "--json"));
+            std::process::exit(usage_error.exit_code().into());
         }
+
         Args::from_arg_matches(&tree.get_matches()).unwrap_or_else(|err| err.exit())
     }
 }
 
-/// Returns a command that ignores environment variables without a value. Scripts and container files write `ROOST_CA=` for "none".
+/// Makes `command` ignore empty environment variables. Scripts and container files write
+/// `ROOST_CA=` to mean "not set".
 fn without_empty_variables(command: clap::Command) -> clap::Command {
-    let has_empty = |arg: &Arg| {
+    let has_empty_env = |arg: &Arg| {
         let value = arg.get_env().and_then(std::env::var_os);
         value.is_some_and(|value| value.is_empty())
     };
-    let forget = |arg: Arg| if has_empty(&arg) { arg.env(None::<&'static str>) } else { arg };
-    command.mut_args(forget).mut_subcommands(without_empty_variables)
+    let ignore_empty_env =
+        |arg: Arg| if has_empty_env(&arg) { arg.env(None::<&'static str>) } else { arg };
+    command.mut_args(ignore_empty_env).mut_subcommands(without_empty_variables)
 }
 
-/// Heading of the options that every command has. Without one, clap would mix them with the options of the command itself.
+/// The help heading for global options. Without it, clap would mix them with each command's own
+/// options.
 const SHARED: &str = "Options of all commands";
 
-/// Options of every subcommand.
+/// Options that apply to every subcommand.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = SHARED)]
 pub struct GlobalArgs {
-    /// Addresses of one or more nodes of the cluster.
+    /// Addresses of one or more cluster nodes, separated by commas.
     #[arg(
         short,
         long,
@@ -124,22 +130,24 @@ pub struct GlobalArgs {
         default_value = Registry::ENDPOINTS_DEFAULT
     )]
     pub endpoint: Vec<String>,
-    /// Name and password, or a token. Other users of this machine can see arguments: prefer the environment variable ROOST_AUTH.
+    /// Username and password, or a token. Prefer the ROOST_AUTH environment variable, because other
+    /// users of this machine can see command-line arguments.
     #[arg(long, global = true, value_name = "NAME:PASSWORD")]
     pub auth: Option<String>,
-    /// File with the name and password, or with a token. The default is the environment variable ROOST_AUTH_FILE.
+    /// File that contains the username and password, or a token. Defaults to the ROOST_AUTH_FILE
+    /// environment variable.
     #[arg(long, global = true, value_name = "FILE")]
     pub auth_file: Option<PathBuf>,
     #[command(flatten)]
     pub tls: TlsArgs,
-    /// Print one line of JSON for each result, and errors on stderr as {"code", "message"}.
+    /// Print each result as one line of JSON. Errors go to stderr as {"code", "message"}.
     #[arg(long, global = true)]
     pub json: bool,
-    /// Read the state of a single node, which may be outdated. Works without a majority.
+    /// Allow stale reads from a single node. Works without a quorum.
     #[arg(long, global = true)]
     pub stale: bool,
-    /// Time limit of one call, including retries: a whole number and ms, s, m, h or d, e.g. 500ms or 10s. The default is
-    /// 10s, and 5m for `join`.
+    /// Timeout for each request, including retries: an integer followed by ms, s, m, h or d, e.g.
+    /// 500ms or 10s. Defaults to 10s, or 5m for `join`.
     #[arg(long, global = true, value_name = "TIME", value_parser = parse::duration)]
     pub timeout: Option<Duration>,
 }
@@ -151,110 +159,127 @@ pub enum Command {
     Verb(Verb),
     /// Run a command and keep it registered while it runs.
     ///
-    /// If the command ends, it is deregistered at once. If the registry is unavailable, the command continues to run, and
-    /// is registered as soon as possible. If roost itself is killed with SIGKILL, the command continues to run, and its
-    /// registration expires after --timeout-ms.
+    /// When the command exits, it is deregistered immediately. If the registry is unavailable, the
+    /// command keeps running and is registered as soon as possible. If roost itself is killed with
+    /// SIGKILL, the command keeps running and its registration expires after --timeout-ms.
     ///
-    /// On SIGTERM and SIGINT, the command is first deregistered, within a second. Then it gets the signal, so that it can finish its
-    /// requests. If it still accepts connections a minute later, it is registered again.
+    /// On SIGTERM or SIGINT, roost first deregisters the command, which takes at most a second, and
+    /// then forwards the signal so that the command can finish its requests. If the command still
+    /// accepts connections a minute later, it is registered again.
     ///
-    /// roost writes nothing to stdout, which belongs to the command. With --json, its messages on stderr are lines {"event", "service",
-    /// "id"}, after a failure also with code and message. The events are registered, failed, deregistered, left_behind (it could not
-    /// deregister), check_passes, check_fails and check_not_yet.
+    /// roost leaves stdout to the command. With --json, roost writes its own messages to stderr as
+    /// lines of {"event", "service", "id"}, plus "code" and "message" after a failure. The events
+    /// are registered, failed, deregistered, left_behind (deregistration failed), check_passes,
+    /// check_fails and check_not_yet.
     Run(RunArgs),
-    /// Write a file from a template and the current instances of services, and update it when they change.
+    /// Render a template with the current service instances, and keep the file up to date.
     ///
-    /// The template uses Jinja's syntax. `service("web")` lists the instances that accept traffic, without unhealthy ones unless all are,
-    /// and `instances("web")` lists all. `services()` returns the names of all services that have instances, so that a template can loop
-    /// over up to 1,024 of them. An instance has id, host, port, addr, weight, status, health and metadata. If a key of the metadata is not
-    /// an identifier, write `it.metadata["zone-id"]|default("")`. A line that consists of tags leaves nothing in the file.
+    /// Templates use Jinja syntax. `service("web")` lists the instances that accept traffic, and
+    /// omits unhealthy ones unless all are unhealthy. `instances("web")` lists every instance.
+    /// `services()` returns the names of all services that have instances, and a template can loop
+    /// over up to 1,024 of them. An instance has the fields id, host, port, addr, weight, status,
+    /// health and metadata. For a metadata key that is not an identifier, write
+    /// `it.metadata["zone-id"]|default("")`. Lines that contain only tags produce no output.
     ///
-    /// The file is first written when all services are known, and always replaced as a whole. It keeps its permissions. Changes within a
-    /// short time are combined: see --wait-min and --wait-max. While the registry is down, the file does not change. If all instances fall
-    /// silent at once, they stay in the file for ten minutes.
+    /// The file is first written once all services have been loaded. Updates replace the whole file
+    /// and preserve its permissions. Changes in quick succession are batched: see --wait-min and
+    /// --wait-max. While the registry is unavailable, the file is left unchanged. If all instances
+    /// stop sending heartbeats at the same time, they stay in the file for ten minutes.
     Render(RenderArgs),
     /// Start an interactive shell with history and completion.
     Shell,
-    /// Measure the performance of a running cluster under load.
+    /// Benchmark a running cluster.
     Bench(BenchArgs),
-    /// Start a cluster on this machine for development.
+    /// Start a local cluster for development.
     Dev(DevArgs),
-    /// Run one node of a cluster.
+    /// Run a cluster node.
     Serve(ServeArgs),
-    /// Write the configuration, the certificates and the secrets of a new cluster, with a directory for each node.
+    /// Generate the configuration, certificates and secrets for a new cluster.
     ///
-    /// Run it on a machine that you trust. The cluster requires TLS and logins from the beginning. The command prints the next steps, and
-    /// changes no existing files.
+    /// Creates one directory per node and prints the next steps. The cluster requires TLS and
+    /// authentication from the start. Run this on a trusted machine. Existing files are never
+    /// overwritten.
     Prepare(PrepareArgs),
-    /// Create certificates for TLS.
+    /// Create TLS certificates.
     #[command(subcommand)]
     Cert(CertCommand),
-    /// Help gRPC programs to follow services (xDS).
+    /// Set up service discovery for gRPC clients (xDS).
     #[command(subcommand)]
     Xds(XdsCommand),
-    /// Print the log and the tree from the data directory of a stopped node.
+    /// Print the log and the tree from a stopped node's data directory.
     ///
-    /// Prints one line for each transaction of the log (index, term, origin, session, op, zxid, result), then the tree.
-    /// Entries after the last known commit are marked, because they may not be committed.
+    /// Prints one line per transaction in the log (index, term, origin, session, op, zxid, result),
+    /// followed by the tree. Entries after the last known commit are marked, because they may not
+    /// be committed.
     Dump(DumpArgs),
-    /// Save the whole state of a cluster in a file, or check such a file.
+    /// Back up the cluster's state to a file, or verify a backup.
     ///
-    /// The file contains secrets, so only its owner can read it. On the machine of a node, the command needs no login if its user can read
-    /// the node's data. Elsewhere, log in as the superuser or as an administrator.
+    /// Backups contain secrets, so only the file's owner can read it. On a node's machine, no
+    /// credentials are needed if you can read the node's data directory. Elsewhere, authenticate as
+    /// the superuser or an administrator.
     ///
-    /// The file appears under its name only when it is complete and on the disk. It replaces an older backup, but no other kind of file,
-    /// and no file that another program has encrypted. The node reads at most 64 MiB of its state per second, so the cluster keeps working.
-    /// The time and zxid of the last complete backup are in the znode /roost/backup, for `roost doctor` and alerts.
+    /// The file only appears under its final name once it is complete and synced to disk. It may
+    /// replace an older backup, but never any other kind of file, including one that another tool
+    /// encrypted. The node reads its state at no more than 64 MiB per second, so the cluster keeps
+    /// serving requests. The time and zxid of the last complete backup are stored in the znode
+    /// /roost/backup, for `roost doctor` and alerts.
     Backup(BackupArgs),
-    /// Start a new cluster with the state of a backup, or restore one path in a running cluster.
+    /// Start a new cluster from a backup, or restore one path into a running cluster.
     Restore(RestoreArgs),
-    /// Copy a tree between ZooKeeper and roost, or show the instances of Eureka, Consul or Nacos in roost, and the other way round.
+    /// Mirror data between roost and ZooKeeper, Eureka, Consul or Nacos.
     ///
-    /// With --follow, the mirror prints each minute `current: lag 0.2 s, 0 changes to copy` or `behind: …` (with --json: {"state", "lag_ms",
-    /// "pending"}). It keeps running when servers of either side restart. It can combine several changes of a znode, and copies the parts of
-    /// a transaction one by one. It deletes only its own copies, which it lists below /zookeeper/roost-mirror. If more than half of them, and
-    /// more than 10, would disappear at once, it stops and asks you to check the source.
+    /// Copies a tree between ZooKeeper and roost, or service instances between roost and Eureka,
+    /// Consul or Nacos, in either direction.
+    ///
+    /// With --follow, the mirror prints its status every minute:
+    /// `current: lag 0.2 s, 0 changes to copy` or `behind: …` (with --json: {"state", "lag_ms",
+    /// "pending"}). It keeps running when servers on either side restart. It may coalesce several
+    /// changes to one znode, and it copies the operations of a transaction one at a time. It only
+    /// deletes its own copies, which it tracks under /zookeeper/roost-mirror. If more than half of
+    /// them, and more than 10, would disappear at the same time, it stops and asks you to check the
+    /// source.
     Mirror(MirrorArgs),
-    /// Print a page of the manual, or write all of them as a web site.
+    /// Print a page of the manual, or export the manual as a website.
     Manual(ManualArgs),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     Completions {
-        /// The shell.
+        /// Shell to generate the script for.
         shell: Shell,
     },
-    /// Write the manual pages to a directory.
+    /// Write the man pages to a directory.
     #[command(hide = true)]
     Man {
-        /// The directory. Created if missing.
+        /// Output directory. Created if missing.
         dir: PathBuf,
     },
 }
 
 #[derive(Debug, clap::Args)]
 pub struct ServeArgs {
-    /// The node's configuration file.
+    /// Path to the node's configuration file.
     #[arg(long, short, value_name = "FILE")]
     pub config: PathBuf,
-    /// Only check the configuration, certificates, ports and the data directory. The node may run meanwhile.
+    /// Validate the configuration, certificates, ports and data directory, then exit. Safe to use
+    /// while the node is running.
     #[arg(long)]
     pub check: bool,
-    /// Stop when standard input is closed, for example because the parent process ended.
+    /// Shut down when standard input is closed, for example because the parent process exited.
     #[arg(long)]
     pub stop_on_stdin_eof: bool,
-    /// Do not open the port of this section of the configuration.
+    /// Disable the listener that this configuration section defines.
     #[arg(long, value_name = "SECTION", value_parser = sections(), hide = true)]
     pub closed: Vec<String>,
-    /// Accept clients on all addresses, whatever the configuration says.
+    /// Listen for clients on all addresses, overriding the configuration.
     #[arg(long, hide = true)]
     pub everywhere: bool,
 }
 
-/// Accepts the sections of the interfaces for clients of other registries.
+/// Accepts the names of the configuration sections for the protocols of other registries.
 fn sections() -> PossibleValuesParser {
     INTERFACES.iter().map(|about| about.name).into()
 }
 
-/// Commands of both the command line and the shell.
+/// Commands that are available both on the command line and in the shell.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// List the children of a znode.
@@ -267,18 +292,21 @@ pub enum Verb {
     Create(CreateArgs),
     /// Delete a znode.
     Rm(RmArgs),
-    /// List recent deletions and changes of policies, or take one back.
+    /// List recent deletions and policy changes, or undo one.
     ///
-    /// The nodes remember them for 12 hours, at most 32 MiB, as long as one node runs. The last line of the list says how far back it
-    /// goes. A + behind the number of znodes means that the rest of a deletion is forgotten. Znodes with a sequence number are never
-    /// remembered, because queues delete them all the time.
+    /// The cluster remembers these changes for 12 hours, up to 32 MiB, as long as at least one node
+    /// keeps running. The last line of the list shows how far back it goes. A + after the number of
+    /// znodes means that only part of that deletion is remembered. Sequential znodes are never
+    /// remembered, because queues delete them constantly.
     ///
-    /// Znodes return with their data, lifetimes and access control lists. Versions and zxids begin again. Znodes that exist again are not
-    /// changed, but policies and overrides get their former values. Instances return to their sessions. If these have ended, programs have to
-    /// register again, except Consul's clients, which register only once. An undone deregistration also ends its --block. You need the same
-    /// permissions as for the change.
+    /// Znodes are restored with their data, lifetimes and ACLs, but their versions and zxids start
+    /// over. A znode that has been recreated is left unchanged, whereas policies and overrides
+    /// revert to their previous values. Instances are returned to their sessions. If a session has
+    /// ended, its provider has to register again, except for Consul clients, which register only
+    /// once. Undoing a deregistration also lifts its --block. You need the same permissions as for
+    /// the original change.
     Undo(UndoArgs),
-    /// Print the stat of a znode.
+    /// Print the metadata (stat) of a znode.
     Stat {
         /// Path of the znode.
         #[arg(value_parser = parse::path)]
@@ -288,51 +316,53 @@ pub enum Verb {
     Getacl(GetArgs),
     /// Replace the access control list of a znode.
     Setacl(SetAclArgs),
-    /// Print changes as they happen.
+    /// Watch for changes and print them as they happen.
     Watch(WatchArgs),
     /// Open, renew, close and list sessions.
     #[command(subcommand)]
     Session(SessionCommand),
-    /// List all services, with their versions and the traffic that each version gets.
+    /// List services with their versions and each version's share of traffic.
     Services {
         #[command(flatten)]
         of: NamespaceArgs,
-        /// Also services without instances and consumers.
+        /// Include services that have no instances and no consumers.
         #[arg(long, conflicts_with = "troubled")]
         all: bool,
-        /// Only services with problems, the worst first. Without a namespace, those of all.
+        /// Show only services with problems, worst first. Covers all namespaces unless you specify
+        /// one.
         #[arg(long)]
         troubled: bool,
     },
-    /// Show a service, and register or deregister its instances.
+    /// Inspect a service, or register and deregister its instances.
     #[command(subcommand)]
     Service(ServiceCommand),
     /// Remove registrations by id, address, session or metadata.
     Deregister(DeregisterArgs),
-    /// Drain instances: tell their consumers to stop calling them, and remove them at a deadline.
+    /// Drain instances: stop their traffic now, and remove them at a deadline.
     ///
-    /// The instance is shown as draining with weight 0 at once. Stop its program when the command returns. Overrides do not end a drain, and
-    /// the same process cannot end it by registering again. To change the deadline, drain the instance again. You need the session of the
-    /// instance, the permission `steer`, or the permission to delete its registration.
+    /// Consumers immediately see the instance as draining, with weight 0. Stop its process when
+    /// this command returns. Overrides do not cancel a drain, and neither does a new registration
+    /// by the same process. To change the deadline, drain the instance again. You need the
+    /// instance's session, the `steer` permission, or permission to delete its registration.
     Drain(DrainArgs),
-    /// Manage policies: rules for protection, admission, probes, notifications and more.
+    /// Manage policies for protection, admission, probes, notifications and more.
     #[command(subcommand)]
     Policy(PolicyCommand),
-    /// Manage users, tokens and permissions, and whether logins are required.
+    /// Manage users, tokens, permissions and authentication.
     #[command(subcommand)]
     Access(AccessCommand),
-    /// Print the latest administrative changes and denied requests from one node.
+    /// Print recent administrative changes and denied requests from one node's audit log.
     Audit(AuditArgs),
     /// Override the status, weight or metadata of instances.
     #[command(subcommand)]
     Override(OverrideCommand),
-    /// Show or confirm sessions whose expiry is delayed to protect their services.
+    /// List or confirm the session expiries that removal protection is holding back.
     #[command(subcommand)]
     Protection(ProtectionCommand),
     /// Create a new cluster.
     Init {
-        /// A voter: its id, its address for other nodes, its address for clients, and optionally its address for ZooKeeper
-        /// clients. Repeat for each voter.
+        /// A voting member: its id, peer address, client address and optional ZooKeeper address.
+        /// Repeat for each voter.
         #[arg(
             long,
             required = true,
@@ -343,81 +373,88 @@ pub enum Verb {
         )]
         member: Vec<Member>,
     },
-    /// Add a node to the cluster. It gets a vote after it has caught up.
+    /// Add a node to the cluster. It becomes a voter once it has caught up.
     Join(JoinArgs),
-    /// Change the addresses of a member. It must already answer at the new ones.
+    /// Update a member's addresses. It must already be reachable at the new ones.
     Address(AddressArgs),
-    /// Remove a member from the cluster. Its id cannot be used again.
+    /// Remove a member from the cluster. Its id can never be reused.
     Leave {
-        /// The member's id.
+        /// Id of the member to remove.
         #[arg(long)]
         node: u64,
-        /// Go on although living instances are connected to it.
+        /// Proceed even if live instances are connected to this node.
         #[arg(long)]
         force: bool,
     },
-    /// Give a learner a vote.
+    /// Promote a learner to a voter.
     Promote {
-        /// The member's id.
+        /// Id of the learner to promote.
         #[arg(long)]
         node: u64,
     },
     /// Transfer leadership to another member.
     Transfer {
-        /// The new leader's id.
+        /// Id of the new leader.
         #[arg(long)]
         to: u64,
     },
-    /// Print whether the cluster accepts writes, and the state of its members.
+    /// Show whether the cluster accepts writes, and the state of each member.
     Status,
-    /// List the problems of the cluster, the most urgent first, and what to do about them.
+    /// Diagnose the cluster and suggest fixes, most urgent problem first.
     ///
-    /// Asks all nodes. Exits with 1 if a problem is critical.
+    /// Queries all nodes. Exits with status 1 if a problem is critical.
     Doctor,
-    /// Find services and instances by name, address, metadata (`zone=b`) or session.
+    /// Search services and instances by name, address, metadata (`zone=b`) or session.
     Search {
-        /// Find znodes below this path instead, by path and data.
+        /// Search the paths and data of the znodes under this path instead.
         #[arg(long, value_name = "PATH", value_parser = parse::path)]
         below: Option<String>,
-        /// What to search for. All words must occur.
+        /// Search terms. All of them must match.
         #[arg(required = true)]
         words: Vec<String>,
     },
-    /// Say how many services are down, why, and what to do. Problems with the same cause are one incident, the worst first.
+    /// Show which services are down, why, and what to do.
+    ///
+    /// Problems with the same cause are grouped into one incident. The worst incident is listed
+    /// first.
     Incidents {
         #[command(subcommand)]
         command: Option<IncidentCommand>,
     },
-    /// List the instances that ended within the last hour and have not returned, and say how each ended.
+    /// List the instances that left in the last hour and have not returned, and why each left.
     Departures(SomeServices),
-    /// Say whether the nodes can be restarted now, and what would remain.
+    /// Check whether it is safe to restart a node now, and what would remain.
     ///
-    /// Exits with 1 if the node, or without --node any node, cannot be restarted without stopping writes.
+    /// Exits with status 1 if restarting the node would stop writes. Without --node, checks every
+    /// node.
     RestartCheck {
-        /// Only this node.
+        /// Check only this node.
         #[arg(long)]
         node: Option<u64>,
     },
-    /// Print which instances came and went within the last hour, or how many within the last week, as one node remembers it.
+    /// Show which instances came and went recently.
+    ///
+    /// Lists individual instances for the last hour, and counts for up to a week. The history comes
+    /// from a single node's memory.
     History {
         #[command(flatten)]
         of: SomeServices,
-        /// Another time than the last hour, e.g. 10m or 3d.
+        /// How far back to look, e.g. 10m or 3d. Defaults to one hour.
         #[arg(long, value_name = "TIME", value_parser = parse::duration)]
         last: Option<Duration>,
     },
-    /// Print who you are logged in as, and what you may do.
+    /// Show your identity and permissions.
     Whoami {
-        /// Path of a znode. The default is the whole cluster.
+        /// Show your permissions on this znode. Defaults to the whole cluster.
         #[arg(value_parser = parse::path)]
         path: Option<String>,
     },
 }
 
-/// One service or all.
+/// Selects one service or all services.
 #[derive(Debug, clap::Args)]
 pub struct SomeServices {
-    /// Name of a service. The default is all services.
+    /// Name of a service. Defaults to all services.
     pub service: Option<String>,
     /// Namespace of the service.
     #[arg(long, short)]
@@ -426,21 +463,23 @@ pub struct SomeServices {
 
 #[derive(Debug, Subcommand)]
 pub enum ServiceCommand {
-    /// Print the instances of a service.
+    /// List the instances of a service.
     Get {
         /// Name of the service.
         name: String,
         #[command(flatten)]
         of: NamespaceArgs,
     },
-    /// List the clients that follow a service, and say whether they have its current list.
+    /// List the clients that subscribe to a service, and whether they are up to date.
     Subscribers {
         /// Name of the service.
         name: String,
         #[command(flatten)]
         of: NamespaceArgs,
     },
-    /// Register an instance. Without --session, it stays registered until you interrupt the command.
+    /// Register an instance.
+    ///
+    /// Without --session, the instance stays registered until you interrupt the command.
     Register(RegisterArgs),
     /// Deregister an instance.
     Deregister {
@@ -448,10 +487,10 @@ pub enum ServiceCommand {
         name: String,
         /// Id of the instance.
         id: String,
-        /// Token of the session that registered it, or @FILE.
+        /// Token of the session that registered the instance, or @FILE to read it from a file.
         #[arg(long, value_name = "TOKEN", value_parser = parse::secret)]
         session: Option<String>,
-        /// Deregister it even if it belongs to another session.
+        /// Deregister the instance even if another session owns it.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -467,7 +506,7 @@ pub struct RegisterArgs {
     pub of: NamespaceArgs,
     #[command(flatten)]
     pub instance: InstanceArgs,
-    /// Token of the session that owns the registration, or @FILE.
+    /// Token of the session that will own the registration, or @FILE to read it from a file.
     #[arg(long, value_name = "TOKEN", value_parser = parse::secret)]
     pub session: Option<String>,
 }
@@ -482,7 +521,7 @@ mod tests {
     use crate::client::WatchKind;
 
     impl Args {
-        /// Parses these words. The first one is the program's name.
+        /// Parses `words`, the first of which is the program name.
         pub(crate) fn from_words<I: IntoIterator<Item = T>, T: Into<std::ffi::OsString> + Clone>(
             words: I,
         ) -> Result<Args, clap::Error> {
@@ -504,7 +543,8 @@ mod tests {
     fn the_help_of_a_command_lists_its_own_options_first() {
         let mut tree = Args::command_tree();
         tree.build();
-        for command in tree.get_subcommands_mut().filter(|it| !it.has_subcommands()) {
+        for command in tree.get_subcommands_mut().filter(|subcommand| !subcommand.has_subcommands())
+        {
             let help = command.render_help().to_string();
             let (own, shared) = help.split_once("Options of all commands:").unwrap_or((&help, ""));
             for name in ["--endpoint <", "--ca <", "--json", "--stale"] {
@@ -516,20 +556,21 @@ mod tests {
     #[test]
     fn each_default_is_a_valid_value() {
         fn check(command: &clap::Command) -> usize {
-            let own = command.get_arguments().filter(|one| !one.get_default_values().is_empty());
+            let own = command.get_arguments().filter(|arg| !arg.get_default_values().is_empty());
             let checked = own.map(|argument| {
                 let alone = clap::Command::new("alone").arg(argument.clone());
-                if let Err(why) = alone.try_get_matches_from(["alone"]) {
-                    panic!("{} {}: {why}", command.get_name(), argument.get_id());
+                if let Err(err) = alone.try_get_matches_from(["alone"]) {
+                    panic!("{} {}: {err}", command.get_name(), argument.get_id());
                 }
             });
             checked.count() + command.get_subcommands().map(check).sum::<usize>()
         }
+
         assert!(check(&Args::command_tree()) > 30);
     }
 
     #[test]
-    fn no_verb_has_an_argument_by_the_name_of_one_that_all_verbs_have() {
+    fn no_verb_shadows_a_global_argument() {
         fn check(command: &clap::Command, common: &[&str]) {
             for verb in command.get_subcommands() {
                 let own = verb.get_arguments().map(|argument| argument.get_id().as_str());
@@ -538,7 +579,8 @@ mod tests {
                 check(verb, common);
             }
         }
-        // Without what `command_tree` adds on purpose.
+
+        // Skip `command_tree`, which shadows `--endpoint` on purpose.
         let tree = <Args as clap::CommandFactory>::command();
         let all = tree.get_arguments().filter(|argument| argument.is_global_set());
         let common: Vec<&str> = all.map(|argument| argument.get_id().as_str()).collect();
@@ -546,7 +588,7 @@ mod tests {
         check(&tree, &common);
     }
 
-    /// The least that each verb can be typed with.
+    /// A minimal valid invocation of each verb.
     const LINES: &[&str] = &[
         "ls",
         "get /a",
@@ -646,7 +688,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_verb_can_be_typed() {
+    fn every_verb_parses() {
         fn verbs(command: &clap::Command, before: &str, found: &mut BTreeSet<String>) {
             for verb in command.get_subcommands() {
                 verbs(verb, &format!("{before} {}", verb.get_name()), found);
@@ -655,46 +697,52 @@ mod tests {
                 found.insert(before.to_owned());
             }
         }
-        let mut untyped = BTreeSet::new();
-        verbs(&Args::command_tree(), "roost", &mut untyped);
+
+        let mut uncovered = BTreeSet::new();
+        verbs(&Args::command_tree(), "roost", &mut uncovered);
+
         for line in LINES {
             let line = format!("roost {line}");
-            // Reading what was parsed panics where two arguments of one name differ in their types.
-            parse(&line).unwrap_or_else(|why| panic!("{line}: {why}"));
+            // Extracting the matches panics if two arguments with the same name have different
+            // types.
+            parse(&line).unwrap_or_else(|err| panic!("{line}: {err}"));
             let words: Vec<OsString> = line.split(' ').skip(1).map(OsString::from).collect();
             assert_eq!(guess::meant(&Args::command_tree(), &words), None, "{line}");
-            untyped.retain(|verb| !format!("{line} ").starts_with(&format!("{verb} ")));
+            uncovered.retain(|verb| !format!("{line} ").starts_with(&format!("{verb} ")));
         }
-        assert!(untyped.is_empty(), "not in LINES: {untyped:?}");
+
+        assert!(uncovered.is_empty(), "not in LINES: {uncovered:?}");
     }
 
     #[test]
-    fn the_commands_that_a_checkup_recommends_can_be_typed_as_they_are() {
+    fn commands_recommended_by_a_checkup_parse() {
         let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/src/core/checkup");
         let mut count = 0;
         for file in std::fs::read_dir(dir).unwrap() {
             let text = std::fs::read_to_string(file.unwrap().path()).unwrap();
-            // Long texts go on in the next line.
+            // Join string literals that continue on the next line.
             let lines = text.split("\\\n").map(str::trim_start).collect::<String>();
             let commands =
-                lines.split('`').skip(1).step_by(2).filter(|it| it.starts_with("roost "));
-            for command in commands.filter(|it| !it.contains(['{', '\n'])) {
+                lines.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("roost "));
+            for command in commands.filter(|quoted| !quoted.contains(['{', '\n'])) {
                 let words = shlex::split(command).unwrap();
-                Args::from_words(words).unwrap_or_else(|why| panic!("{command}: {why}"));
+                Args::from_words(words).unwrap_or_else(|err| panic!("{command}: {err}"));
                 count += 1;
             }
         }
+
         assert!(count >= 4, "{count} commands were found");
     }
 
     #[test]
-    fn the_commands_of_the_manual_can_be_typed_as_they_are() {
+    fn commands_in_the_manual_parse() {
         let mut count = 0;
         for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).unwrap() {
             let path = file.unwrap().path();
-            if path.extension().is_none_or(|ending| ending != "md") {
+            if path.extension().is_none_or(|extension| extension != "md") {
                 continue;
             }
+
             let text = std::fs::read_to_string(&path).unwrap();
             let (mut lines, mut is_shell) = (text.lines(), false);
             while let Some(line) = lines.next() {
@@ -706,10 +754,11 @@ mod tests {
                 if !is_code || !command.starts_with("roost ") {
                     continue;
                 }
-                // Some go on in the next line, also within quotation marks.
+
+                // A command may continue on the next line, after a backslash or inside quotes.
                 let words = loop {
-                    if let Some(begin) = command.strip_suffix('\\') {
-                        command = format!("{begin}{}", lines.next().unwrap());
+                    if let Some(head) = command.strip_suffix('\\') {
+                        command = format!("{head}{}", lines.next().unwrap());
                         continue;
                     }
                     match shlex::split(&command) {
@@ -717,20 +766,22 @@ mod tests {
                         None => command = format!("{command}\n{}", lines.next().unwrap()),
                     }
                 };
-                // The file that `roost prepare` writes names the members.
+
+                // A bare `roost init` gets its members from the file that `roost prepare` writes.
                 let is_prepared = words == ["roost", "init"];
                 let members = is_prepared.then(|| "--member=1=a:1,a:2".to_owned());
-                if let Err(why) = Args::from_words(words.into_iter().chain(members)) {
-                    panic!("{}: {command}: {why}", path.display());
+                if let Err(err) = Args::from_words(words.into_iter().chain(members)) {
+                    panic!("{}: {command}: {err}", path.display());
                 }
                 count += 1;
             }
         }
+
         assert!(count > 50, "{count} commands were found");
     }
 
     #[test]
-    fn endpoints_may_be_repeated_or_joined_and_stand_before_or_after_the_verb() {
+    fn endpoints_can_be_repeated_or_joined_before_or_after_the_verb() {
         for line in [
             "roost -e a:1,b:2 ls /",
             "roost ls -e a:1 -e b:2 /",
@@ -752,14 +803,16 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_two_dashes_is_the_child_of_run() {
+    fn run_passes_everything_after_two_dashes_to_the_child() {
         let line = "roost run --service web --addr [::1]:80 --meta a=b=c -- sh -c exit --json";
         let args = parse(line).unwrap();
         assert!(!args.global.json);
+
         let Command::Run(run) = args.command else { panic!("not a run") };
         assert_eq!(run.command, ["sh", "-c", "exit", "--json"]);
         assert_eq!(run.instance.addr, Some(("::1".to_owned(), 80)));
         assert_eq!(run.instance.meta, [("a".to_owned(), "b=c".to_owned())]);
+
         assert!(parse("roost run --service web --addr a:80").is_err(), "no command");
         assert!(parse("roost run --service web --port 80 -- true").is_ok());
         assert!(parse("roost run --service web -- true").is_err(), "no address");

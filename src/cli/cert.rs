@@ -1,4 +1,4 @@
-//! `roost cert`: creates a certificate authority, and certificates for nodes and clients.
+//! `roost cert`: creates a certificate authority (CA) and issues node and client certificates.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -14,86 +14,92 @@ use super::output::{CliError, Output, at, local};
 use crate::clock::Clock;
 use crate::tls::{Authority, Issued, Subject, TlsFiles, check_name, names_in};
 
-/// The files of the authority, without their endings.
+/// The file stem of the CA's certificate and key.
 const AUTHORITY: &str = "ca";
 
-/// The certificate of a node in the directory that `roost prepare` has made for it.
+/// The name of a node's certificate in the directory that `roost prepare` created for it.
 const CERTIFICATE: &str = "node.crt";
 
-/// The files with which commands use https endpoints.
+/// TLS options for connecting to https endpoints.
 #[derive(Clone, Debug, clap::Args)]
 pub struct TlsArgs {
-    /// Certificate authority of the nodes, for https endpoints. The default is what the system trusts.
+    /// CA certificate for verifying https endpoints. Defaults to the system's trust store.
     #[arg(long, global = true, env = TlsFiles::CA, value_name = "FILE")]
     ca: Option<PathBuf>,
-    /// Certificate of this client, if the nodes ask for one.
+    /// Client certificate, for nodes that require one.
     #[arg(long, global = true, env = TlsFiles::CERTIFICATE, value_name = "FILE")]
     cert: Option<PathBuf>,
-    /// Secret key of this certificate, if it is in another file.
+    /// Private key for the client certificate, if it is in a separate file.
     #[arg(long, global = true, env = TlsFiles::KEY, value_name = "FILE")]
     key: Option<PathBuf>,
 }
 
 impl TlsArgs {
-    /// Returns the files. An empty name counts as no file.
+    /// Returns the configured files. An empty path counts as not set.
     pub(super) fn files(&self) -> TlsFiles {
-        let named =
+        let non_empty =
             |path: &Option<PathBuf>| path.clone().filter(|path| !path.as_os_str().is_empty());
-        TlsFiles { ca: named(&self.ca), certificate: named(&self.cert), key: named(&self.key) }
+        TlsFiles {
+            ca: non_empty(&self.ca),
+            certificate: non_empty(&self.cert),
+            key: non_empty(&self.key),
+        }
     }
 }
 
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// Create a certificate authority: ca.crt and its secret key ca.key.
+    /// Create a certificate authority (CA): ca.crt and its private key ca.key.
     ///
-    /// All nodes and clients need ca.crt. Only `roost cert` needs ca.key: keep it secret and away from the nodes.
+    /// All nodes and clients need ca.crt. Only `roost cert` needs ca.key, so keep it secret and off
+    /// the nodes.
     Ca {
         #[command(flatten)]
         place: CertDir,
-        /// Number of days for which it is valid.
+        /// Validity period, in days.
         #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Create the certificate of a node and its secret key: NAME.crt and NAME.key.
+    /// Issue a node certificate: NAME.crt and its private key NAME.key.
     ///
-    /// Needs the files of `roost cert ca` in the same directory. If `roost prepare` has made a directory NAME there, the command renews
-    /// the certificate in it.
+    /// Requires the files from `roost cert ca` in the same directory. If `roost prepare` created a
+    /// directory NAME there, this renews the certificate in that directory.
     Node {
-        /// Every host name and IP address by which clients and other nodes connect to the node. The first one names the files. A renewed
-        /// certificate keeps its names if you write only the first one.
+        /// All host names and IP addresses that clients and other nodes use to reach the node. The
+        /// files are named after the first one. When renewing, give only the first name to keep all
+        /// existing names.
         #[arg(required = true, value_name = "NAME", value_parser = check_name)]
         names: Vec<String>,
         #[command(flatten)]
         place: CertDir,
-        /// Number of days for which it is valid.
+        /// Validity period, in days.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
-    /// Create the certificate of a client and its secret key: NAME.crt and NAME.key.
+    /// Issue a client certificate: NAME.crt and its private key NAME.key.
     ///
-    /// Needs the files of `roost cert ca` in the same directory.
+    /// Requires the files from `roost cert ca` in the same directory.
     Client {
-        /// The client's name.
+        /// Name of the client.
         #[arg(value_parser = client_name)]
         name: String,
         #[command(flatten)]
         place: CertDir,
-        /// Number of days for which it is valid.
+        /// Validity period, in days.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
     },
 }
 
-/// The directory of the authority and all that it issues.
+/// The directory that holds the CA and the certificates that it issues.
 #[derive(Debug, clap::Args)]
 pub struct CertDir {
-    /// Directory of the files. Created if missing.
+    /// Directory for the certificates and keys. Created if missing.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
 }
 
-/// Returns the name of a client, which also names files.
+/// Validates a client name, which is also used as a file name.
 fn client_name(text: &str) -> Result<String, String> {
     let is_allowed = |c: char| c.is_alphanumeric() || "-_.@".contains(c);
     let is_name = text.chars().all(is_allowed) && (1..=64).contains(&text.chars().count());
@@ -112,8 +118,12 @@ pub(super) fn execute(command: CertCommand, global: &GlobalArgs) -> Result<(), C
         CertCommand::Node { names, place, days } => {
             let first = names[0].as_str();
             let prepared = place.dir.join(first);
-            let before = names_in(&prepared.join(CERTIFICATE)).ok().filter(|_| names.len() == 1);
-            let names = before.as_ref().unwrap_or(names);
+
+            // Renewing with only the first name keeps all names of the old certificate.
+            let existing_names =
+                names_in(&prepared.join(CERTIFICATE)).ok().filter(|_| names.len() == 1);
+            let names = existing_names.as_ref().unwrap_or(names);
+
             let issued = issue(&place.dir, Subject::Node(names), *days, now_s)?;
             if prepared.is_dir() {
                 return report(write_node(&prepared, &issued)?, &issued, global);
@@ -125,6 +135,7 @@ pub(super) fn execute(command: CertCommand, global: &GlobalArgs) -> Result<(), C
             (&place.dir, name.as_str(), issued)
         }
     };
+
     report(write(dir, name, &issued)?, &issued, global)
 }
 
@@ -141,14 +152,15 @@ fn report(
     })
 }
 
+/// Issues a certificate for `subject` with the CA in `dir`.
 pub(super) fn issue(
     dir: &Path,
     subject: Subject<'_>,
     days: u32,
     now_s: u64,
 ) -> Result<Issued, CliError> {
-    let read = |ending: &str| {
-        let path = dir.join(AUTHORITY).with_extension(ending);
+    let read = |extension: &str| {
+        let path = dir.join(AUTHORITY).with_extension(extension);
         fs::read_to_string(&path).map_err(|err| match err.kind() {
             io::ErrorKind::NotFound => local(format!(
                 "{} does not exist: create an authority with `roost cert ca --dir {}`",
@@ -158,17 +170,18 @@ pub(super) fn issue(
             _ => at(path.display())(err),
         })
     };
-    let named = |why| local(format!("{}: {why}", dir.join("ca.crt").display()));
-    let authority = Authority::read(&read("crt")?, &read("key")?).map_err(named)?;
-    authority.issue(subject, days, now_s).map_err(named)
+    let ca_error = |reason| local(format!("{}: {reason}", dir.join("ca.crt").display()));
+
+    let authority = Authority::read(&read("crt")?, &read("key")?).map_err(ca_error)?;
+    authority.issue(subject, days, now_s).map_err(ca_error)
 }
 
-/// Writes the certificate and the key of a node into its directory, in place of earlier ones. On the machine of the node, the group of its
-/// user has to read them.
+/// Writes a node's certificate and key into its directory, replacing existing ones. They are
+/// group-readable, because the node reads them through its user's group.
 pub(super) fn write_node(dir: &Path, issued: &Issued) -> Result<(PathBuf, PathBuf), CliError> {
     let write = |name: &str, text: &str| {
         let (path, new) = (dir.join(name), dir.join(format!("{name}.new")));
-        // An earlier attempt may have left it.
+        // An earlier attempt may have left this file behind.
         let _ = fs::remove_file(&new);
         let written = create(&new, text, 0o640).and_then(|()| fs::rename(&new, &path));
         written.map_err(at(path.display())).map(|()| path)
@@ -176,26 +189,29 @@ pub(super) fn write_node(dir: &Path, issued: &Issued) -> Result<(PathBuf, PathBu
     Ok((write(CERTIFICATE, &issued.certificate)?, write("node.key", &issued.key)?))
 }
 
-/// Writes a certificate and its key to new files and returns their paths. If one of them exists, it writes neither.
+/// Writes a certificate and its key to new files and returns their paths. Writes neither if one of
+/// them already exists.
 pub(super) fn write(
     dir: &Path,
     name: &str,
     issued: &Issued,
 ) -> Result<(PathBuf, PathBuf), CliError> {
     fs::create_dir_all(dir).map_err(at(dir.display()))?;
-    // A wildcard is no name for a file.
-    let path = |ending: &str| dir.join(format!("{}.{ending}", name.replace('*', "_")));
+
+    // Keep the `*` of a wildcard name out of the file name.
+    let path = |extension: &str| dir.join(format!("{}.{extension}", name.replace('*', "_")));
     let (certificate, key) = (path("crt"), path("key"));
+
     create(&key, &issued.key, 0o600).map_err(at(key.display()))?;
     create(&certificate, &issued.certificate, 0o644).map_err(|err| {
-        // Without its certificate the key is of no use. It was created just now.
+        // The key that was just created is useless without its certificate.
         let _ = fs::remove_file(&key);
         at(certificate.display())(err)
     })?;
     Ok((certificate, key))
 }
 
-/// Writes a new file, durably. It is removed again if that fails.
+/// Durably writes a new file, and removes it again on failure.
 pub(super) fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).inspect_err(|_| {

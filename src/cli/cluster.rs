@@ -1,4 +1,4 @@
-//! The commands for members and leadership, `status` and `doctor`.
+//! The membership and leadership commands, `status` and `doctor`.
 
 use std::time::Duration;
 
@@ -11,15 +11,16 @@ use super::output::{CliError, cell, headed, items, local, status_table};
 use crate::client::Error;
 use crate::client::model::{Checkup, Cluster, Finding, Member, NewAddresses, NodeStatus, Urgency};
 
-/// How long each member is given to say its digest.
+/// How long to wait for each member's digest.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long another member is given to say whether it accepts writes: it has to ask a majority.
+/// How long to wait for another member to confirm that it accepts writes. It has to contact a
+/// quorum first.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a new cluster is given to begin, unless the user says it.
+/// The default timeout for initializing a cluster.
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a new member is given to catch up, unless the user says it.
+/// The default timeout for a new member to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
-/// What a node finds that cannot reach a majority. Other nodes may know better.
+/// The finding of a node that cannot reach a quorum. Other nodes may still have one.
 const NO_WRITES: &str = "no_writes";
 
 #[derive(Debug, clap::Args)]
@@ -27,16 +28,16 @@ pub struct JoinArgs {
     /// Id of the new member. It must never have been used in this cluster.
     #[arg(long)]
     pub node: u64,
-    /// Its address for other nodes.
+    /// Address at which other nodes reach the new member.
     #[arg(long, value_name = "ADDR")]
     pub peer: String,
-    /// Its address for clients.
+    /// Address at which clients reach the new member.
     #[arg(long, value_name = "ADDR")]
     pub http: String,
-    /// Its address for ZooKeeper clients, if it serves them.
+    /// Address for ZooKeeper clients, if the new member serves them.
     #[arg(long, value_name = "ADDR")]
     pub zk: Option<String>,
-    /// Add it as a learner, without a vote.
+    /// Add the node as a non-voting learner.
     #[arg(long)]
     pub learner: bool,
 }
@@ -44,27 +45,27 @@ pub struct JoinArgs {
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("addresses").args(["peer", "http", "zk"]).multiple(true).required(true))]
 pub struct AddressArgs {
-    /// The member's id.
+    /// Id of the member to update.
     #[arg(long)]
     pub node: u64,
-    /// Its new address for other nodes.
+    /// New address for other nodes.
     #[arg(long, value_name = "ADDR")]
     pub peer: Option<String>,
-    /// Its new address for clients.
+    /// New address for clients.
     #[arg(long, value_name = "ADDR")]
     pub http: Option<String>,
-    /// Its new address for ZooKeeper clients. Empty if it no longer serves them.
+    /// New address for ZooKeeper clients. Pass an empty string if the member no longer serves them.
     #[arg(long, value_name = "ADDR")]
     pub zk: Option<String>,
 }
 
 pub(super) async fn init(context: &Context, members: &[Member]) -> Result<(), CliError> {
-    // It includes the first election.
+    // Use a longer timeout, because the request includes the first election.
     let client = context.client.with_timeout(context.timeout.unwrap_or(INIT_TIMEOUT));
-    let answer = client.init_cluster(members).await?;
+    let response = client.init_cluster(members).await?;
     let ids: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
     let text = format!("initialized, voters: {}\n", ids.join(", "));
-    context.output.result(&answer, || text)
+    context.output.result(&response, || text)
 }
 
 pub(super) async fn join(context: &Context, args: &JoinArgs) -> Result<(), CliError> {
@@ -74,19 +75,21 @@ pub(super) async fn join(context: &Context, args: &JoinArgs) -> Result<(), CliEr
         http_addr: args.http.clone(),
         zk_addr: args.zk.clone(),
     };
+
     let deadline = Instant::now() + context.timeout.unwrap_or(CATCH_UP_TIMEOUT);
-    let patient = || context.client.with_timeout(left(deadline));
-    let mut joined = patient().add_learner(&member).await;
+    let client_until_deadline = || context.client.with_timeout(left(deadline));
+    let mut joined = client_until_deadline().add_learner(&member).await;
     if joined.is_ok() && !args.learner {
-        joined = patient().promote(args.node).await;
+        joined = client_until_deadline().promote(args.node).await;
     }
     joined.map_err(|error| match error {
-        Error::Timeout(why) => Error::Timeout(format!(
-            "{why}; node {} may still be catching up: check `roost status`, then repeat the command to continue",
+        Error::Timeout(reason) => Error::Timeout(format!(
+            "{reason}; node {} may still be catching up: check `roost status`, then repeat the command to continue",
             args.node
         )),
         other => other,
     })?;
+
     let role = if args.learner { "learner" } else { "voter" };
     let value = json!({ "node": args.node, "role": role });
     context.output.result(&value, || format!("node {} is a {role}\n", args.node))
@@ -95,17 +98,19 @@ pub(super) async fn join(context: &Context, args: &JoinArgs) -> Result<(), CliEr
 pub(super) async fn address(context: &Context, args: AddressArgs) -> Result<(), CliError> {
     let AddressArgs { node, peer, http, zk } = args;
     let addresses = NewAddresses { node, peer_addr: peer, http_addr: http, zk_addr: zk };
-    let answer = context.client.set_addresses(&addresses).await?;
-    context.output.result(&answer, || format!("node {node} has new addresses\n"))
+    let response = context.client.set_addresses(&addresses).await?;
+    context.output.result(&response, || format!("node {node} has new addresses\n"))
 }
 
-/// Prints the cluster. Error: it accepts no writes.
+/// Prints the cluster's status. Fails if the cluster does not accept writes.
 pub(super) async fn status(context: &Context) -> Result<(), CliError> {
     let deadline = Instant::now() + context.client.timeout();
-    let (cluster, obstacle) = look(context, deadline).await?;
-    let asked =
+    let (cluster, no_writes_reason) = look(context, deadline).await?;
+
+    let requests =
         cluster.members.iter().map(|status| digest_of(context, &status.member, left(deadline)));
-    let digests: Vec<Result<NodeStatus, Error>> = join_all(asked).await;
+    let digests: Vec<Result<NodeStatus, Error>> = join_all(requests).await;
+
     let nodes: Vec<_> = cluster
         .members
         .iter()
@@ -123,56 +128,63 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
             .into_iter()
             .map(|digest| digest.map_err(|error| error.code().to_owned()))
             .collect();
-        let mut text = status_table(&cluster, obstacle.as_deref(), &digests);
+        let mut text = status_table(&cluster, no_writes_reason.as_deref(), &digests);
         if cluster.cluster_id.is_some() && cluster.logins_required == Some(false) {
             text = text.replacen('\n', ", no login required\n", 1);
         }
         text
     })?;
-    obstacle.map_or(Ok(()), |why| Err(CliError::NoWrites(why)))
+
+    no_writes_reason.map_or(Ok(()), |reason| Err(CliError::NoWrites(reason)))
 }
 
-/// Prints whether the nodes can be restarted now. Error: one of them cannot.
+/// Prints whether each node can be restarted now. Fails if one of them cannot.
 pub(super) async fn restart_check(context: &Context, node: Option<u64>) -> Result<(), CliError> {
-    let answer: Value = context.client.ask("/v1/cluster/nodes", &[]).await?;
-    let all = items(&answer["nodes"]).filter(|one| node.is_none_or(|node| one["node"] == node));
-    let nodes: Vec<&Value> = all.collect();
+    let response: Value = context.client.ask("/v1/cluster/nodes", &[]).await?;
+    let selected =
+        items(&response["nodes"]).filter(|entry| node.is_none_or(|node| entry["node"] == node));
+    let nodes: Vec<&Value> = selected.collect();
     if let Some(node) = node.filter(|_| nodes.is_empty()) {
         return Err(local(format!("node {node} is not a member: see `roost status`")));
     }
+
     context.output.result(&nodes, || {
-        let rows = nodes.iter().map(|one| {
-            let restart = &one["restart"];
+        let rows = nodes.iter().map(|entry| {
+            let restart = &entry["restart"];
             let is_safe = if restart["safe"] == true { "yes" } else { "no" };
-            let clients = restart["clients"].as_u64().map_or("?".to_owned(), |it| it.to_string());
-            vec![one["node"].to_string(), is_safe.to_owned(), clients, cell(restart, "why")]
+            let clients =
+                restart["clients"].as_u64().map_or("?".to_owned(), |count| count.to_string());
+            vec![entry["node"].to_string(), is_safe.to_owned(), clients, cell(restart, "why")]
         });
         headed(["NODE", "SAFE", "CLIENTS", "WHY"], rows)
     })?;
-    match nodes.iter().filter(|one| one["restart"]["safe"] != true).count() {
+
+    match nodes.iter().filter(|entry| entry["restart"]["safe"] != true).count() {
         0 => Ok(()),
         _ => Err(local("do not restart a node now")),
     }
 }
 
-/// Returns the cluster, and the reason if it accepts no writes. An isolated node does not know the state of the others, so they
-/// are asked too.
+/// Returns the cluster's status and, if it does not accept writes, the reason. An isolated node
+/// cannot speak for the rest of the cluster, so the other members are asked too.
 async fn look(context: &Context, deadline: Instant) -> Result<(Cluster, Option<String>), CliError> {
     let client = context.client.with_timeout(left(deadline));
     let cluster = client.cluster().await?;
     if cluster.accepts_writes != Some(false) {
         return Ok((cluster, None));
     }
-    let obstacle = cluster.obstacle.clone().unwrap_or_default();
+
+    let reason = cluster.obstacle.clone().unwrap_or_default();
     let others = cluster.members.iter().filter(|status| status.member.node != cluster.node);
-    let asked = others.map(async |status| {
+    let requests = others.map(async |status| {
         let client = context.client.with_endpoints(vec![status.member.http_addr.clone()]).ok()?;
         let client = client.with_timeout(left(deadline).min(CONFIRM_TIMEOUT)).impatient();
         client.cluster().await.ok().filter(|cluster| cluster.accepts_writes == Some(true))
     });
-    match join_all(asked).await.into_iter().flatten().next() {
+
+    match join_all(requests).await.into_iter().flatten().next() {
         Some(other) => Ok((other, None)),
-        None => Ok((cluster, Some(obstacle))),
+        None => Ok((cluster, Some(reason))),
     }
 }
 
@@ -180,7 +192,7 @@ fn left(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// Asks one member, at its own address, for its own state.
+/// Fetches a member's own status directly from that member.
 async fn digest_of(
     context: &Context,
     member: &Member,
@@ -190,7 +202,7 @@ async fn digest_of(
     client.with_timeout(within.min(MEMBER_TIMEOUT)).impatient().node_status().await
 }
 
-/// Prints the problems, the most urgent first. Error: one of them is critical.
+/// Prints the cluster's problems, most urgent first. Fails if one of them is critical.
 pub(super) async fn doctor(context: &Context) -> Result<(), CliError> {
     let checkup = better(context, context.client.checkup().await?).await;
     context.output.result(&checkup, || problems(&checkup))?;
@@ -202,13 +214,16 @@ pub(super) async fn doctor(context: &Context) -> Result<(), CliError> {
     }
 }
 
-/// If a node has no majority, asks one that has.
+/// If `checkup` came from a node without a quorum, tries to replace it with one from a node that
+/// has a quorum.
 async fn better(context: &Context, checkup: Checkup) -> Checkup {
     if !checkup.findings.iter().any(|finding| finding.code == NO_WRITES) {
         return checkup;
     }
+
     let deadline = Instant::now() + context.client.timeout();
     let Ok((cluster, None)) = look(context, deadline).await else { return checkup };
+
     let mut members = cluster.members.iter().map(|status| &status.member);
     let other = members.find(|member| member.node == cluster.node);
     let other = other.map(|other| context.client.with_endpoints(vec![other.http_addr.clone()]));
@@ -221,14 +236,15 @@ async fn better(context: &Context, checkup: Checkup) -> Checkup {
 fn problems(checkup: &Checkup) -> String {
     let Checkup { answered, findings, .. } = checkup;
     let nodes = match answered.len() {
-        // Also a node without a cluster has answered.
+        // A node that is not in a cluster lists no ids, but has still responded.
         0 | 1 => "1 node".to_owned(),
         count => format!("{count} nodes"),
     };
     if findings.is_empty() {
         return format!("no problems; {nodes} answered\n");
     }
-    let one = |finding: &Finding| {
+
+    let format_finding = |finding: &Finding| {
         let urgency = match finding.urgency {
             Urgency::Critical => "CRITICAL",
             Urgency::Warning => "WARNING ",
@@ -236,6 +252,6 @@ fn problems(checkup: &Checkup) -> String {
         };
         format!("{urgency}  {}\n          → {}\n", finding.message, finding.remedy)
     };
-    let all: String = findings.iter().map(one).collect();
+    let all: String = findings.iter().map(format_finding).collect();
     format!("{all}\n{nodes} answered\n")
 }

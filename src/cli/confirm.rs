@@ -1,4 +1,4 @@
-//! Asks the user before a command does harm.
+//! Confirmation prompts for destructive commands.
 
 use std::io::{IsTerminal, stdin};
 
@@ -8,15 +8,18 @@ use super::output::{CliError, local};
 use crate::client::Error;
 use crate::client::model::HarmedService;
 
-/// Warns the user, and asks on the terminal whether to go on unless `force` is set. Error: the user does not want to.
+/// Prints `warning`, then asks `question` unless `force` is set or stdin is not a terminal. Fails
+/// if the user declines.
 pub(super) fn confirm(warning: &str, question: &str, force: bool) -> Result<(), CliError> {
     eprintln!("roost: warning: {warning}");
-    match force || !stdin().is_terminal() || is_confirmed(question)? {
-        true => Ok(()),
-        false => Err(local("nothing was changed")),
+    if force || !stdin().is_terminal() || is_confirmed(question)? {
+        Ok(())
+    } else {
+        Err(local("nothing was changed"))
     }
 }
 
+/// Asks a yes/no question on the terminal. The default is no.
 pub(super) fn is_confirmed(question: &str) -> Result<bool, CliError> {
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
@@ -25,8 +28,11 @@ pub(super) fn is_confirmed(question: &str) -> Result<bool, CliError> {
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
-/// Names the living programs that a command harms, and asks before it does. `preview` asks a node for them. Nobody reads the warnings of a
-/// script in time, so without a terminal only `force` goes on.
+/// Warns about the live instances that a command would remove, and asks for confirmation. `preview`
+/// fetches them from a node.
+///
+/// Nobody reads a script's warnings in time, so without a terminal the command only proceeds with
+/// `force`.
 pub(super) async fn before(
     preview: impl Future<Output = Result<Value, Error>>,
     question: &str,
@@ -36,13 +42,15 @@ pub(super) async fn before(
     if force && is_script {
         return Ok(());
     }
+
     let harmed = match preview.await {
-        Ok(mut answer) => answer["harmed"].take(),
-        // The command itself explains better what is wrong with it.
+        Ok(mut response) => response["harmed"].take(),
+        // For a client error, the command itself will fail with a better message.
         Err(error) if error.status().is_some_and(|status| status < 500) => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    // Nodes of earlier versions name no programs.
+
+    // Nodes running earlier versions do not report affected services.
     match named(&serde_json::from_value::<Vec<HarmedService>>(harmed).unwrap_or_default()) {
         None => Ok(()),
         Some(warning) if is_script => {
@@ -52,16 +60,18 @@ pub(super) async fn before(
     }
 }
 
+/// The maximum number of services that a warning lists by name.
 const NAMED_MAX: usize = 5;
 
-/// Returns the warning about services that lose living instances, if there are any.
+/// Formats the warning about services that would lose live instances. Returns `None` if there are
+/// none.
 fn named(harmed: &[HarmedService]) -> Option<String> {
-    let named: Vec<String> = harmed.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-    let named = named.join("; ");
+    let listed: Vec<String> = harmed.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    let listed = listed.join("; ");
     match harmed.len() {
         0 => None,
-        1..=NAMED_MAX => Some(named),
-        all => Some(format!("{named}; and {} more services lose some", all - NAMED_MAX)),
+        1..=NAMED_MAX => Some(listed),
+        total => Some(format!("{listed}; and {} more services lose some", total - NAMED_MAX)),
     }
 }
 
@@ -70,15 +80,16 @@ mod tests {
     use super::{HarmedService, named};
 
     #[test]
-    fn the_warning_names_the_programs_and_counts_the_rest() {
-        let one = |n: u64| HarmedService {
+    fn the_warning_lists_some_services_and_counts_the_rest() {
+        let harmed = |n: u64| HarmedService {
             namespace: if n == 2 { "red".to_owned() } else { String::new() },
             service: format!("s{n}"),
             instances: n,
             ids: vec!["a".to_owned()],
             left: n - 1,
         };
-        let warning = |count| named(&(1..=count).map(one).collect::<Vec<_>>());
+        let warning = |count| named(&(1..=count).map(harmed).collect::<Vec<_>>());
+
         assert_eq!(warning(0), None);
         let first = "s1 loses a, and has no other instance with traffic";
         assert_eq!(warning(1).as_deref(), Some(first));

@@ -1,4 +1,4 @@
-//! The command `drain`: for one instance, or for all at an address or with some metadata.
+//! `roost drain`: drains one instance, or all instances that match an address or metadata.
 
 use std::time::Duration;
 
@@ -13,46 +13,48 @@ use crate::client::model::{Drain, DrainMany, Drained};
 use crate::client::{Client, Error};
 use crate::limits::POLL_WAIT_MS_MAX;
 
-/// For how many instances the command waits at the same time.
+/// The number of instances whose drain progress is polled concurrently.
 const AT_ONCE: usize = 16;
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("target").required(true).args(["instance", "ip", "selector"]))]
 pub struct DrainArgs {
-    /// Path of the registration, or its id if --service is given.
+    /// Path of the registration, or the instance id if --service is given.
     #[arg(value_name = "PATH|ID")]
     pub instance: Option<String>,
-    /// All instances at this address, in all services.
+    /// Drain all instances at this address, across all services.
     #[arg(long, value_name = "ADDR[:PORT]")]
     pub ip: Option<String>,
-    /// All instances with this metadata. Can be repeated.
+    /// Drain all instances with this metadata. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::pair)]
     pub selector: Vec<(String, String)>,
     /// Name of the service, in any layout.
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
-    /// Namespace of the service. Without it, the default namespace is used.
+    /// Namespace of the service. Defaults to the default namespace.
     #[arg(long, value_name = "NAME", requires = "service")]
     pub namespace: Option<String>,
-    /// Time after which the instance is removed, even if some consumers were not notified.
+    /// Remove the instance after this long, even if some consumers have not been notified.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "30s")]
     pub deadline: Duration,
-    /// Do not wait until all consumers are notified.
+    /// Return without waiting for all consumers to be notified.
     #[arg(long)]
     pub no_wait: bool,
-    /// Do not ask if no other instance of the service gets traffic. Only a terminal is asked.
+    /// Skip the confirmation prompt when no other instance of the service receives traffic. Scripts
+    /// are never prompted.
     #[arg(long)]
     pub force: bool,
-    /// End the drain before its deadline. The instance stays registered and gets traffic again.
+    /// Cancel the drain before its deadline. The instance stays registered and receives traffic
+    /// again.
     #[arg(long, conflicts_with_all = ["deadline", "no_wait", "force"])]
     pub end: bool,
-    /// Reason, shown in the audit.
+    /// Reason for the drain, recorded in the audit log.
     #[arg(long)]
     pub reason: Option<String>,
 }
 
 impl DrainArgs {
-    /// Returns a client for the namespace of the service.
+    /// Returns a client that is scoped to the service's namespace.
     fn client(&self, context: &Context) -> Client {
         context.client.in_namespace(self.namespace.as_deref().unwrap_or_default())
     }
@@ -92,29 +94,32 @@ pub(super) async fn execute(context: &Context, args: DrainArgs) -> Result<(), Cl
 
 async fn drain(context: &Context, args: &DrainArgs, instance: &str) -> Result<(), CliError> {
     let service = args.service.as_deref();
-    // The drain itself explains better what is wrong with the instance. Nodes of earlier versions know no warning.
+
+    // Ignore errors here: the drain itself fails with a better message, and earlier versions have
+    // no such warning.
     let client = args.client(context);
     let warning = client.drain_warning(service, instance).await;
     if let Ok(Some(warning)) = warning {
         confirm::confirm(&warning, "Drain it nevertheless?", args.force)?;
     }
+
     let drain = args.drain();
     let client = patient(&client, args.deadline);
-    let done = match service {
+    let response = match service {
         Some(service) => client.drain(service, instance, &drain).await,
         None => client.drain_instance(instance, &drain).await,
     };
-    let done = done.map_err(|error| unknown(error, service, instance))?;
-    context.output.result(&done, || told(&done) + "\n" + &silent(&done))
+    let response = response.map_err(|error| unknown(error, service, instance))?;
+    context.output.result(&response, || told(&response) + "\n" + &silent(&response))
 }
 
-/// Returns a client for requests whose answer may wait for this time.
+/// Returns a client whose timeout allows for a long poll of up to `wait`.
 fn patient(client: &Client, wait: Duration) -> Client {
     let wait = wait.min(Duration::from_millis(POLL_WAIT_MS_MAX));
     client.with_timeout(client.timeout() + wait)
 }
 
-/// Returns the failure of a command on one instance.
+/// Explains the failure of a command on one instance.
 fn unknown(error: Error, service: Option<&str>, instance: &str) -> CliError {
     let hint = match service {
         Some(service) => format!("`roost service get {service}` lists all"),
@@ -128,55 +133,60 @@ fn no_path(instance: &str) -> CliError {
     CliError::Usage(format!("{instance} is not a path: add --service"))
 }
 
-fn told(done: &Drained) -> String {
-    format!("{} consumers notified, {} not yet", done.notified, done.lagging)
+fn told(progress: &Drained) -> String {
+    format!("{} consumers notified, {} not yet", progress.notified, progress.lagging)
 }
 
-fn silent(done: &Drained) -> String {
+fn silent(progress: &Drained) -> String {
     let line = |node: &u64| format!("node {node} did not report its consumers\n");
-    done.unknown.iter().map(line).collect()
+    progress.unknown.iter().map(line).collect()
 }
 
-/// Announces the drains of all instances first, and waits then.
+/// Starts the drains of all matching instances, and then waits for their consumers.
 async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
     let client = args.client(context);
-    let trial = client.drain_all(&args.selection(true)).await?;
-    if !trial.unserved.is_empty() {
-        let warning = format!("no other instance of {} gets traffic", trial.unserved.join(", "));
+
+    // Do a dry run first, to warn about services that would be left without traffic.
+    let dry_run = client.drain_all(&args.selection(true)).await?;
+    if !dry_run.unserved.is_empty() {
+        let warning = format!("no other instance of {} gets traffic", dry_run.unserved.join(", "));
         confirm::confirm(&warning, "Drain them nevertheless?", args.force)?;
     }
-    let began = Instant::now();
-    let done = client.drain_all(&args.selection(false)).await?;
-    if done.instances.is_empty() && done.refused.is_empty() {
+
+    let start = Instant::now();
+    let response = client.drain_all(&args.selection(false)).await?;
+    if response.instances.is_empty() && response.refused.is_empty() {
         explain::warn_no_match(args.service.as_slice(), client.namespace());
     }
-    let progress = stream::iter(&done.instances).map(async |path| {
-        let left = args.deadline.saturating_sub(began.elapsed());
-        patient(&client, left).drain_progress(path, left).await
+
+    let progress = stream::iter(&response.instances).map(async |path| {
+        let remaining = args.deadline.saturating_sub(start.elapsed());
+        patient(&client, remaining).drain_progress(path, remaining).await
     });
     let mut drained = Vec::new();
     if !args.no_wait {
         let mut progress = progress.buffered(AT_ONCE);
-        while let Some(one) = progress.next().await {
-            match one {
-                Ok(one) => drained.push(one),
-                // It has been removed, or somebody has ended its drain.
+        while let Some(result) = progress.next().await {
+            match result {
+                Ok(status) => drained.push(status),
+                // The instance was removed, or someone cancelled its drain.
                 Err(error) if error.code() == "no_node" => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
-    let value =
-        json!({ "instances": done.instances, "refused": done.refused, "progress": drained });
+
+    let value = json!({ "instances": response.instances, "refused": response.refused, "progress": drained });
     context.output.result(&value, || {
-        let lines = done.instances.iter().map(|path| {
-            let progress = drained.iter().find(|one| one.path == *path);
-            let progress = progress.map(|one| format!(": {}\n{}", told(one), silent(one)));
+        let lines = response.instances.iter().map(|path| {
+            let progress = drained.iter().find(|status| status.path == *path);
+            let progress = progress.map(|status| format!(": {}\n{}", told(status), silent(status)));
             format!("draining {path}{}", progress.unwrap_or_else(|| "\n".to_owned()))
         });
         lines.collect::<String>()
     })?;
-    let refused = done.refused.iter().map(|one| format!("{}: {}", one.path, one.message));
+
+    let refused = response.refused.iter().map(|entry| format!("{}: {}", entry.path, entry.message));
     let refused: Vec<String> = refused.collect();
     match refused.is_empty() {
         true => Ok(()),
@@ -184,15 +194,16 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     }
 }
 
+/// Cancels the drains of the selected instances.
 async fn end(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
     let client = args.client(context);
     let paths = match (&args.instance, &args.service) {
         (Some(instance), Some(service)) => {
             let listed = client.service(service).await;
             let listed = listed.map_err(|error| unknown(error, Some(service), instance))?;
-            let found = listed.providers.into_iter().find(|one| {
-                let etcd_id = one.id.strip_prefix('=').filter(|_| one.layout == "etcd");
-                one.id == *instance || etcd_id == Some(instance)
+            let found = listed.providers.into_iter().find(|provider| {
+                let etcd_id = provider.id.strip_prefix('=').filter(|_| provider.layout == "etcd");
+                provider.id == *instance || etcd_id == Some(instance)
             });
             let missing = || local(format!("{service} has no instance {instance}"));
             vec![found.ok_or_else(missing)?.path]
@@ -201,15 +212,17 @@ async fn end(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
         (Some(id), None) => return Err(no_path(id)),
         (None, _) => client.drain_all(&args.selection(true)).await?.instances,
     };
+
     let mut ended = Vec::new();
     for path in paths {
         match client.end_drain(&path, args.reason.as_deref()).await {
             Ok(_) => ended.push(path),
-            // Of several, only some may be draining.
+            // In a bulk selection, not every instance is necessarily draining.
             Err(error) if args.instance.is_none() && error.code() == "no_node" => {}
             Err(error) => return Err(error.into()),
         }
     }
+
     if ended.is_empty() {
         eprintln!("roost: warning: no draining instance matches, so nothing was changed");
     }

@@ -1,4 +1,4 @@
-//! `roost dump`: prints the data directory of a stopped node, or a backup.
+//! `roost dump`: prints a stopped node's data directory, or a backup.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ use crate::types::{Outcome, Stat, Txn, TxnTime};
 
 #[derive(Debug, clap::Args)]
 pub struct DumpArgs {
-    /// The node's data directory (`node.data_dir` in its configuration), or a backup.
+    /// The node's data directory (`node.data_dir` in its configuration), or a backup file.
     pub data_dir: PathBuf,
     /// Do not print the log.
     #[arg(long)]
@@ -29,20 +29,23 @@ pub struct DumpArgs {
     pub identity: IdentityArgs,
 }
 
-/// Prints the log, applying it to the newest snapshot as the node itself would, and then the tree.
+/// Prints the log while replaying it on top of the newest snapshot, as the node would, and then
+/// prints the tree.
 pub(super) fn execute(args: &DumpArgs, global: &GlobalArgs) -> Result<(), CliError> {
     let out = Output { json: global.json };
     if args.data_dir.is_file() {
         let (_, tree) = load(&args.data_dir, &args.identity)?;
         return if args.no_tree { Ok(()) } else { show_tree(&tree, out) };
     }
+
     let mut stopped = Stopped::open(&args.data_dir)?;
     let mut tree = std::mem::take(&mut stopped.tree);
-    let shown = (!args.no_log).then_some(out);
-    stopped.each_entry(|place, content| {
-        let is_applied = place.committed && !place.in_snapshot;
-        show_entry(&place, content, is_applied.then_some(&mut tree), shown)
+    let log_output = (!args.no_log).then_some(out);
+    stopped.each_entry(|position, content| {
+        let is_applied = position.committed && !position.in_snapshot;
+        show_entry(&position, content, is_applied.then_some(&mut tree), log_output)
     })?;
+
     if !args.no_tree {
         show_tree(&tree, out)?;
     }
@@ -50,56 +53,61 @@ pub(super) fn execute(args: &DumpArgs, global: &GlobalArgs) -> Result<(), CliErr
 }
 
 impl EntryPosition {
+    /// Formats the position as the prefix of an output line.
     fn text(&self) -> String {
         let uncommitted = if self.committed { "" } else { "(commit unknown) " };
         format!("{} {} {uncommitted}", self.index, self.term)
     }
 }
 
-/// Shows an entry, and applies it if it is given a tree.
+/// Applies an entry to `tree` and prints it to `out`, each if given.
 fn show_entry(
-    place: &EntryPosition,
+    position: &EntryPosition,
     content: Content,
     mut tree: Option<&mut Tree>,
     out: Option<Output>,
 ) -> Result<(), CliError> {
-    let note = |text: &str| {
-        let EntryPosition { index, term, committed, .. } = place;
+    let show_text = |text: &str| {
+        let EntryPosition { index, term, committed, .. } = position;
         let json = json!({"index": index, "term": term, "committed": committed, "entry": text});
-        out.map_or(Ok(()), |out| out.result(&json, || format!("{}{text}\n", place.text())))
+        out.map_or(Ok(()), |out| out.result(&json, || format!("{}{text}\n", position.text())))
     };
+
     let encoded = match content {
-        Content::Blank => return note("blank"),
-        Content::Membership(text, _) => return note(&format!("membership {text}")),
+        Content::Blank => return show_text("blank"),
+        Content::Membership(text, _) => return show_text(&format!("membership {text}")),
         Content::Batch(encoded) => encoded,
     };
     let (time, txns) = match read_batch(&encoded) {
         Ok(read) => read,
-        // The node stops at such an entry too, once it is committed.
-        Err(why) if place.committed => {
-            return Err(local(format!("log entry {} is {why}", place.index)));
+        // The node itself would also stop at this entry, because it is committed.
+        Err(reason) if position.committed => {
+            return Err(local(format!("log entry {} is {reason}", position.index)));
         }
-        Err(why) => return note(&why),
+        Err(reason) => return show_text(&reason),
     };
+
     for mut txn in txns {
+        // Print the op as it was written. Applying it may rewrite it.
         let op = txn.op.clone();
-        let outcome = tree.as_deref_mut().map(|tree| apply_txn(tree, place.term, time, &mut txn));
+        let outcome =
+            tree.as_deref_mut().map(|tree| apply_txn(tree, position.term, time, &mut txn));
         if let Some(out) = out {
-            show_txn(place, time, &Txn { op, ..txn }, outcome.as_ref(), out)?;
+            show_txn(position, time, &Txn { op, ..txn }, outcome.as_ref(), out)?;
         }
     }
     Ok(())
 }
 
 fn show_txn(
-    place: &EntryPosition,
+    position: &EntryPosition,
     time: TxnTime,
     txn: &Txn,
     outcome: Option<&Outcome>,
     out: Output,
 ) -> Result<(), CliError> {
     let (zxid, result) = match outcome {
-        Some(Outcome::Applied(applied)) if !is_in_force(&txn.op, place.term) => {
+        Some(Outcome::Applied(applied)) if !is_in_force(&txn.op, position.term) => {
             (Some(applied.zxid.0), "ignored: proposed in an earlier term".to_owned())
         }
         Some(Outcome::Applied(applied)) => (Some(applied.zxid.0), format!("{:?}", applied.result)),
@@ -107,22 +115,24 @@ fn show_txn(
         Some(Outcome::Gap { expected }) => {
             (None, format!("ignored: a gap, expected seq {expected}"))
         }
-        None if place.committed => (None, "in the snapshot".to_owned()),
+        None if position.committed => (None, "in the snapshot".to_owned()),
         None => (None, "not applied".to_owned()),
     };
+
     let origin = format!("{}.{}.{}", txn.origin.node, txn.origin.incarnation, txn.origin.seq);
     let json = json!({
-        "index": place.index, "term": place.term, "committed": place.committed, "wall_ms": time.wall_ms,
+        "index": position.index, "term": position.term, "committed": position.committed, "wall_ms": time.wall_ms,
         "origin": origin, "session": txn.session.to_string(), "op": format!("{:?}", txn.op), "zxid": zxid,
         "result": result,
     });
+
     out.result(&json, || {
         let session = match txn.session.is_none() {
             true => String::new(),
             false => format!(" session={}", txn.session),
         };
         let zxid = zxid.map_or(String::new(), |zxid| format!(" zxid={zxid}"));
-        format!("{}origin={origin}{session} {:?}{zxid} => {result}\n", place.text(), txn.op)
+        format!("{}origin={origin}{session} {:?}{zxid} => {result}\n", position.text(), txn.op)
     })
 }
 
@@ -131,12 +141,14 @@ fn show_tree(tree: &Tree, out: Output) -> Result<(), CliError> {
     out.result(&json!({"zxid": zxid, "digest": digest, "znodes": znodes}), || {
         format!("tree: zxid={zxid} digest={digest} znodes={znodes}\n")
     })?;
+
     for (session, record) in tree.sessions() {
         let timeout_ms = record.timeout_ms();
         out.result(&json!({"session": session.to_string(), "timeout_ms": timeout_ms}), || {
             format!("session {session} timeout_ms={timeout_ms}\n")
         })?;
     }
+
     for (path, znode) in tree.subtree("/") {
         let (mode, ttl_ms) = mode_of(znode);
         let payload = Payload(znode.data().map(|data| data.to_vec()));
@@ -152,7 +164,7 @@ fn show_tree(tree: &Tree, out: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns how long a znode lives, as the HTTP interface says it.
+/// Returns a znode's mode and TTL, as the HTTP API reports them.
 pub(super) fn mode_of(znode: &Znode) -> (Mode, Option<u64>) {
     match znode.lifetime() {
         Lifetime::Persistent => (Mode::Persistent, None),
@@ -162,11 +174,11 @@ pub(super) fn mode_of(znode: &Znode) -> (Mode, Option<u64>) {
     }
 }
 
-/// What is printed of a znode.
+/// A znode as it is printed.
 #[derive(Serialize)]
 struct Line<'a> {
     path: &'a str,
-    /// As in answers of the HTTP interface.
+    /// Encoded as in the HTTP API's responses.
     #[serde(flatten)]
     payload: Payload,
     mode: Mode,

@@ -1,12 +1,14 @@
-//! Turns a bare refusal into a message that names the object and the way out.
+//! Turns bare server errors into messages that name the object and suggest a fix.
 
 use super::output::CliError;
 use crate::client::{Error, Refusal};
 use crate::sdk::ServiceProvider;
 
+/// Explains the failure of a command on the znode at `path`.
 pub(super) fn znode(error: Error, path: &str) -> CliError {
     let parent = path.rsplit_once('/').map_or("/", |(parent, _)| parent);
     let parent = if parent.is_empty() { "/" } else { parent };
+
     explain(error, path, &|code| {
         Some(match code {
             "no_node" => format!("{path} does not exist: `roost ls {parent}` lists its siblings"),
@@ -34,33 +36,35 @@ pub(super) fn znode(error: Error, path: &str) -> CliError {
 /// The znodes that every cluster needs.
 const BUILT_IN: [&str; 4] = ["/", "/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
-/// Returns the refusal to delete a znode if every cluster needs it.
+/// Fails if `path` is a built-in znode, which cannot be deleted.
 pub(super) fn system(path: &str) -> Result<(), CliError> {
     if !BUILT_IN.contains(&path) {
         return Ok(());
     }
+
     let message = format!("{path} belongs to the system and cannot be deleted");
     let code = "bad_arguments".to_owned();
     Err(CliError::Client(Error::Refused(Refusal { code, message, ..Refusal::default() })))
 }
 
-/// Returns the failure to delete a subtree in which another client creates znodes meanwhile.
+/// Explains a recursive delete that failed because another client created a child concurrently.
 pub(super) fn refilled(error: Error, path: &str) -> CliError {
     explain(error, path, &|_| {
         Some(format!("another client has created a child of {path} meanwhile: repeat the command"))
     })
 }
 
-/// Returns the failure of a command on an object that may not exist; `hint` says how to find the right one.
+/// Explains the failure of a command on an `object` that may not exist. `hint` tells the user how
+/// to find the right one.
 pub(super) fn named(error: Error, object: &str, hint: &str) -> CliError {
     explain(error, object, &|code| {
         (code == "no_node").then(|| format!("{object} does not exist: {hint}"))
     })
 }
 
-/// Returns the failure of a command with the token or the id of a session.
+/// Explains the failure of a command on `session`, which is a session token or id.
 pub(super) fn session(error: Error, session: &str) -> CliError {
-    // A token contains a secret after the id.
+    // Print only the id. The rest of a token is secret.
     let id = session.split('.').next().unwrap_or(session);
     explain(error, id, &|code| {
         Some(match code {
@@ -75,30 +79,35 @@ pub(super) fn session(error: Error, session: &str) -> CliError {
     })
 }
 
-/// Returns the refusal to register an instance whose registration belongs to another session.
+/// Explains a registration that failed because another session owns the instance.
 pub(super) fn taken(error: Error, provider: &ServiceProvider, namespace: &str) -> CliError {
     let (id, service) = (provider.id(), &provider.name);
-    let place = match namespace {
+    let namespace_flag = match namespace {
         "" => String::new(),
         namespace => format!(" --namespace {namespace}"),
     };
     explain(error, &id, &|_| {
         Some(format!(
             "another session has registered {id} as an instance of {service}: \
-             `roost service deregister {service} {id} --force{place}` removes it"
+             `roost service deregister {service} {id} --force{namespace_flag}` removes it"
         ))
     })
 }
 
-/// Replaces the message of a refusal by a better one for its code, if there is one. Otherwise makes sure that it names the object.
-fn explain(error: Error, object: &str, better: &dyn Fn(&str) -> Option<String>) -> CliError {
+/// Replaces an error's message with the one that `message_for` returns for its code. If there is
+/// none, makes sure that the message names `object`.
+fn explain(error: Error, object: &str, message_for: &dyn Fn(&str) -> Option<String>) -> CliError {
     let Error::Refused(refusal) = error else { return CliError::Client(error) };
     let name = object.rsplit(' ').next().unwrap_or(object);
-    // A missing permission, and a policy or a block that forbids something, have their own way out.
-    let is_of_list = refusal.message.contains("access control list");
-    let is_specific = refusal.code == "no_auth" && (!is_of_list || refusal.message.contains(name))
+
+    // Keep the server's message for a missing permission, a policy or a block, because it already
+    // says what to do.
+    let is_acl_error = refusal.message.contains("access control list");
+    let is_specific = refusal.code == "no_auth"
+        && (!is_acl_error || refusal.message.contains(name))
         || refusal.message.contains("policy");
-    let message = match better(&refusal.code).filter(|_| !is_specific) {
+
+    let message = match message_for(&refusal.code).filter(|_| !is_specific) {
         Some(message) => message,
         None if is_specific || refusal.message.contains(name) => refusal.message.clone(),
         None => format!("{object}: {}", refusal.message),
@@ -106,8 +115,8 @@ fn explain(error: Error, object: &str, better: &dyn Fn(&str) -> Option<String>) 
     CliError::Client(Error::Refused(Refusal { message, ..refusal }))
 }
 
-/// Warns that a command has selected no instance. This is not a failure, so that scripts can repeat
-/// the command.
+/// Warns that a command matched no instance. This is not an error, so that scripts can safely
+/// repeat the command.
 pub(super) fn warn_no_match(services: &[String], namespace: &str) {
     let command = match (services, namespace) {
         ([service], "") => format!("roost service get {service}"),
@@ -127,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_object_and_the_way_out_unless_it_says_more_already() {
+    fn errors_name_the_object_and_a_fix_unless_already_specific() {
         for (code, message, expected) in [
             ("no_node", "no such znode", "/a/b does not exist: `roost ls /a`"),
             ("not_empty", "the znode has children", "/a/b has children: `roost rm -r`"),
@@ -142,15 +151,18 @@ mod tests {
             assert!(failure.to_string().contains(expected), "{failure}");
             assert_eq!(failure.exit_code() == 4, code == "no_node");
         }
+
         let text = system("/zookeeper").unwrap_err().to_string();
         assert_eq!(text, "bad_arguments: /zookeeper belongs to the system and cannot be deleted");
         assert!(system("/a").is_ok());
+
         let text =
             session(refused("auth_failed", "Roost-Session is wrong"), "0x1.secret").to_string();
         assert!(
             text.contains("not the token of session 0x1:") && !text.contains("secret"),
             "{text}"
         );
+
         let text =
             named(refused("no_node", "no such znode"), "the service web", "look").to_string();
         assert_eq!(text, "no_node: the service web does not exist: look");

@@ -1,10 +1,11 @@
-//! What people type who know other tools: the help of `roost` alone, and advice for commands that it does not have.
+//! Help for people who know other tools: the overview that a bare `roost` prints, and "did you
+//! mean" suggestions for commands that roost does not have.
 
 use std::ffi::OsString;
 
 use clap::Command;
 
-/// The commands, by what people look for.
+/// The commands, grouped by task.
 const GROUPS: [(&str, &str); 6] = [
     ("Begin here", "dev run services service manual"),
     ("Services", "search watch render drain override deregister undo history departures incidents"),
@@ -17,8 +18,11 @@ const GROUPS: [(&str, &str); 6] = [
     ("Others", "xds bench completions"),
 ];
 
-/// What people type who know consul, etcdctl, kubectl or zkCli.sh, and what they mean. `*` stands for any word that is no path. The word
-/// behind what is typed, or the one at `*`, takes the place of what is between braces. The longest text that fits counts.
+/// Maps commands from consul, etcdctl, kubectl and zkCli.sh to their roost equivalents.
+///
+/// In a pattern, `*` matches any word that is not a path. In a suggestion, the example between
+/// braces is replaced by the word at `*`, or else by the word that follows the pattern. The longest
+/// matching pattern wins.
 const MEANT: &[(&str, &str)] = &[
     (
         "service list, service ls, services list, list, ps, catalog services, get services, get svc, get pod, get pods, \
@@ -98,7 +102,7 @@ const MEANT: &[(&str, &str)] = &[
     ("connect", "roost --endpoint {HOST:PORT} shell"),
 ];
 
-/// Returns the command line with a help that has the commands in groups.
+/// Makes the top-level help list the commands in groups.
 pub(super) fn with_groups(tree: Command) -> Command {
     let groups = groups(&tree);
     tree.help_template(format!(
@@ -106,6 +110,7 @@ pub(super) fn with_groups(tree: Command) -> Command {
     ))
 }
 
+/// Returns the overview that `roost` prints when it has no arguments.
 pub(super) fn first_help(tree: &Command) -> String {
     let about = tree.get_about().map(ToString::to_string).unwrap_or_default();
     format!("{about}\n{}\n`roost COMMAND --help` explains a command.", groups(tree))
@@ -124,35 +129,43 @@ fn groups(tree: &Command) -> String {
     text
 }
 
+/// Returns each pattern with its suggestion.
 fn meanings() -> impl Iterator<Item = (&'static str, &'static str)> {
-    MEANT.iter().flat_map(|(typed, command)| typed.split(", ").map(|one| (one, *command)))
+    MEANT
+        .iter()
+        .flat_map(|(patterns, command)| patterns.split(", ").map(|pattern| (pattern, *command)))
 }
 
-/// Returns the command that somebody means who types these words, if they are no command here. The program's name is not among them.
+/// Suggests the roost command for `words`, if they are another tool's command. `words` excludes the
+/// program name.
 pub(super) fn meant(tree: &Command, words: &[OsString]) -> Option<String> {
     let typed = without_options(tree, words);
     let group = typed.first().and_then(|first| tree.find_subcommand(first));
     let is_known = |word: &str| group.is_some_and(|group| group.find_subcommand(word).is_some());
-    let fits = |(text, _): &(&str, &str)| {
-        let words = text.split(' ');
+    let matches_input = |(pattern, _): &(&str, &str)| {
+        let words = pattern.split(' ');
         words.clone().count() <= typed.len()
             && words.zip(&typed).all(|(word, typed)| {
                 word == typed || word == "*" && !is_known(typed) && !typed.starts_with('/')
             })
     };
-    let (text, command) = meanings().filter(fits).max_by_key(|(text, _)| text.len())?;
+    let (pattern, command) =
+        meanings().filter(matches_input).max_by_key(|(pattern, _)| pattern.len())?;
+
+    // Substitute the user's word for the example between braces.
     let Some((before, rest)) = command.split_once('{') else { return Some(command.to_owned()) };
     let (example, after) = rest.split_once('}')?;
-    let next = typed.get(text.split(' ').filter(|word| *word != "*").count());
+    let next = typed.get(pattern.split(' ').filter(|word| *word != "*").count());
     let next = next.map_or(example, String::as_str);
-    // A path has one slash at its beginning.
+    // Avoid a double slash at the start of a path.
     let next = if before.ends_with('/') { next.trim_start_matches('/') } else { next };
     Some(format!("{before}{next}{after}"))
 }
 
-/// Returns the words up to the first option of a single command, without options of all commands and their values.
+/// Returns the words before the first command-specific option, skipping global options and their
+/// values.
 fn without_options(tree: &Command, words: &[OsString]) -> Vec<String> {
-    let named = |word: &str| {
+    let find_global_option = |word: &str| {
         let name = word.split('=').next().unwrap_or(word);
         tree.get_arguments().find(|arg| {
             let aliases = arg.get_all_aliases().unwrap_or_default();
@@ -162,10 +175,11 @@ fn without_options(tree: &Command, words: &[OsString]) -> Vec<String> {
                 || short.is_some() && arg.get_short() == short
         })
     };
+
     let mut kept = Vec::new();
     let mut words = words.iter().map(|word| word.to_string_lossy());
     while let Some(word) = words.next() {
-        match named(&word) {
+        match find_global_option(&word) {
             Some(option) if option.get_action().takes_values() && !word.contains('=') => {
                 words.next();
             }
@@ -192,7 +206,7 @@ mod tests {
     #[test]
     fn the_help_has_every_command_once() {
         let tree = Args::command_tree();
-        let shown = tree.get_subcommands().filter(|one| !one.is_hide_set());
+        let shown = tree.get_subcommands().filter(|command| !command.is_hide_set());
         let shown: BTreeSet<&str> = shown.map(Command::get_name).collect();
         let listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
         assert_eq!(listed.iter().copied().collect::<BTreeSet<_>>(), shown);
@@ -200,19 +214,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_meant_can_be_typed_and_what_is_typed_can_not() {
+    fn suggestions_parse_and_their_patterns_do_not() {
         for (typed, _) in meanings() {
             let command = guess(&typed.replace('*', "web")).unwrap();
-            // Placeholders for numbers and addresses.
+            // Fill in the placeholders for numbers and addresses.
             let line = command.replace("HOST:PORT", "a:1").replace("--node ID", "--node 2");
             let line = line.replace("--to ID", "--to 2").replace("ACL", "world:anyone:r");
             let parsed = Args::from_words(shlex::split(&line).unwrap());
             assert!(parsed.is_ok() || command == "roost --version", "{typed}: {command}");
-            // A command that exists takes no such word, or only a path, which begins with a slash.
+
+            // A pattern must not be a valid command, unless that command takes a path. Paths start
+            // with a slash, which `*` does not match.
             let takes_path = ["get ", "ls ", "watch "].iter().any(|verb| typed.starts_with(verb));
             let valid = Args::from_words(format!("roost {}", typed.replace('*', "web")).split(' '));
             assert!(valid.is_err() || takes_path, "{typed} is a command");
         }
+
         for (_, names) in GROUPS {
             let valid = names.split(' ').find_map(|name| Some((name, guess(name)?)));
             assert!(valid.is_none(), "{valid:?}");
@@ -220,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_word_is_taken_over() {
+    fn suggestions_include_the_users_argument() {
         for (line, command) in [
             ("service web", "roost service get web"),
             ("service list", "roost services"),
@@ -241,6 +258,7 @@ mod tests {
         ] {
             assert_eq!(guess(line).as_deref(), Some(command), "{line}");
         }
+
         for line in [
             "frobnicate web",
             "services --namespace red",

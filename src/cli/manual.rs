@@ -1,5 +1,5 @@
-//! The manual, and what packages need beside the program: completions for shells, and pages for `man`. The command line that
-//! [`Args`](super::Args) declares is described nowhere else.
+//! The manual, shell completions and man pages. The command reference is generated from
+//! [`Args`](super::Args) and exists nowhere else.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write};
@@ -14,14 +14,14 @@ use super::output::{CliError, Output, local};
 use crate::http;
 use crate::manual::{Manual, Sources};
 
-/// The section of the manual for commands.
+/// The man section for user commands.
 const SECTION: &str = "1";
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
-    /// The page, such as `backup`. Without it, all pages are listed.
+    /// Page to print, such as `backup`. If omitted, lists all pages.
     pub page: Option<String>,
-    /// Write all pages with a search to this directory, as a web site. Created if missing.
+    /// Export the manual to this directory as a searchable website. Created if missing.
     #[arg(long, value_name = "DIR", conflicts_with = "page")]
     pub site: Option<PathBuf>,
 }
@@ -39,6 +39,7 @@ pub(super) fn man(dir: &Path) -> Result<(), CliError> {
         .map_err(|err| local(format!("cannot write the manual pages to {}: {err}", dir.display())))
 }
 
+/// Builds the manual, including its generated reference pages.
 pub(super) fn all() -> Manual {
     let sources = Sources { commands, requests: http::document, errors: http::error_codes };
     Manual::new(sources)
@@ -64,21 +65,25 @@ pub(super) fn manual(args: &ManualArgs) -> Result<(), CliError> {
     Output { json: false }.write(text.as_bytes())
 }
 
-/// Returns all commands as Markdown: what they do, their arguments and options.
+/// Renders the command reference as Markdown.
 fn commands() -> String {
     let mut root = super::Args::command_tree().disable_help_subcommand(true);
     root.build();
+
+    // Turn the exit codes of the help into a Markdown list.
     let mut text =
         format!("{}\n\n", root.get_after_help().map(ToString::to_string).unwrap_or_default());
     text = text.replace("\n  ", "\n- ").replace("codes:\n", "codes:\n\n").replace("\n`", "\n\n`");
+
     text += "## Options of all commands\n\n";
     text += &arguments(root.get_arguments().filter(|arg| arg.is_global_set()));
     describe(&root, &mut text);
     text
 }
 
+/// Appends a section for each visible subcommand of `command`, recursively.
 fn describe(command: &clap::Command, text: &mut String) {
-    for command in command.get_subcommands().filter(|it| !it.is_hide_set()) {
+    for command in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
         let name = command.get_bin_name().unwrap_or(command.get_name());
         let about = command.get_long_about().or(command.get_about());
         let about = about.map(ToString::to_string).unwrap_or_default();
@@ -88,29 +93,35 @@ fn describe(command: &clap::Command, text: &mut String) {
     }
 }
 
+/// Renders `args` as a Markdown table, or as nothing if none is visible.
 fn arguments<'a>(args: impl Iterator<Item = &'a clap::Arg>) -> String {
     let shown = args.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help");
     let rows = shown.map(|arg| {
         let help = arg.get_long_help().or(arg.get_help());
         let help = help.map(ToString::to_string).unwrap_or_default().replace('\n', " ");
+
         let defaults = arg.get_default_values().iter().filter_map(|value| value.to_str());
         let default = match defaults.collect::<Vec<_>>().join(",") {
             default if default.is_empty() || !arg.get_action().takes_values() => String::new(),
             default => format!(" Default: `{default}`."),
         };
+
         let variable = arg.get_env().and_then(|name| name.to_str());
         let variable = variable.map(|name| format!(" Environment: `{name}`."));
         let variable = variable.unwrap_or_default();
+
         let (shown, help) = (arg.to_string().replace('|', "\\|"), help.replace('|', "\\|"));
         format!("| `{shown}` | {}.{default}{variable} |\n", help.trim_end_matches('.'))
     });
+
     match rows.collect::<String>() {
         rows if rows.is_empty() => rows,
         rows => format!("| argument | meaning |\n|---|---|\n{rows}"),
     }
 }
 
-/// Writes all files, or none if there is no space for them. Files of the same names are replaced.
+/// Writes `files` to `dir`, replacing existing ones. All are staged as temporary files first, so a
+/// full disk leaves the directory unchanged.
 fn write_files(dir: &Path, files: impl Iterator<Item = (String, Vec<u8>)>) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let mut written = Vec::new();
@@ -120,21 +131,26 @@ fn write_files(dir: &Path, files: impl Iterator<Item = (String, Vec<u8>)>) -> io
         file.as_file().set_permissions(Permissions::from_mode(0o644))?;
         written.push((name, file));
     }
+
     for (name, file) in written {
         file.persist(dir.join(name))?;
     }
     Ok(())
 }
 
-/// Returns the names and texts of the pages: one for the program, and one for each command that its help shows.
+/// Returns the file name and content of each man page: one for `roost`, and one for each visible
+/// subcommand.
 fn pages() -> io::Result<Vec<(String, Vec<u8>)>> {
     let mut root = super::Args::command_tree().disable_help_subcommand(true);
     root.build();
-    let mut open = vec![root];
+
+    let mut pending = vec![root];
     let mut pages = Vec::new();
-    while let Some(command) = open.pop() {
+    while let Some(command) = pending.pop() {
         pages.push(page(&command)?);
-        open.extend(command.get_subcommands().filter(|it| !it.is_hide_set()).cloned());
+        pending.extend(
+            command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).cloned(),
+        );
     }
     Ok(pages)
 }
@@ -143,15 +159,18 @@ fn page(command: &clap::Command) -> io::Result<(String, Vec<u8>)> {
     let man = Man::new(command.clone()).section(SECTION);
     let name = man.get_filename();
     let title = name.trim_end_matches(".1").to_uppercase();
-    // The third word is a date, which the program does not know. `Man` would leave out the empty word.
+
+    // Write the title line by hand. Its third field is a date, which is unknown here, and `Man`
+    // would drop the empty field.
     let mut page =
         format!(".TH {title} {SECTION} \"\" \"roost {}\" roost\n", env!("CARGO_PKG_VERSION"))
             .into_bytes();
+
     man.render_name_section(&mut page)?;
     man.render_synopsis_section(&mut page)?;
     man.render_description_section(&mut page)?;
     man.render_options_section(&mut page)?;
-    if command.get_subcommands().any(|it| !it.is_hide_set()) {
+    if command.get_subcommands().any(|subcommand| !subcommand.is_hide_set()) {
         man.render_subcommands_section(&mut page)?;
     }
     if let Some(help) = command.get_after_help() {
@@ -160,7 +179,7 @@ fn page(command: &clap::Command) -> io::Result<(String, Vec<u8>)> {
     Ok((name, page))
 }
 
-/// Returns a section of lines that must not be joined. Its heading is the first line.
+/// Renders `text` as a preformatted section, with its first line as the heading.
 fn table(text: &str) -> roff::Roff {
     let (heading, lines) = text.split_once('\n').unwrap_or((text, ""));
     let mut section = roff::Roff::new();
@@ -183,27 +202,29 @@ mod tests {
         std::str::from_utf8(&site[name]).unwrap()
     }
 
-    /// Returns what follows each occurrence of a word up to the next quotation mark.
-    fn values<'a>(text: &'a str, before: &'a str) -> impl Iterator<Item = &'a str> {
-        text.split(before).skip(1).filter_map(|rest| rest.split('"').next())
+    /// Returns the text between each occurrence of `prefix` and the next quotation mark.
+    fn values<'a>(text: &'a str, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+        text.split(prefix).skip(1).filter_map(|rest| rest.split('"').next())
     }
 
-    /// Returns the links of the site that lead to no page or heading.
+    /// Returns the site's links that point to a missing page or heading.
     fn broken_links(manual: &Manual) -> BTreeSet<String> {
         let site = manual.site();
         let mut broken = BTreeSet::new();
         for name in site.keys().filter(|name| name.ends_with(".html")) {
-            for to in values(page(site, name), "href=\"").chain(values(page(site, name), "src=\""))
+            for target in
+                values(page(site, name), "href=\"").chain(values(page(site, name), "src=\""))
             {
-                if to.starts_with("https://") || to.starts_with("http://") {
+                if target.starts_with("https://") || target.starts_with("http://") {
                     continue;
                 }
-                let (file, anchor) = to.split_once('#').unwrap_or((to, ""));
+
+                let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
                 let file = if file.is_empty() { name } else { file.split('?').next().unwrap() };
-                let has =
+                let has_anchor =
                     |id: &str| id.is_empty() || page(site, file).contains(&format!("id=\"{id}\""));
-                if !site.contains_key(file) || !has(anchor) {
-                    broken.insert(format!("{name}: {to}"));
+                if !site.contains_key(file) || !has_anchor(anchor) {
+                    broken.insert(format!("{name}: {target}"));
                 }
             }
         }
@@ -230,14 +251,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pages = dir.path().join("share/man1");
         man(&pages).unwrap();
+
         let written = names(&pages);
         for name in ["roost.1", "roost-serve.1", "roost-service.1", "roost-service-get.1"] {
-            assert!(written.iter().any(|it| it == name), "{name} is not in {written:?}");
+            assert!(written.iter().any(|file| file == name), "{name} is not in {written:?}");
         }
         assert!(!written.iter().any(|name| name == "roost-man.1"), "{written:?}");
+
         let read = |name: &str| fs::read_to_string(pages.join(name)).unwrap();
         assert!(read("roost-serve.1").contains("\\-\\-config"));
         assert!(read("roost.1").contains("\n.SH \"EXIT CODES\"\n.nf\n  0  done\n"));
+
         // A second run replaces the pages.
         man(&pages).unwrap();
         assert_eq!(names(&pages), written);
@@ -248,9 +272,9 @@ mod tests {
         let text = all().markdown("commands").unwrap();
         for known in [
             "- 0  done",
-            "| `--stale` | Read the state of a single node",
+            "| `--stale` | Allow stale reads from a single node",
             "## roost service get\n\n",
-            "| `--config <FILE>` | The node's configuration file",
+            "| `--config <FILE>` | Path to the node's configuration file",
             "| `--nodes <NODES>` | Number of nodes. Default: `3`. |",
         ] {
             assert!(text.contains(known), "{known} is not in\n{text:.9000}");
