@@ -1,5 +1,5 @@
-//! Eureka's two formats. A value in JSON has an equivalent in XML: `@name` is an attribute, `$` is the text, and a list is an element
-//! that occurs several times.
+//! Eureka's JSON and XML formats. They map onto each other: the JSON key `@name` is an XML
+//! attribute, `$` is the element's text, and an array is a repeated element.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -9,9 +9,9 @@ use serde_json::{Map, Value};
 
 use crate::types::ensure;
 
-/// How deep elements of a request can be nested. An instance needs three levels.
+/// The maximum nesting depth of XML elements in a request. An instance needs three levels.
 const DEPTH_MAX: usize = 8;
-/// The element whose children have names that users choose.
+/// The element whose children have user-defined names.
 const METADATA: &str = "metadata";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -21,7 +21,8 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// Returns the format for the header `Accept`. As in Eureka, it is XML unless the client asks for JSON.
+    /// Selects the format from an `Accept` header. As in Eureka, it is XML unless the client asks
+    /// for JSON.
     pub(super) fn accepted(accept: &str) -> Format {
         if accept.to_ascii_lowercase().contains("json") { Format::Json } else { Format::Xml }
     }
@@ -34,14 +35,16 @@ impl Format {
     }
 }
 
-/// Reads the instance in the body of a registration, in either format. Error: why it cannot be read.
+/// Parses the instance in a registration body, in either format. Fails with a description of the
+/// problem.
 pub(super) fn instance_in(body: &[u8]) -> Result<Map<String, Value>, String> {
     let text = std::str::from_utf8(body).map_err(|_| "the body is not UTF-8".to_owned())?;
     let text = text.trim_start_matches('\u{feff}').trim();
+
     let value = match text.starts_with('<') {
         true => {
             let document =
-                Document::parse(text).map_err(|why| format!("the body is not valid XML: {why}"))?;
+                Document::parse(text).map_err(|err| format!("the body is not valid XML: {err}"))?;
             let root = document.root_element();
             let name = root.tag_name().name();
             ensure!(name == "instance", "the body has the element {name}: expected instance");
@@ -49,23 +52,26 @@ pub(super) fn instance_in(body: &[u8]) -> Result<Map<String, Value>, String> {
         }
         false => {
             let mut value: Value = serde_json::from_str(text)
-                .map_err(|why| format!("the body is neither JSON nor XML: {why}"))?;
+                .map_err(|err| format!("the body is neither JSON nor XML: {err}"))?;
             value.get_mut("instance").map(Value::take).unwrap_or_default()
         }
     };
+
     match value {
         Value::Object(fields) => Ok(fields),
         _ => Err(r#"the body has no instance: expected {"instance": {…}}"#.to_owned()),
     }
 }
 
-/// Returns the value of an element. Error: it is nested too deeply.
+/// Converts an XML element to its JSON equivalent. Fails if it is nested too deeply.
 fn of_element(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
     ensure!(depth <= DEPTH_MAX, "the body has more than {DEPTH_MAX} levels of elements");
+
     let mut fields = Map::new();
     for attribute in element.attributes() {
         fields.insert(format!("@{}", attribute.name()), attribute.value().into());
     }
+
     let mut has_children = false;
     for child in element.children().filter(Node::is_element) {
         has_children = true;
@@ -76,6 +82,7 @@ fn of_element(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
         };
         fields.insert(name, of_element(child, depth + 1)?);
     }
+
     let text = element.text().unwrap_or_default().trim();
     if fields.is_empty() && element.tag_name().name() != METADATA {
         return Ok(text.into());
@@ -86,11 +93,16 @@ fn of_element(element: Node<'_, '_>, depth: usize) -> Result<Value, String> {
     Ok(Value::Object(fields))
 }
 
-/// Appends a value as an element. Fields whose names XML forbids are left out.
+/// Appends `value` to `out` as an XML element called `name`. Fields whose names are invalid in XML
+/// are omitted.
 pub(super) fn write_xml(out: &mut String, name: &str, value: &Value) {
     match value {
         Value::Null => {}
-        Value::Array(items) => items.iter().for_each(|item| write_xml(out, name, item)),
+        Value::Array(items) => {
+            for item in items {
+                write_xml(out, name, item);
+            }
+        }
         Value::Object(fields) => {
             out.push('<');
             out.push_str(name);
@@ -101,11 +113,12 @@ pub(super) fn write_xml(out: &mut String, name: &str, value: &Value) {
                 }
             }
             out.push('>');
+
             for (key, value) in fields {
                 match &**key {
                     "$" if name != METADATA => out.push_str(&escaped(&text_of(value))),
                     key if !is_name(key) => {}
-                    // Netflix's server writes the names of metadata like this.
+                    // Netflix's server doubles the underscores in metadata keys.
                     key if name == METADATA => write_xml(out, &key.replace('_', "__"), value),
                     // The only name that differs between the formats.
                     "overriddenStatus" => write_xml(out, "overriddenstatus", value),
@@ -120,7 +133,7 @@ pub(super) fn write_xml(out: &mut String, name: &str, value: &Value) {
     }
 }
 
-/// Returns a text, a number or a truth value as text.
+/// Formats a scalar as a string. Null becomes the empty string.
 pub(super) fn text_of(value: &Value) -> Cow<'_, str> {
     match value {
         Value::String(text) => Cow::Borrowed(text),
@@ -129,14 +142,14 @@ pub(super) fn text_of(value: &Value) -> Cow<'_, str> {
     }
 }
 
-/// Returns whether every XML parser accepts this as the name of an element without a namespace.
+/// Returns whether every XML parser accepts `name` as an element name without a namespace.
 fn is_name(name: &str) -> bool {
     let is_letter = |c: char| matches!(c, 'A'..='Z' | 'a'..='z' | '_' | 'À'..='Ö' | 'Ø'..='ö' | 'ø'..='ı' | '一'..='龥');
     name.starts_with(is_letter)
         && name.chars().all(|c| is_letter(c) || c.is_ascii_digit() || matches!(c, '.' | '-'))
 }
 
-/// Returns a text for the content of an element or an attribute. Characters that XML forbids are left out.
+/// Escapes `text` for use in an element or attribute. Characters that XML forbids are dropped.
 pub(super) fn escaped(text: &str) -> Cow<'_, str> {
     let is_special = |c: char| {
         matches!(c, '&' | '<' | '>' | '"' | '\r' | '\n' | '\t' | '\u{fffe}' | '\u{ffff}') || c < ' '
@@ -144,6 +157,7 @@ pub(super) fn escaped(text: &str) -> Cow<'_, str> {
     if !text.contains(is_special) {
         return Cow::Borrowed(text);
     }
+
     let mut out = String::with_capacity(text.len() + 16);
     for c in text.chars() {
         match c {
@@ -151,7 +165,7 @@ pub(super) fn escaped(text: &str) -> Cow<'_, str> {
             '<' => out.push_str("&lt;"),
             '>' => out.push_str("&gt;"),
             '"' => out.push_str("&quot;"),
-            // Attributes would have spaces instead.
+            // Parsers would normalize these to spaces in an attribute.
             '\r' | '\n' | '\t' => write!(out, "&#{};", u32::from(c)).expect("it is memory"),
             c if is_special(c) => {}
             c => out.push(c),
@@ -173,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_json_only_for_clients_that_ask_for_it() {
+    fn response_is_json_only_if_the_client_asks_for_it() {
         for (accept, format) in [
             ("", Format::Xml),
             ("*/*", Format::Xml),
@@ -187,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_in_xml_has_attributes_texts_and_repeated_elements() {
+    fn xml_has_attributes_text_and_repeated_elements() {
         let instance = json!({
             "overriddenStatus": "UNKNOWN",
             "port": {"$": 8080, "@enabled": "true"},
@@ -216,10 +230,11 @@ mod tests {
     }
 
     #[test]
-    fn a_body_without_an_instance_is_refused_with_the_reason() {
+    fn body_without_an_instance_is_rejected_with_a_reason() {
         let deep = format!("<instance>{}{}</instance>", "<a>".repeat(9), "</a>".repeat(9));
         let entity = "<!DOCTYPE a [<!ENTITY a \"aaaa\">]><instance><app>&a;</app></instance>";
-        for (body, why) in [
+
+        for (body, expected) in [
             (&b""[..], "neither JSON nor XML"),
             (b"\xff", "not UTF-8"),
             (b"{}", "no instance"),
@@ -231,8 +246,8 @@ mod tests {
             (deep.as_bytes(), "8 levels"),
             (entity.as_bytes(), "not valid XML"),
         ] {
-            let said = instance_in(body).unwrap_err();
-            assert!(said.contains(why), "{}: {said}", body.escape_ascii());
+            let err = instance_in(body).unwrap_err();
+            assert!(err.contains(expected), "{}: {err}", body.escape_ascii());
         }
     }
 }

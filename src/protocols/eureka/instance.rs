@@ -1,17 +1,18 @@
-//! An instance as Eureka's clients know it, and as the registry does.
+//! Conversion between Eureka's `InstanceInfo` and the registry's instances.
 //!
 //! | Eureka | registry |
 //! |---|---|
-//! | `app` | the service, in lower case |
-//! | `instanceId` | the id |
+//! | `app` | the service, in lowercase |
+//! | `instanceId` | the ID |
 //! | `ipAddr`, and `port` or `securePort`, whichever is enabled | host and port |
 //! | `metadata` | metadata |
-//! | `status` | status; `DOWN` and `UNKNOWN` are `out_of_service` |
-//! | `leaseInfo.durationInSecs` | the timeout of the session |
-//! | what only Eureka knows | the metadata [`EUREKA`], as JSON |
+//! | `status` | status; `DOWN` and `UNKNOWN` map to `out_of_service` |
+//! | `leaseInfo.durationInSecs` | the session timeout |
+//! | all Eureka-specific fields | JSON in the metadata entry [`EUREKA`] |
 //!
-//! Clients of Eureka refuse a whole list if one field has the wrong type, so all fields are checked when they are read. Many also do so if
-//! an instance lacks a field that Netflix's server always writes, so instances of other interfaces have all of these, too.
+//! Eureka clients reject a whole list if one field has the wrong type, so every field is validated
+//! on input. Many also reject it if an instance lacks a field that Netflix's server always sends,
+//! so instances from other protocols get all of those fields too.
 
 use core::net::IpAddr;
 use std::borrow::Cow;
@@ -25,13 +26,13 @@ use crate::api::{Registration, callable_host};
 use crate::registry::{EUREKA, Instance, is_of_one_protocol};
 use crate::types::{bare_host, ensure, map_of};
 
-/// How long an instance stays without a heartbeat if its client does not say it, s.
+/// The lease duration for a client that specifies none, in seconds.
 const DURATION_S_DEFAULT: u64 = 90;
-/// How often a client sends heartbeats if it does not say it, s.
+/// The heartbeat interval for a client that specifies none, in seconds.
 const RENEWAL_S_DEFAULT: u32 = 30;
-/// What Spring's clients register if they do not use TLS.
+/// The `securePort` that Spring clients register when they do not use TLS.
 const SECURE_PORT_DEFAULT: (u16, bool) = (443, false);
-/// The texts that only Eureka knows.
+/// The Eureka-specific string fields, which are stored and returned unchanged.
 const TEXTS: [&str; 9] = [
     "appGroupName",
     "asgName",
@@ -46,15 +47,16 @@ const TEXTS: [&str; 9] = [
 
 pub(super) type InstanceFields = Map<String, Value>;
 
-/// What only Eureka knows about an instance.
+/// The fields of an instance that have no equivalent in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Own {
     pub(super) host_name: String,
-    /// If the registry has it in another form, or it is a host name.
+    /// The registered `ipAddr`, if the registry normalized it or it is a host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ip_addr: Option<String>,
-    /// The number, and whether the port is enabled; missing if the registry has the same.
+    /// The port number and whether it is enabled. Omitted if it is enabled and equals the
+    /// registry's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     port: Option<(u16, bool)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,25 +64,25 @@ pub(super) struct Own {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     status: Option<OwnStatus>,
     data_center: DataCenter,
-    /// The metadata of the data centre.
+    /// The `metadata` of `dataCenterInfo`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     data_center_metadata: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     country_id: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     renewal_interval_in_secs: Option<u32>,
-    /// When the client has changed the instance, by its own clock, ms. A heartbeat with a later time means that the client has
-    /// changed it since.
+    /// When the client last changed the instance, in milliseconds on its own clock. A heartbeat
+    /// with a later timestamp means that this copy is outdated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_dirty_timestamp: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_coordinating_discovery_server: bool,
-    /// The fields in [`TEXTS`].
+    /// The fields listed in `STRING_FIELDS`.
     #[serde(flatten)]
     texts: BTreeMap<String, String>,
 }
 
-/// A status that the registry does not have.
+/// A Eureka status that the registry cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 enum OwnStatus {
@@ -97,60 +99,68 @@ enum DataCenter {
 }
 
 impl Own {
-    /// Reads it from the metadata of an instance. `None` if no client of Eureka has registered the instance.
+    /// Parses the Eureka entry of an instance's `metadata`. Returns `None` if the instance was not
+    /// registered through Eureka.
     pub(super) fn of(metadata: &BTreeMap<String, String>) -> Option<Own> {
         serde_json::from_str(metadata.get(EUREKA)?).ok()
     }
 
-    /// Yields the enabled ports that the registry may not know.
+    /// Returns the enabled ports, which may differ from the one that the registry has.
     pub(super) fn enabled_ports(&self) -> impl Iterator<Item = u16> {
         let ports = [self.port, self.secure_port].into_iter().flatten();
         ports.filter(|(_, is_enabled)| *is_enabled).map(|(port, _)| port)
     }
 }
 
-/// Returns when its client has changed an instance, by the client's clock, from the data of its registration. `None` if no client of
-/// Eureka has registered it. This is much faster than [`Own::of`], and each heartbeat needs it.
+/// Reads `lastDirtyTimestamp` from a registration's znode `data`. The outer `None` means that the
+/// instance was not registered through Eureka.
+///
+/// Every heartbeat needs this, and it is much faster than `EurekaMetadata::from_metadata`.
 pub(super) fn last_dirty_in(data: &[u8]) -> Option<Option<u64>> {
     #[derive(Deserialize)]
     struct Data<'a> {
         #[serde(borrow)]
         metadata: Metadata<'a>,
     }
+
     #[derive(Deserialize)]
     struct Metadata<'a> {
         #[serde(borrow, rename = "eureka-instance")]
         own: Cow<'a, str>,
     }
+
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Changed {
         last_dirty_timestamp: Option<u64>,
     }
+
     let data: Data<'_> = serde_json::from_slice(data).ok()?;
-    let own: Changed = serde_json::from_str(&data.metadata.own).ok()?;
-    Some(own.last_dirty_timestamp)
+    let eureka: Changed = serde_json::from_str(&data.metadata.own).ok()?;
+    Some(eureka.last_dirty_timestamp)
 }
 
-/// Returns the name of a service for the name of an application.
+/// Converts an application name to a service name.
 pub(super) fn service_of(app: &str) -> String {
     app.to_lowercase()
 }
 
-/// Returns the name of an application for the name of a service.
+/// Converts a service name to an application name.
 pub(super) fn app_of(service: &str) -> String {
     service.to_uppercase()
 }
 
-/// Reads a registration for the application `app`. Returns it, and for how long the instance stays without a heartbeat, ms. Error: a field is
-/// missing or invalid; the message names it.
+/// Parses a registration for the application `app`. Returns it with its lease duration in
+/// milliseconds. The error message names the missing or invalid field.
 pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration, u32), String> {
-    let needed = |name: &str| text(fields, name).ok_or(format!("the field {name} is missing"));
-    let own_app = needed("app")?;
-    let is_same = service_of(&own_app) == service_of(app);
-    ensure!(is_same, "app is {own_app:?}, but the URL names {app:?}");
-    let (host_name, ip) = (needed("hostName")?, needed("ipAddr")?);
-    let host = callable_host(&ip).map_err(|why| format!("ipAddr {ip:?} {why}"))?;
+    let required = |name: &str| text(fields, name).ok_or(format!("the field {name} is missing"));
+    let body_app = required("app")?;
+    let is_same = service_of(&body_app) == service_of(app);
+    ensure!(is_same, "app is {body_app:?}, but the URL names {app:?}");
+
+    let (host_name, ip) = (required("hostName")?, required("ipAddr")?);
+    let host = callable_host(&ip).map_err(|reason| format!("ipAddr {ip:?} {reason}"))?;
+
     let center = fields.get("dataCenterInfo").and_then(Value::as_object);
     let center = center.ok_or("the field dataCenterInfo is missing")?;
     let center_name = text(center, "name").unwrap_or_default();
@@ -158,8 +168,8 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
         format!("dataCenterInfo has the name {center_name:?}: expected MyOwn, Amazon or Netflix")
     })?;
     let data_center_metadata = texts(center.get("metadata"));
-    let machine = data_center_metadata.get("instance-id").cloned();
-    let id = text(fields, "instanceId").or(machine).unwrap_or_else(|| host_name.clone());
+    let machine_id = data_center_metadata.get("instance-id").cloned();
+    let id = text(fields, "instanceId").or(machine_id).unwrap_or_else(|| host_name.clone());
 
     let (port, secure_port) = (port(fields, "port")?, port(fields, "securePort")?);
     let enabled = [port, secure_port].into_iter().flatten().find(|(_, is_enabled)| *is_enabled);
@@ -168,42 +178,49 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
         number != 0,
         "port is 0 or missing: an instance needs an enabled port or securePort, 1 to 65535"
     );
+
     let status = text(fields, "status").unwrap_or_default();
-    let (status, own_status) = match status.to_ascii_uppercase().as_str() {
+    let (status, eureka_status) = match status.to_ascii_uppercase().as_str() {
         "UP" | "" => ("up", None),
         "STARTING" => ("starting", None),
         "OUT_OF_SERVICE" => ("out_of_service", None),
         "DOWN" => ("out_of_service", Some(OwnStatus::Down)),
         "UNKNOWN" => ("out_of_service", Some(OwnStatus::Unknown)),
         _ => {
-            let known = "UP, DOWN, STARTING, OUT_OF_SERVICE or UNKNOWN";
-            return Err(format!("status is {status:?}: expected {known}"));
+            let expected = "UP, DOWN, STARTING, OUT_OF_SERVICE or UNKNOWN";
+            return Err(format!("status is {status:?}: expected {expected}"));
         }
     };
+
     let lease = fields.get("leaseInfo").and_then(Value::as_object);
     let lease = |name: &str| text(lease?, name)?.parse::<u64>().ok().filter(|seconds| *seconds > 0);
     let timeout_ms = lease("durationInSecs").unwrap_or(DURATION_S_DEFAULT).saturating_mul(1_000);
 
-    let own = Own {
+    let eureka = Own {
         host_name,
         ip_addr: Some(ip).filter(|ip| *ip != host || ip.parse::<IpAddr>().is_err()),
-        // An instance without it has an enabled `securePort`.
+        // An instance without a `port` has an enabled `securePort`.
         port: Some(port.unwrap_or((number, false))).filter(|port| *port != (number, true)),
         secure_port,
-        status: own_status,
+        status: eureka_status,
         data_center,
         data_center_metadata,
         country_id: text(fields, "countryId").and_then(|id| id.parse().ok()),
-        renewal_interval_in_secs: lease("renewalIntervalInSecs").and_then(|it| it.try_into().ok()),
+        renewal_interval_in_secs: lease("renewalIntervalInSecs")
+            .and_then(|secs| secs.try_into().ok()),
         last_dirty_timestamp: text(fields, "lastDirtyTimestamp").and_then(|ms| ms.parse().ok()),
         is_coordinating_discovery_server: text(fields, "isCoordinatingDiscoveryServer")
-            .is_some_and(|it| it.eq_ignore_ascii_case("true")),
+            .is_some_and(|flag| flag.eq_ignore_ascii_case("true")),
         texts: map_of(
             TEXTS.iter().filter_map(|name| Some(((*name).to_owned(), text(fields, name)?))),
         ),
     };
+
     let mut metadata = texts(fields.get("metadata"));
-    metadata.insert(EUREKA.to_owned(), serde_json::to_string(&own).map_err(|why| why.to_string())?);
+    metadata.insert(
+        EUREKA.to_owned(),
+        serde_json::to_string(&eureka).map_err(|reason| reason.to_string())?,
+    );
     let registration = Registration {
         service: Some(service_of(app)),
         id: Some(id),
@@ -216,113 +233,126 @@ pub(super) fn wanted(app: &str, fields: &InstanceFields) -> Result<(Registration
     Ok((registration, u32::try_from(timeout_ms).unwrap_or(u32::MAX)))
 }
 
-/// Returns a field that is not empty, as text.
+/// Returns a scalar field as a trimmed string, or `None` if it is missing or empty.
 fn text(fields: &InstanceFields, name: &str) -> Option<String> {
     let value = fields.get(name).filter(|value| !value.is_object() && !value.is_array())?;
     Some(text_of(value).trim().to_owned()).filter(|text| !text.is_empty())
 }
 
-/// Reads `{"$": 8080, "@enabled": "true"}`, or only the number.
+/// Parses a port, given as `{"$": 8080, "@enabled": "true"}` or as a plain number. By default,
+/// `port` is enabled and `securePort` is not.
 fn port(fields: &InstanceFields, name: &str) -> Result<Option<(u16, bool)>, String> {
     let (number, is_enabled) = match fields.get(name) {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Object(port)) => (text(port, "$"), text(port, "@enabled")),
         Some(_) => (text(fields, name), None),
     };
-    let is_enabled = is_enabled.map_or(name == "port", |it| it.eq_ignore_ascii_case("true"));
+
+    let is_enabled = is_enabled.map_or(name == "port", |flag| flag.eq_ignore_ascii_case("true"));
     let number = number.unwrap_or_default();
     let parsed = number.parse().map(|number| Some((number, is_enabled)));
     parsed.map_err(|_| format!("{name} is {number:?}: expected a number from 0 to 65535"))
 }
 
-/// Returns the metadata of a registration as texts.
+/// Converts a metadata object to a map of strings.
 fn texts(metadata: Option<&Value>) -> BTreeMap<String, String> {
     let fields = metadata.and_then(Value::as_object).into_iter().flatten();
-    // Java's clients add the type of the map.
+    // Java clients add the map's class name.
     let fields = fields.filter(|(key, value)| *key != "@class" && !value.is_null());
     map_of(fields.map(|(key, value)| (key.clone(), text_of(value).into_owned())))
 }
 
-/// What the registry knows about an instance.
+/// The registry's data about an instance, from which its Eureka form is built.
 #[derive(Debug)]
 pub(super) struct InstanceFacts<'a> {
     pub(super) service: &'a str,
     pub(super) id: &'a str,
     pub(super) instance: &'a Instance,
-    /// Whether an override has set the status.
+    /// Whether the status comes from an override.
     pub(super) is_overridden: bool,
-    /// Whether the registry's own probes fail.
+    /// Whether the registry's probes of the instance fail.
     pub(super) is_unhealthy: bool,
-    /// The timeout of its session, if it has one.
+    /// The session timeout, if the instance has a session.
     pub(super) timeout_ms: Option<u32>,
     pub(super) created_ms: u64,
     pub(super) changed_ms: u64,
 }
 
-/// Returns the status and the fields of an instance for clients of Eureka. Unknown URLs and names are left out.
-pub(super) fn shown(known: &InstanceFacts<'_>) -> (&'static str, InstanceFields) {
-    let instance = known.instance;
-    let own = Own::of(&instance.metadata);
-    let own_status = own.as_ref().and_then(|own| own.status).filter(|_| !known.is_overridden);
-    let status = match (&*instance.status, own_status) {
-        _ if known.is_unhealthy => "DOWN",
+/// Returns an instance's Eureka status and fields. URLs and names that are unknown are omitted.
+pub(super) fn shown(facts: &InstanceFacts<'_>) -> (&'static str, InstanceFields) {
+    let instance = facts.instance;
+    let eureka = Own::of(&instance.metadata);
+
+    let eureka_status =
+        eureka.as_ref().and_then(|eureka| eureka.status).filter(|_| !facts.is_overridden);
+    let status = match (&*instance.status, eureka_status) {
+        _ if facts.is_unhealthy => "DOWN",
         ("out_of_service", Some(OwnStatus::Down)) => "DOWN",
         ("out_of_service", Some(OwnStatus::Unknown)) => "UNKNOWN",
         ("out_of_service" | "draining", _) => "OUT_OF_SERVICE",
-        // Eureka has no weights, but an instance with the weight 0 gets no traffic.
+        // Eureka has no weights, but an instance with weight 0 must get no traffic.
         _ if instance.weight == 0 => "OUT_OF_SERVICE",
         ("starting", _) => "STARTING",
         _ => "UP",
     };
-    let own = own.unwrap_or_else(|| Own {
+
+    // Supply defaults for an instance from another protocol.
+    let eureka = eureka.unwrap_or_else(|| Own {
         host_name: instance.host.clone(),
-        // Java's clients find a service by this name.
-        texts: map_of([("vipAddress".to_owned(), known.service.to_owned())]),
+        // Java clients look services up by VIP address.
+        texts: map_of([("vipAddress".to_owned(), facts.service.to_owned())]),
         ..Own::default()
     });
+
     let lease = json!({
-        "renewalIntervalInSecs": own.renewal_interval_in_secs.unwrap_or(RENEWAL_S_DEFAULT),
-        "durationInSecs": known.timeout_ms.map_or(DURATION_S_DEFAULT, |ms| u64::from(ms / 1_000)),
-        "registrationTimestamp": known.created_ms, "lastRenewalTimestamp": 0, "evictionTimestamp": 0, "serviceUpTimestamp": 0,
+        "renewalIntervalInSecs": eureka.renewal_interval_in_secs.unwrap_or(RENEWAL_S_DEFAULT),
+        "durationInSecs": facts.timeout_ms.map_or(DURATION_S_DEFAULT, |ms| u64::from(ms / 1_000)),
+        "registrationTimestamp": facts.created_ms, "lastRenewalTimestamp": 0, "evictionTimestamp": 0, "serviceUpTimestamp": 0,
     });
     let metadata = instance.metadata.iter().filter(|(key, _)| !is_of_one_protocol(key));
     let metadata = metadata.map(|(key, value)| (key.clone(), Value::from(&**value)));
     let port = |(number, is_enabled): (u16, bool)| json!({"$": number, "@enabled": is_enabled.to_string()});
-    // It may be a host name: nobody knows its address here.
+
+    // The host may be a name. It is passed on as is, because its IP address is unknown.
     let bare = bare_host(&instance.host);
-    let ip = own.ip_addr.unwrap_or_else(|| bare.to_owned());
-    let mut center = json!({"name": own.data_center, "@class": own.data_center.class()});
-    if own.data_center == DataCenter::Amazon {
-        center["metadata"] = json!(own.data_center_metadata);
+    let ip = eureka.ip_addr.unwrap_or_else(|| bare.to_owned());
+    let mut center = json!({"name": eureka.data_center, "@class": eureka.data_center.class()});
+    if eureka.data_center == DataCenter::Amazon {
+        center["metadata"] = json!(eureka.data_center_metadata);
     }
+
     let fields = [
-        ("instanceId", json!(known.id)),
-        ("app", json!(app_of(known.service))),
-        ("hostName", json!(own.host_name)),
+        ("instanceId", json!(facts.id)),
+        ("app", json!(app_of(facts.service))),
+        ("hostName", json!(eureka.host_name)),
         ("ipAddr", json!(ip)),
         ("status", json!(status)),
-        ("overriddenStatus", json!(if known.is_overridden { status } else { "UNKNOWN" })),
-        ("port", port(own.port.unwrap_or((instance.port, true)))),
-        ("securePort", port(own.secure_port.unwrap_or(SECURE_PORT_DEFAULT))),
-        ("countryId", json!(own.country_id.unwrap_or(1))),
+        ("overriddenStatus", json!(if facts.is_overridden { status } else { "UNKNOWN" })),
+        ("port", port(eureka.port.unwrap_or((instance.port, true)))),
+        ("securePort", port(eureka.secure_port.unwrap_or(SECURE_PORT_DEFAULT))),
+        ("countryId", json!(eureka.country_id.unwrap_or(1))),
         ("dataCenterInfo", center),
         ("leaseInfo", lease),
         ("metadata", Value::Object(map_of(metadata))),
-        ("isCoordinatingDiscoveryServer", json!(own.is_coordinating_discovery_server.to_string())),
-        ("lastUpdatedTimestamp", json!(known.changed_ms.to_string())),
+        (
+            "isCoordinatingDiscoveryServer",
+            json!(eureka.is_coordinating_discovery_server.to_string()),
+        ),
+        ("lastUpdatedTimestamp", json!(facts.changed_ms.to_string())),
         (
             "lastDirtyTimestamp",
-            json!(own.last_dirty_timestamp.unwrap_or(known.changed_ms).to_string()),
+            json!(eureka.last_dirty_timestamp.unwrap_or(facts.changed_ms).to_string()),
         ),
     ];
-    let texts = own.texts.into_iter().filter(|(name, _)| TEXTS.contains(&name.as_str()));
+
+    let texts = eureka.texts.into_iter().filter(|(name, _)| TEXTS.contains(&name.as_str()));
     let texts = texts.map(|(name, text)| (name, Value::String(text)));
     let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value));
     (status, map_of(texts.chain(fields)))
 }
 
 impl DataCenter {
-    /// Returns the name by which Java's clients know the type.
+    /// Returns the Java class name that clients use to deserialize `dataCenterInfo`.
     fn class(self) -> &'static str {
         match self {
             DataCenter::Amazon => "com.netflix.appinfo.AmazonInfo",
@@ -339,7 +369,7 @@ mod tests {
         value.as_object().unwrap().clone()
     }
 
-    /// The registration that Spring's client sends.
+    /// A registration as the Spring client sends it.
     fn spring() -> Value {
         json!({
             "instanceId": "h1:shop:8080", "app": "SHOP", "appGroupName": null, "ipAddr": "10.0.0.7", "sid": "na",
@@ -357,7 +387,7 @@ mod tests {
         })
     }
 
-    /// Returns what others see of a registration with this status in the registry.
+    /// Renders `registration` as other clients see it when its registry status is `status`.
     fn seen(
         registration: &Registration,
         status: &str,
@@ -384,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_registers_is_what_others_get() {
+    fn registration_round_trips() {
         let (registration, timeout_ms) = wanted("SHOP", &fields(spring())).unwrap();
         assert_eq!(timeout_ms, 90_000);
         assert_eq!(registration.service.as_deref(), Some("shop"));
@@ -398,22 +428,23 @@ mod tests {
         assert_eq!(last_dirty_in(data.as_bytes()), Some(Some(1_797_730_000_123)));
         assert_eq!(last_dirty_in(br#"{"host":"10.0.0.7","metadata":{"zone":"a"}}"#), None);
 
-        let (status, shown) = seen(&registration, "up", false);
+        let (status, rendered) = seen(&registration, "up", false);
         let mut expected = spring();
         expected.as_object_mut().unwrap().retain(|_, value| !value.is_null());
         expected["leaseInfo"]["registrationTimestamp"] = 5.into();
         expected["lastUpdatedTimestamp"] = "7".into();
         expected["lastDirtyTimestamp"] = "1797730000123".into();
         expected["isCoordinatingDiscoveryServer"] = "false".into();
-        assert_eq!((status, Value::Object(shown)), ("UP", expected.clone()));
+        assert_eq!((status, Value::Object(rendered)), ("UP", expected.clone()));
+
         expected["ipAddr"] = "::ffff:10.0.0.7".into();
         let (registration, _) = wanted("shop", &fields(expected)).unwrap();
         assert_eq!(registration.host, "10.0.0.7", "the registry has the usual form of an address");
     }
 
     #[test]
-    fn a_status_that_the_registry_does_not_know_survives_unless_it_is_overridden() {
-        for (own, status, shown_alone, shown_overridden) in [
+    fn eureka_only_status_is_kept_unless_overridden() {
+        for (registered, status, expected, expected_overridden) in [
             ("UP", "up", "UP", "OUT_OF_SERVICE"),
             ("STARTING", "starting", "STARTING", "OUT_OF_SERVICE"),
             ("OUT_OF_SERVICE", "out_of_service", "OUT_OF_SERVICE", "OUT_OF_SERVICE"),
@@ -421,13 +452,14 @@ mod tests {
             ("UNKNOWN", "out_of_service", "UNKNOWN", "OUT_OF_SERVICE"),
         ] {
             let mut instance = spring();
-            instance["status"] = own.into();
+            instance["status"] = registered.into();
             let (registration, _) = wanted("shop", &fields(instance)).unwrap();
-            assert_eq!(registration.status.as_deref(), Some(status), "{own}");
-            assert_eq!(seen(&registration, status, false).0, shown_alone);
+            assert_eq!(registration.status.as_deref(), Some(status), "{registered}");
+            assert_eq!(seen(&registration, status, false).0, expected);
+
             let (overridden, fields) = seen(&registration, "out_of_service", true);
-            assert_eq!(overridden, shown_overridden);
-            assert_eq!(fields["overriddenStatus"], shown_overridden);
+            assert_eq!(overridden, expected_overridden);
+            assert_eq!(fields["overriddenStatus"], expected_overridden);
             assert_eq!(seen(&registration, "up", true).0, "UP");
         }
     }
@@ -447,8 +479,8 @@ mod tests {
             let mut instance = spring();
             (instance["port"], instance["securePort"]) = (port.clone(), secure);
             match (wanted("shop", &fields(instance)), expected) {
-                (Ok(wanted), Ok(number)) => assert_eq!(wanted.0.port, number, "{port}"),
-                (Err(why), Err(expected)) => assert!(why.contains(expected), "{why}"),
+                (Ok(parsed), Ok(number)) => assert_eq!(parsed.0.port, number, "{port}"),
+                (Err(err), Err(expected)) => assert!(err.contains(expected), "{err}"),
                 (other, _) => panic!("{port}: {other:?}"),
             }
         }
@@ -457,15 +489,17 @@ mod tests {
     #[test]
     fn a_missing_field_is_named() {
         for field in ["app", "hostName", "ipAddr", "dataCenterInfo"] {
-            for nothing in [json!(null), json!("")] {
+            for empty in [json!(null), json!("")] {
                 let mut instance = spring();
-                instance[field] = nothing;
-                let why = wanted("shop", &fields(instance)).unwrap_err();
-                assert!(why.contains(field) && why.contains("missing"), "{why}");
+                instance[field] = empty;
+                let err = wanted("shop", &fields(instance)).unwrap_err();
+                assert!(err.contains(field) && err.contains("missing"), "{err}");
             }
         }
-        let why = wanted("other", &fields(spring())).unwrap_err();
-        assert!(why.contains("SHOP") && why.contains("other"), "{why}");
+
+        let err = wanted("other", &fields(spring())).unwrap_err();
+        assert!(err.contains("SHOP") && err.contains("other"), "{err}");
+
         let mut instance = spring();
         instance["ipAddr"] = "0.0.0.0".into();
         assert!(wanted("shop", &fields(instance)).unwrap_err().contains("ipAddr"));
@@ -485,6 +519,7 @@ mod tests {
         ] {
             instance[field] = wrong;
         }
+
         let (registration, timeout_ms) = wanted("shop", &fields(instance)).unwrap();
         assert_eq!(timeout_ms, 90_000);
         let (_, fields) = seen(&registration, "up", false);
@@ -492,7 +527,7 @@ mod tests {
         assert_eq!((&fields["lastDirtyTimestamp"], &fields["metadata"]), (&json!("7"), &json!({})));
         assert_eq!((fields.get("vipAddress"), fields.get("unknown")), (None, None));
 
-        // Any client of the registry can write these metadata.
+        // Any registry client can write this metadata entry, so it cannot be trusted.
         let metadata = BTreeMap::from([(EUREKA.to_owned(), r#"{"hostName":["x"]}"#.to_owned())]);
         let registration = Registration { metadata, ..registration };
         let (_, fields) = seen(&registration, "up", false);
@@ -500,23 +535,25 @@ mod tests {
             (&fields["hostName"], &fields["vipAddress"]),
             (&json!("10.0.0.7"), &json!("shop"))
         );
+
         let mut instance = spring();
         instance["dataCenterInfo"] = json!({"name": "Mars"});
         assert!(wanted("shop", &self::fields(instance)).unwrap_err().contains("Mars"));
     }
 
     #[test]
-    fn an_instance_without_an_id_has_that_of_its_machine() {
+    fn instance_id_defaults_to_the_machine_id() {
         let mut instance = spring();
         instance.as_object_mut().unwrap().remove("instanceId");
         let id = |instance: &Value| wanted("shop", &fields(instance.clone())).unwrap().0.id;
         assert_eq!(id(&instance).as_deref(), Some("h1"));
+
         instance["dataCenterInfo"] = json!({"name": "Amazon", "metadata": {"instance-id": "i-1"}});
         assert_eq!(id(&instance).as_deref(), Some("i-1"));
     }
 
     #[test]
-    fn an_instance_from_elsewhere_has_all_fields_that_clients_rely_on() {
+    fn instance_from_another_protocol_has_all_required_fields() {
         let metadata = [("zone", "a"), ("consul.service", "{}")];
         let metadata =
             BTreeMap::from(metadata.map(|(key, value)| (key.to_owned(), value.to_owned())));
@@ -527,7 +564,7 @@ mod tests {
             metadata,
             ..Instance::default()
         };
-        let shown = |instance: &Instance, is_unhealthy| {
+        let render = |instance: &Instance, is_unhealthy| {
             shown(&InstanceFacts {
                 service: "web",
                 id: "10.0.0.5:80",
@@ -539,7 +576,8 @@ mod tests {
                 changed_ms: 7,
             })
         };
-        let (status, fields) = shown(&instance, false);
+
+        let (status, fields) = render(&instance, false);
         let expected = json!({
             "instanceId": "10.0.0.5:80", "app": "WEB", "hostName": "10.0.0.5", "ipAddr": "10.0.0.5", "vipAddress": "web",
             "status": "OUT_OF_SERVICE", "overriddenStatus": "UNKNOWN", "port": {"$": 80, "@enabled": "true"},
@@ -551,8 +589,9 @@ mod tests {
             "lastUpdatedTimestamp": "7", "lastDirtyTimestamp": "7",
         });
         assert_eq!((status, Value::Object(fields)), ("OUT_OF_SERVICE", expected));
+
         (instance.host, instance.status) = ("web-1".to_owned(), "up".to_owned());
-        let (status, fields) = shown(&instance, true);
+        let (status, fields) = render(&instance, true);
         assert_eq!((status, &fields["ipAddr"]), ("DOWN", &json!("web-1")));
     }
 }

@@ -1,4 +1,4 @@
-//! What the program knows about this interface, and its section of the configuration.
+//! The Eureka protocol's static description and configuration section.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section
 use crate::tls::TlsMode;
 use crate::values;
 
-/// What never changes about it.
+/// Static information about the Eureka protocol.
 pub const ABOUT: About = About {
     name: "eureka",
     title: "Eureka",
@@ -22,18 +22,19 @@ pub const ABOUT: About = About {
 section! {
     /// `[eureka]`
     pub struct Section {
-        /// Address and port to listen on. Eureka's port is 8761. Clients of Eureka cannot connect if it is empty.
+        /// The address and port to listen on. Eureka's default port is 8761. Leave empty to disable
+        /// the Eureka API.
         #[serde(deserialize_with = "values::optional_address")]
         pub listen: Option<SocketAddr> = None,
-        /// Whether clients use TLS. Has no effect without a certificate.
+        /// Whether clients connect with TLS. Has no effect without a certificate.
         pub tls: TlsMode = TlsMode::default(),
     }
 }
 
 impl Interface for Section {
-    fn open(&self, mut opening: Opening) -> OpenInterface {
-        let server = EurekaServer::new(opening.node);
-        let serving = serve(opening.sockets.next_tcp(), server.clone(), opening.stop);
+    fn open(&self, mut context: Opening) -> OpenInterface {
+        let server = EurekaServer::new(context.node);
+        let serving = serve(context.sockets.next_tcp(), server.clone(), context.stop);
         OpenInterface::new(move || server.gauges(), serving)
     }
 }

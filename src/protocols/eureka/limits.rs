@@ -1,24 +1,28 @@
-//! The limits of this interface. The manual lists the public ones.
+//! Limits of the Eureka API. The public ones are listed in the manual.
 
 crate::limits! { LIMITS
-    /// Most connections of Eureka clients to one node. Further ones are closed immediately.
+    /// Maximum number of Eureka client connections per node. Further connections are closed
+    /// immediately.
     pub const EUREKA_CONNECTIONS_MAX: usize = 65_536;
-    /// Requests of Eureka clients that one node processes at the same time. Further ones are refused with 503, and the clients try
-    /// their next server.
+    /// Maximum number of concurrent Eureka requests per node. Further requests are rejected with
+    /// 503, and clients try their next server.
     pub const EUREKA_REQUESTS_MAX: usize = 8_192;
-    /// Largest registration of a Eureka client in bytes. Larger ones are refused with 413.
+    /// Maximum size of a Eureka registration, in bytes. Larger ones are rejected with 413.
     pub const EUREKA_BODY_BYTES_MAX: usize = 256 << 10;
 }
 
-/// Memory for registrations that one node receives from Eureka clients, in bytes. If they need more, the node refuses some with 503.
+/// Total memory for Eureka registration bodies per node, in bytes. Requests that would exceed it
+/// are rejected with 503.
 pub(super) const EUREKA_BODIES_BYTES_MAX: usize = 64 << 20;
-/// Time for which a change of an instance is part of the delta for Eureka clients, in milliseconds. Clients that have not asked for
-/// so long read the whole list.
+/// How long a change stays in the delta, in milliseconds. A client that has not polled for longer
+/// fetches the full list.
 pub(super) const EUREKA_DELTA_MS: u64 = 180_000;
-/// Most changes in a delta for Eureka clients. If there are more, clients have to read the whole list.
+/// Maximum number of changes in the delta. Beyond that, clients must fetch the full list.
 pub(super) const EUREKA_CHANGES_MAX: usize = 50_000;
-/// Most new instances that stay in a delta for the whole time. If there are more, each stays for [`EUREKA_NEW_MS`]. A client that lacks one
-/// afterwards notices it by the hash, and reads the whole list.
+/// Maximum number of new instances that stay in the delta for the full retention time. If there are
+/// more, each stays for only [`EUREKA_NEW_MS`]. A client that misses one detects it from the hash
+/// code, and fetches the full list.
 pub(super) const EUREKA_NEW_MAX: usize = 1_000;
-/// Time for which new instances are part of the delta if there are many, in milliseconds: two intervals of the clients.
+/// How long new instances stay in the delta when there are many, in milliseconds. This is two
+/// client polling intervals.
 pub(super) const EUREKA_NEW_MS: u64 = 60_000;

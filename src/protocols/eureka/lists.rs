@@ -1,4 +1,4 @@
-//! Answers to reads. Clients ask every 30 s, and nearly always nothing has changed.
+//! Serves reads from a cache. Clients poll every 30 seconds, and almost always nothing has changed.
 
 use std::time::Duration;
 
@@ -13,16 +13,21 @@ use crate::http_server::{CachedResponse, Packed, check_readiness, takes_gzip};
 use crate::services::{Caller, ServiceError};
 use crate::types::{Code, Zxid, hash};
 
-/// An answer that takes longer to write is used for [`REST`] times as long, µs. So a large list that changes all the time takes only a small
-/// part of a processor.
+/// A response that takes longer than this to render, in microseconds, is reused for `REUSE_FACTOR`
+/// times its rendering time. A large list that changes constantly then takes only a small share of
+/// a CPU.
 const WORK_US_MAX: u64 = 1_000;
 const REST: u64 = 20;
-/// About how long it takes to write 1 KiB, µs. The work is not measured, so that small lists are always current, also on a busy machine.
+/// The estimated time to render 1 KiB, in microseconds. It is not measured, so that small lists
+/// stay current even on a busy machine.
 const KIB_US: u64 = 20;
 
+/// A rendered response in the cache.
 #[derive(Clone)]
 pub(super) struct EurekaPage {
     pub(super) text: Packed,
+
+    /// How long the response may be reused even if the registry changes.
     rest: Duration,
 }
 
@@ -37,15 +42,17 @@ impl CachedResponse for EurekaPage {
 }
 
 impl EurekaPage {
-    fn new(text: String, takes_gzip: bool) -> EurekaPage {
-        let work_us = text.len() as u64 / 1_024 * KIB_US;
-        let rest_us = if work_us > WORK_US_MAX { work_us * REST } else { 0 };
-        EurekaPage { text: Packed::new(text, takes_gzip), rest: Duration::from_micros(rest_us) }
+    fn new(text: String, accepts_gzip: bool) -> EurekaPage {
+        let render_us = text.len() as u64 / 1_024 * KIB_US;
+        let reuse_us = if render_us > WORK_US_MAX { render_us * REST } else { 0 };
+        EurekaPage { text: Packed::new(text, accepts_gzip), rest: Duration::from_micros(reuse_us) }
     }
 }
 
-/// Returns the answer to a query. Errors: `no_node` if there is no such application or instance; `no_auth` if the recent changes are not known;
-/// or clients should use another node.
+/// Responds to `query`.
+///
+/// Fails with `no_node` if there is no such application or instance, with `no_auth` if the delta is
+/// incomplete, and with another error if the client should use a different node.
 pub(super) async fn read(
     server: &EurekaServer,
     caller: &Caller,
@@ -55,28 +62,31 @@ pub(super) async fn read(
     count(&server.reads);
     check_readiness(&server.node)?;
     let (format, takes_gzip) = (format_of(headers), takes_gzip(headers));
+
     let (key, version, listed) = {
-        let mut seen = server.catalogue.all(&caller.authority, "").await;
-        seen.projection.forget();
-        let (version, edition) = (seen.projection.version(), seen.projection.edition);
-        let question = hash(&(&seen.visibility, query, format, takes_gzip));
-        let key = (question, hash(&(edition, version.0)));
+        let mut view = server.catalogue.all(&caller.authority, "").await;
+        view.projection.forget();
+        let (version, generation) = (view.projection.version(), view.projection.edition);
+        let request_hash = hash(&(&view.visibility, query, format, takes_gzip));
+        let key = (request_hash, hash(&(generation, version.0)));
         if let Some(page) = server.answers.get(key) {
             return Ok(page.text.answer(format.content_type()));
         }
-        (key, version, seen.projection.find(query))
+        (key, version, view.projection.find(query))
     };
-    // Only answers about existing names are kept, because the number of other names is unlimited.
+
+    // Do not cache misses, because there is no limit to the number of unknown names.
     let listed = listed.ok_or_else(|| match query {
-        // After 403, clients read the whole list instead.
+        // After a 403, clients fetch the full list instead.
         Query::Delta => {
             ServiceError::because(Code::NoAuth, "too much has changed: read /eureka/apps")
         }
         _ => ServiceError::because(Code::NoNode, "there is no such application or instance"),
     })?;
+
     let instances = listed.iter().map(|(_, instances)| instances.len()).sum();
-    let make = || EurekaPage::new(text(query, format, version, &listed), takes_gzip);
-    let page = server.answers.make(key, instances, make).await;
+    let build = || EurekaPage::new(text(query, format, version, &listed), takes_gzip);
+    let page = server.answers.make(key, instances, build).await;
     Ok(page.text.answer(format.content_type()))
 }
 

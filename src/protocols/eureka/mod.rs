@@ -1,27 +1,32 @@
-//! The interface for clients of Netflix's Eureka, as Spring Cloud has them. docs/EUREKA.md is its manual.
+//! The REST API of Netflix Eureka, as used by Spring Cloud. See `docs/EUREKA.md` for the manual.
 //!
-//! It translates requests into calls of `crate::services`, and has no rules of the registry. An instance is a registration in roost's own
-//! layout with a session of its own, whose timeout is the duration of the lease.
+//! This module only translates requests into calls to `crate::services`, which has the registry's
+//! rules. An instance is stored in roost's native layout with its own session, whose timeout is the
+//! lease duration.
 //!
-//! | file | task |
+//! | file | purpose |
 //! |---|---|
-//! | `request` | what a URL asks for |
+//! | `request` | URL routing |
 //! | `format` | JSON and XML |
-//! | `instance` | an instance for Eureka and for the registry |
-//! | `writes` | registrations, heartbeats and changes |
-//! | `applications` | the applications, with the recent changes |
-//! | `interface` | the section of the configuration, and how `server` opens the interface |
-//! | `lists`, `page` | answers to reads |
+//! | `instance` | conversion between Eureka's instances and the registry's |
+//! | `writes` | registrations, heartbeats and updates |
+//! | `applications` | the applications, and the recent changes for deltas |
+//! | `interface` | configuration section and startup |
+//! | `lists`, `page` | responses to reads |
 //!
 //! **Rules:**
 //!
-//! - Clients have no token for their session, and may send each request to another node. So the session is found by the path of the
-//!   registration. Only registrations of Eureka's clients can be renewed or changed here.
-//! - After the answer 404 to a heartbeat, a client registers again. So only a node that has applied the end of the instance gives it. A
-//!   node that cannot know answers 503, and the client tries the next one.
-//! - If a field has an unexpected type, clients refuse the whole list. So `instance` checks all fields.
-//! - Java's clients read the answer to a heartbeat or a query as an instance or a list, whatever its status is. If they find a text, they
-//!   ignore the status, and never register again after a 404. So these refusals have no body; a header has the reason.
+//! - Clients hold no session token, and may send each request to a different node. The session is
+//!   therefore looked up by the path of the registration. Only instances that were registered
+//!   through Eureka can be renewed or changed here.
+//! - A client re-registers when a heartbeat returns 404, so a node returns 404 only after it has
+//!   applied the instance's removal. A node that cannot tell returns 503, and the client tries the
+//!   next one.
+//! - Clients reject a whole list if one field has an unexpected type, so `instance` validates every
+//!   field.
+//! - Java clients parse the response to a heartbeat or query as an instance or list, whatever its
+//!   status. If the body is plain text, they ignore the status and never re-register after a 404.
+//!   These errors therefore have no body, and carry their reason in a header.
 
 mod applications;
 mod format;
@@ -65,26 +70,26 @@ use request::{Unknown, Wish, wish};
 
 pub use interface::{ABOUT, Section};
 
-/// How long a request may take. Clients wait for 5 to 10 s, and then try the next node.
+/// The request timeout. Clients wait for 5 to 10 seconds before they try the next node.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// How clients can authenticate (RFC 7617).
+/// The `WWW-Authenticate` challenge for basic authentication (RFC 7617).
 const CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"roost\", charset=\"UTF-8\"");
-/// The header with the reason if a refusal has no body.
+/// The header that carries the reason for an error without a body.
 const REASON: HeaderName = HeaderName::from_static("roost-reason");
 
-/// The interface of one node.
+/// The Eureka server of one node.
 pub struct EurekaServer {
     node: Node,
     catalogue: Catalogue<Applications>,
     answers: ResponseCache<EurekaPage>,
     connections: FairLimit,
     requests: FairLimit,
-    /// The room that is left for registrations, in bytes.
+    /// Limits the memory used by registration bodies, in bytes.
     bodies: FairLimit,
     reads: AtomicU64,
     registrations: AtomicU64,
     heartbeats: AtomicU64,
-    /// Heartbeats after which the client has to register.
+    /// The number of heartbeats that were rejected with 404, after which the client re-registers.
     unknown: AtomicU64,
     failures: AtomicU64,
 }
@@ -94,7 +99,7 @@ fn count(counter: &AtomicU64) {
 }
 
 impl EurekaServer {
-    /// Returns the interface of this node.
+    /// Creates a server for `node`.
     pub fn new(node: Node) -> Arc<EurekaServer> {
         Arc::new(EurekaServer {
             catalogue: Catalogue::new(node.clone()),
@@ -111,7 +116,7 @@ impl EurekaServer {
         })
     }
 
-    /// Returns its metrics.
+    /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         vec![
@@ -131,8 +136,10 @@ impl EurekaServer {
     }
 }
 
-/// Serves clients of Eureka on this socket until `shutdown`. Returns when all connections are closed. Error: the address of the socket
-/// cannot be read.
+/// Serves Eureka clients on `listener` until `shutdown` is cancelled. Returns once all connections
+/// are closed.
+///
+/// Fails if the listener's local address cannot be read.
 pub async fn serve(
     listener: impl Into<Listener>,
     server: Arc<EurekaServer>,
@@ -142,8 +149,9 @@ pub async fn serve(
     let without_tls = Router::new().fallback(async || {
         text(StatusCode::BAD_REQUEST, "this port requires TLS: use https://".to_owned())
     });
+
     let (name, without_tls, http2) = (ABOUT.title, Some(without_tls), None);
-    let refuse = |failed| refusal(failed, true);
+    let refuse = |err| refusal(err, true);
     let served = Served { name, router, without_tls, connections, http2, refuse };
     http_server::serve(listener.into(), server.node.clone(), served, shutdown).await
 }
@@ -153,42 +161,46 @@ fn text(status: StatusCode, text: String) -> Response {
 }
 
 async fn handle(State(server): State<Arc<EurekaServer>>, request: Request) -> Response {
-    let wish = match wish(request.method().as_str(), request.uri().path()) {
-        Ok(wish) => wish,
+    let operation = match wish(request.method().as_str(), request.uri().path()) {
+        Ok(operation) => operation,
         Err(Unknown::Path) => {
-            let why = "this server has no such URL: the URLs of Eureka begin with /eureka/apps";
-            return text(StatusCode::NOT_FOUND, why.to_owned());
+            let message = "this server has no such URL: the URLs of Eureka begin with /eureka/apps";
+            return text(StatusCode::NOT_FOUND, message.to_owned());
         }
         Err(Unknown::Method) => {
-            let why = "this URL does not support this method";
-            return text(StatusCode::METHOD_NOT_ALLOWED, why.to_owned());
+            let message = "this URL does not support this method";
+            return text(StatusCode::METHOD_NOT_ALLOWED, message.to_owned());
         }
     };
-    let is_read_by_clients = matches!(wish, Wish::Read(_) | Wish::Renew(..));
+
+    let omit_error_body = matches!(operation, Wish::Read(_) | Wish::Renew(..));
     let site = site_of(request.extensions());
     let format = format_of(request.headers());
-    let answering = server.answer(wish, request);
-    let outcome = in_time(&server.requests, site, PATIENCE, answering).await;
-    let mut response = outcome.unwrap_or_else(|failed| refusal(failed, is_read_by_clients));
+    let execute = server.answer(operation, request);
+    let result = in_time(&server.requests, site, PATIENCE, execute).await;
+    let mut response = result.unwrap_or_else(|err| refusal(err, omit_error_body));
     if response.status().is_server_error() {
         count(&server.failures);
     }
-    // Netflix's server names a type also for an empty answer, and a client in Python fails without it.
+
+    // Netflix's server sends a content type even for an empty body, and a Python client fails
+    // without one.
     let content_type = HeaderValue::from_static(format.content_type());
     response.headers_mut().entry(header::CONTENT_TYPE).or_insert(content_type);
     response
 }
 
-/// Returns the answer to a request that failed. Clients try their next server after all answers that they do not expect.
-fn refusal(failed: ServiceError, is_read_by_clients: bool) -> Response {
-    let reason = failed.reason();
+/// Builds the response for a failed request. With `omit_body`, the reason goes into a header
+/// instead. Clients try their next server after any status that they do not expect.
+fn refusal(err: ServiceError, omit_body: bool) -> Response {
+    let reason = err.reason();
     let status = match &reason.cause {
         Ok(Code::AuthFailed) => StatusCode::UNAUTHORIZED,
         Ok(Code::NoAuth) => StatusCode::FORBIDDEN,
         Ok(Code::NoNode) => StatusCode::NOT_FOUND,
         Ok(Code::NodeExists) | Err(Error::Refused(_)) => StatusCode::CONFLICT,
         Ok(Code::SessionExpired | Code::SessionMoved) => StatusCode::SERVICE_UNAVAILABLE,
-        // A quota refuses a retry, too, but sessions end.
+        // An immediate retry would exceed the quota too, but capacity frees up as sessions end.
         Ok(Code::QuotaExceeded) if reason.retry_after_ms.is_some() => {
             StatusCode::SERVICE_UNAVAILABLE
         }
@@ -196,19 +208,22 @@ fn refusal(failed: ServiceError, is_read_by_clients: bool) -> Response {
         Err(Error::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
         Err(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
-    let why = failed.into_message();
-    let mut response = match HeaderValue::from_str(&why) {
-        _ if !is_read_by_clients => text(status, why),
-        Ok(why) => (status, [(REASON, why)]).into_response(),
+
+    let message = err.into_message();
+    let mut response = match HeaderValue::from_str(&message) {
+        _ if !omit_body => text(status, message),
+        Ok(message) => (status, [(REASON, message)]).into_response(),
         Err(_) => status.into_response(),
     };
+
     if status == StatusCode::UNAUTHORIZED {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, CHALLENGE);
     }
     response
 }
 
-/// Returns when the client has changed its instance last, from the query of a heartbeat.
+/// Parses `lastDirtyTimestamp`, the time of the client's last change to its instance, from a
+/// heartbeat's query string.
 fn last_dirty(query: &str) -> Option<u64> {
     query.split('&').find_map(|field| field.strip_prefix("lastDirtyTimestamp="))?.parse().ok()
 }
@@ -219,32 +234,35 @@ fn format_of(headers: &HeaderMap) -> Format {
 }
 
 impl EurekaServer {
-    async fn answer(&self, wish: Wish, request: Request) -> Result<Response, ServiceError> {
+    /// Authenticates the caller and executes `operation`.
+    async fn answer(&self, operation: Wish, request: Request) -> Result<Response, ServiceError> {
         let (parts, body) = request.into_parts();
         check_client(&parts)?;
         let credentials = authorization(&parts.headers)?;
         let peer = parts.extensions.get();
         let caller = Caller::log_in_strictly(&self.node, peer, credentials).await?;
-        // Registrations and changes are boxed, so that reads and heartbeats, which are most requests, take little memory.
-        match wish {
+
+        // Box the futures of registrations and updates, so that the far more frequent reads and
+        // heartbeats use little memory.
+        match operation {
             Wish::Read(query) => return lists::read(self, &caller, &query, &parts.headers).await,
             Wish::Renew(app, id) => {
                 count(&self.heartbeats);
-                let dirty = parts.uri.query().and_then(last_dirty);
-                let renewed = writes::renew(&self.node, &caller, (&app, &id), dirty).await;
-                if renewed.as_ref().is_err_and(|failed| failed.is(Code::NoNode)) {
+                let last_dirty_ms = parts.uri.query().and_then(last_dirty);
+                let result = writes::renew(&self.node, &caller, (&app, &id), last_dirty_ms).await;
+                if result.as_ref().is_err_and(|err| err.is(Code::NoNode)) {
                     count(&self.unknown);
                 }
-                renewed?;
+                result?;
             }
             Wish::Register(app) => {
                 let request = Request::from_parts(parts, body);
                 Box::pin(writes::register(self, &caller, &app, request)).await?;
                 return Ok(StatusCode::NO_CONTENT.into_response());
             }
-            wish => {
-                let fields = parameters(&parts.uri);
-                Box::pin(writes::change(&self.node, &caller, &wish, fields)).await?;
+            operation => {
+                let params = parameters(&parts.uri);
+                Box::pin(writes::change(&self.node, &caller, &operation, params)).await?;
             }
         }
         Ok(StatusCode::OK.into_response())

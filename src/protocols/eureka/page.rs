@@ -1,4 +1,4 @@
-//! The text of answers: lists of instances in either format.
+//! Serializes applications and instances as JSON or XML.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -9,17 +9,19 @@ use super::format::{Format, escaped, write_xml};
 use super::instance::{InstanceFacts, shown};
 use crate::types::Zxid;
 
+/// An instance, pre-rendered for responses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct EurekaInstance {
     pub(super) status: &'static str,
-    /// The virtual addresses, separated by commas: without and with TLS.
+    /// The comma-separated `vipAddress` and `secureVipAddress`.
     pub(super) vips: [Option<String>; 2],
-    /// When it was changed last, ms since 1970.
+    /// When the instance last changed, in milliseconds since the Unix epoch.
     pub(super) changed_ms: u64,
-    /// Its fields as JSON, without the last brace, because the kind of its change follows.
+    /// The fields as JSON. The closing brace is missing, so that `actionType` can be appended.
     json: String,
 }
 
+/// Eureka's `actionType`: how an instance changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Added,
@@ -37,18 +39,19 @@ impl Action {
     }
 }
 
-/// The instances of an answer, by application.
+/// The instances of a response, grouped by application.
 pub(super) type ListedApplications = Vec<(Arc<str>, Vec<(Arc<EurekaInstance>, Action)>)>;
 
 impl EurekaInstance {
-    pub(super) fn new(known: &InstanceFacts<'_>) -> EurekaInstance {
-        let (status, fields) = shown(known);
+    pub(super) fn new(facts: &InstanceFacts<'_>) -> EurekaInstance {
+        let (status, fields) = shown(facts);
         let vip = |name: &str| fields.get(name)?.as_str().map(str::to_owned);
         let vips = [vip("vipAddress"), vip("secureVipAddress")];
+
         let mut json = Value::Object(fields).to_string();
         json.pop();
         json.shrink_to_fit();
-        EurekaInstance { status, vips, changed_ms: known.changed_ms, json }
+        EurekaInstance { status, vips, changed_ms: facts.changed_ms, json }
     }
 
     fn write(&self, out: &mut String, action: Action, format: Format) {
@@ -68,6 +71,7 @@ fn push(out: &mut String, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("it is written to memory");
 }
 
+/// Serializes the `applications` document of a full list or a delta.
 pub(super) fn applications(
     version: Zxid,
     hash: &str,
@@ -86,22 +90,25 @@ pub(super) fn applications(
             (format!("{head}<apps__hashcode>{hash}</apps__hashcode>"), "", "</applications>")
         }
     };
+
     write_all(&mut out, frame, listed, |out, (name, instances)| {
         write_application(out, name, instances, format);
     });
     out
 }
 
-/// Writes items between a head and a tail, separated by the second text.
+/// Writes `head`, then `items` joined by `separator`, then `tail`.
 fn write_all<T>(
     out: &mut String,
-    (head, between, tail): (String, &str, &str),
+    (head, separator, tail): (String, &str, &str),
     items: &[T],
     write: impl Fn(&mut String, &T),
 ) {
     out.push_str(&head);
-    for (at, item) in items.iter().enumerate() {
-        out.push_str(if at > 0 { between } else { "" });
+    for (index, item) in items.iter().enumerate() {
+        if index > 0 {
+            out.push_str(separator);
+        }
         write(out, item);
     }
     out.push_str(tail);
@@ -123,7 +130,7 @@ pub(super) fn instance(instance: &EurekaInstance, format: Format) -> String {
     out
 }
 
-/// Writes a value, in JSON as the only field of an object.
+/// Calls `write`. For JSON, wraps its output in an object with the single field `name`.
 fn wrapped(out: &mut String, name: &str, format: Format, write: impl FnOnce(&mut String)) {
     if format == Format::Json {
         push(out, format_args!(r#"{{"{name}":"#));
@@ -185,10 +192,11 @@ mod tests {
         <port enabled=\"true\">80</port><securePort enabled=\"false\">443</securePort><status>UP</status><vipAddress>web</vipAddress></instance>";
 
     #[test]
-    fn an_answer_has_the_same_content_in_both_formats() {
+    fn both_formats_have_the_same_content() {
         let web = Arc::new(web("i"));
         assert_eq!(instance(&web, Format::Json), format!(r#"{{"instance":{JSON}}}"#));
         assert_eq!(instance(&web, Format::Xml), XML);
+
         let added = |count| vec![(web.clone(), Action::Added); count];
         let listed = vec![(Arc::from("A&B"), added(1)), (Arc::from("WEB"), added(2))];
         assert_eq!(
@@ -204,8 +212,9 @@ mod tests {
                  <name>A&amp;B</name>{XML}</application><application><name>WEB</name>{XML}{XML}</application></applications>"
             )
         );
-        let one = [(web, Action::Deleted)];
-        let json = application("WEB", &one, Format::Json);
+
+        let deleted = [(web, Action::Deleted)];
+        let json = application("WEB", &deleted, Format::Json);
         assert!(json.starts_with(r#"{"application":{"name":"WEB","instance":[{"#), "{json}");
         assert!(json.ends_with(r#","actionType":"DELETED"}]}}"#), "{json}");
     }

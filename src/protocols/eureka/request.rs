@@ -1,25 +1,26 @@
-//! What a URL asks for.
+//! Maps an HTTP method and path to a Eureka operation.
 
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
 
-/// What a client wants to read.
+/// A read operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Query {
     All,
     Delta,
-    /// One application, in capitals.
+    /// One application, by its uppercase name.
     App(String),
-    /// One instance, of this application or of any.
+    /// One instance by ID, in the given application or in any.
     Instance(Option<String>, String),
-    /// The instances with this virtual address.
+    /// The instances with this VIP address.
     Vip(String),
-    /// The instances with this secure virtual address.
+    /// The instances with this secure VIP address.
     SecureVip(String),
 }
 
-/// What a client wants to do. An instance has an application and an id.
+/// An operation of the Eureka API. Those on an instance carry the application name and the instance
+/// ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Wish {
     Read(Query),
@@ -31,43 +32,46 @@ pub(super) enum Wish {
     SetMetadata(String, String),
 }
 
-/// Why a URL asks for nothing.
+/// Why a request matches no operation: its path is unknown, or does not support its method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unknown {
     Path,
     Method,
 }
 
-/// Returns what a request asks for. All paths begin with `/eureka/` or `/eureka/v2/`, and may end with a slash.
+/// Routes a request. Every path starts with `/eureka/` or `/eureka/v2/`, and may end with a slash.
 pub(super) fn wish(method: &str, path: &str) -> Result<Wish, Unknown> {
-    let parts =
-        path.trim_matches('/').split('/').map(|part| percent_decode_str(part).decode_utf8());
-    let parts: Vec<Cow<'_, str>> = parts.collect::<Result<_, _>>().map_err(|_| Unknown::Path)?;
-    let parts: Vec<&str> = parts.iter().map(|part| &**part).collect();
-    let parts = match parts.as_slice() {
+    let segments =
+        path.trim_matches('/').split('/').map(|segment| percent_decode_str(segment).decode_utf8());
+    let segments: Vec<Cow<'_, str>> =
+        segments.collect::<Result<_, _>>().map_err(|_| Unknown::Path)?;
+    let segments: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
+
+    let segments = match segments.as_slice() {
         ["eureka", "v2", rest @ ..] | ["eureka", rest @ ..] => rest,
         _ => return Err(Unknown::Path),
     };
-    if parts.iter().any(|part| part.is_empty()) {
+    if segments.iter().any(|segment| segment.is_empty()) {
         return Err(Unknown::Path);
     }
+
     let app = |name: &str| name.to_uppercase();
-    let text = |id: &str| id.to_owned();
+    let owned = |id: &str| id.to_owned();
     let method = if method == "HEAD" { "GET" } else { method };
-    Ok(match (method, parts) {
+    Ok(match (method, segments) {
         ("GET", ["apps"]) => Wish::Read(Query::All),
         ("GET", ["apps", "delta"]) => Wish::Read(Query::Delta),
         ("GET", ["apps", name]) => Wish::Read(Query::App(app(name))),
-        ("GET", ["apps", name, id]) => Wish::Read(Query::Instance(Some(app(name)), text(id))),
-        ("GET", ["instances", id]) => Wish::Read(Query::Instance(None, text(id))),
-        ("GET", ["vips", vip]) => Wish::Read(Query::Vip(text(vip))),
-        ("GET", ["svips", vip]) => Wish::Read(Query::SecureVip(text(vip))),
+        ("GET", ["apps", name, id]) => Wish::Read(Query::Instance(Some(app(name)), owned(id))),
+        ("GET", ["instances", id]) => Wish::Read(Query::Instance(None, owned(id))),
+        ("GET", ["vips", vip]) => Wish::Read(Query::Vip(owned(vip))),
+        ("GET", ["svips", vip]) => Wish::Read(Query::SecureVip(owned(vip))),
         ("POST", ["apps", name]) => Wish::Register(app(name)),
-        ("PUT", ["apps", name, id]) => Wish::Renew(app(name), text(id)),
-        ("DELETE", ["apps", name, id]) => Wish::Cancel(app(name), text(id)),
-        ("PUT", ["apps", name, id, "status"]) => Wish::SetStatus(app(name), text(id)),
-        ("DELETE", ["apps", name, id, "status"]) => Wish::ClearStatus(app(name), text(id)),
-        ("PUT", ["apps", name, id, "metadata"]) => Wish::SetMetadata(app(name), text(id)),
+        ("PUT", ["apps", name, id]) => Wish::Renew(app(name), owned(id)),
+        ("DELETE", ["apps", name, id]) => Wish::Cancel(app(name), owned(id)),
+        ("PUT", ["apps", name, id, "status"]) => Wish::SetStatus(app(name), owned(id)),
+        ("DELETE", ["apps", name, id, "status"]) => Wish::ClearStatus(app(name), owned(id)),
+        ("PUT", ["apps", name, id, "metadata"]) => Wish::SetMetadata(app(name), owned(id)),
         (
             _,
             ["apps"]
@@ -85,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_urls_of_all_clients_are_understood() {
+    fn routes_the_urls_of_all_clients() {
         let s = str::to_owned;
         let renew = Wish::Renew(s("SHOP"), s("h1:shop:8080"));
         for (method, path, expected) in [
@@ -129,6 +133,7 @@ mod tests {
         ] {
             assert_eq!(wish("GET", path), Err(Unknown::Path), "{path}");
         }
+
         for (method, path) in [
             ("POST", "/eureka/apps"),
             ("PATCH", "/eureka/apps/a/b"),

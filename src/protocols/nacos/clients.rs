@@ -1,10 +1,11 @@
-//! The clients, with their instances, the topics that they follow, and their next messages.
+//! Per-client state: registered instances, subscriptions and pending pushes.
 //!
-//! A connection by gRPC is a client, and so is a request by HTTP that waits for a change. Each registered instance has a session of its own.
-//! So it stays for a while when the connection ends, and the client finds it again from any node.
+//! A client is either a gRPC connection or an HTTP long poll. Each registered instance has its own
+//! session, so it outlives the connection for a while, and the client can reclaim it through any
+//! node.
 //!
-//! A message about a topic is made when the client can take it, from the latest state. So a slow client misses earlier states, and a client
-//! never has more waiting messages than topics.
+//! A push is built from the latest state at the moment when the client can receive it. A slow
+//! client therefore skips intermediate states, and never has more pending pushes than topics.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
@@ -26,14 +27,15 @@ use crate::node::OwningConnection;
 use crate::services::{Caller, Follower, ServiceError};
 use crate::types::{AclId, Error, ZnodePath};
 
-/// A client that has been silent for so long is asked whether it is alive, ms. Most say something earlier.
+/// A client that has been silent for this long gets a `ClientDetectionRequest`. Most clients send
+/// something sooner.
 const SILENT_MS_MAX: u64 = 10_000;
 
-/// How long instances stay after the connection of their client has ended, ms. If a node hangs, clients in Java need 25 s to notice it and to
-/// register with another one.
+/// How long instances outlive their client's connection. If a node hangs, Java clients need 25
+/// seconds to notice and re-register with another one.
 const TIMEOUT_MS: u32 = 30_000;
-/// The same for clients that need longer: the official one for Python looks only every 30 s whether it has to register again, and that for
-/// Rust is connected to another node after up to 30 s.
+/// The same for slower clients. The official Python client checks only every 30 seconds whether it
+/// must re-register, and the Rust client takes up to 30 seconds to connect to another node.
 const SLOW_TIMEOUT_MS: u32 = 60_000;
 const SLOW_CLIENTS: [&str; 2] = ["Nacos-Python", "Nacos-Rust"];
 const _: () = assert!(
@@ -41,23 +43,23 @@ const _: () = assert!(
     "a client that was paused would lose its connection before its instances"
 );
 
-/// The memory for a topic that a client follows, besides its names, in bytes.
+/// The memory that a subscription uses, apart from its names.
 const FOLLOWED_BYTES: usize = 640;
 
-/// What a client gets a message about. The most urgent is first.
+/// The subject of a push. The variants are ordered by urgency.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Topic {
-    /// It has to connect and to register again.
+    /// The client must reconnect and re-register.
     Farewell,
-    /// It should answer, because it has been silent.
+    /// The client has been silent, and must show that it is alive.
     Question,
-    /// The instances of a service in these clusters.
+    /// The instances of a service in the given clusters.
     Instances(ServiceName, String),
-    /// An entry of the configuration.
+    /// A configuration entry.
     Entry(config::ConfigName),
 }
 
-/// The clients of a node with gRPC, by the number of their connection.
+/// This node's gRPC clients, by connection ID.
 #[derive(Default)]
 pub(super) struct Clients(Mutex<BTreeMap<u64, Weak<NacosClient>>>);
 
@@ -75,45 +77,45 @@ impl Clients {
     }
 }
 
-/// A client.
+/// The state of one gRPC connection or HTTP long poll.
 pub(super) struct NacosClient {
     server: NacosServer,
     site: ClientNetwork,
-    /// The number of its connection by gRPC.
+    /// The ID of the gRPC connection, or `None` for HTTP.
     connection: Option<u64>,
     state: Mutex<ClientRecord>,
-    /// Its connection, as the owner of what it has registered.
+    /// Represents the connection as the owner of the instances that it registered.
     owner: Arc<OwningConnection>,
     pub(super) topics: Follower<Arc<Topic>>,
-    /// How long its instances stay after its connection has ended, ms.
+    /// How long the client's instances outlive its connection.
     pub(super) timeout_ms: u32,
 }
 
 #[derive(Default)]
 struct ClientRecord {
-    /// The identities of its latest request.
+    /// The identities from the client's latest request.
     authority: Arc<[AclId]>,
     registered: BTreeMap<ServiceName, BTreeSet<ZnodePath>>,
     followed: HashMap<Arc<Topic>, Delivered>,
-    /// Topics that it follows but may not read. The node looks again and again whether it may.
+    /// Subscribed topics that the client may not read. They are retried periodically.
     refused: BTreeSet<Arc<Topic>>,
-    /// Whether it was asked if it is alive since then.
+    /// Whether a detection request was sent since the client's last message.
     is_asked: bool,
 }
 
-/// What a client knows of a service that it follows.
+/// What has been sent to a client for one subscription.
 struct Delivered {
-    /// The latest list that it got as a message.
+    /// The last list that was pushed.
     latest: Option<ServiceList>,
-    /// The time of the latest list that it got at all, ms.
+    /// The `lastRefTime` of the last list that was sent, whether pushed or in a response.
     ms: u64,
-    /// For the names of the topic.
+    /// Accounts for the subscription's memory.
     _room: Permit,
 }
 
 impl Delivered {
-    /// Returns the time for a list that the client gets now: later than that of all earlier ones, because clients ignore lists that are not
-    /// new. `ms` is the time of the state that the list shows.
+    /// Returns the `lastRefTime` for the next list, whose state has the time `ms`. The result
+    /// always increases, because clients ignore a list that is not newer than theirs.
     fn time(&mut self, ms: u64) -> u64 {
         self.ms = ms.max(self.ms + 1);
         self.ms
@@ -121,7 +123,8 @@ impl Delivered {
 }
 
 impl NacosClient {
-    /// Returns a client of this version, such as `Nacos-Java-Client:v2.4.3`, with a connection by gRPC or a request by HTTP.
+    /// Creates a client, with a `connection` ID if it uses gRPC. `version` is the client's version
+    /// string, such as `Nacos-Java-Client:v2.4.3`.
     pub(super) fn new(
         server: &NacosServer,
         peer: Option<&Peer>,
@@ -131,6 +134,7 @@ impl NacosClient {
         let authority: Vec<AclId> = peer.into_iter().flat_map(Peer::identities).collect();
         let topics = Follower::new(server.node(), Caller::of(authority.clone()), PAUSE);
         let state = ClientRecord { authority: authority.into(), ..ClientRecord::default() };
+
         let client = Arc::new(NacosClient {
             server: server.clone(),
             site: Peer::site_of(peer),
@@ -140,20 +144,22 @@ impl NacosClient {
             topics,
             timeout_ms: timeout_ms(version),
         });
+
         if let Some(connection) = connection {
             server.0.clients.0.lock().insert(connection, Arc::downgrade(&client));
         }
         client
     }
 
-    /// Notes that the client has said something.
+    /// Records a message from the client, which counts as a heartbeat.
     pub(super) fn hear(&self) {
         let mut state = self.state.lock();
         self.owner.hear(self.server.now_ms());
         state.is_asked = false;
     }
 
-    /// Returns whether the client has said something since this time. If it is silent for long, it is asked.
+    /// Returns whether the client has sent anything since `since_ms`. Also queues a detection
+    /// request if it has been silent for too long, and retries its denied topics.
     pub(super) fn is_heard(&self, since_ms: u64, now_ms: u64) -> bool {
         let mut state = self.state.lock();
         let heard_ms = self.owner.heard_ms();
@@ -161,7 +167,10 @@ impl NacosClient {
             state.is_asked = true;
             self.topics.report(Arc::new(Topic::Question));
         }
-        std::mem::take(&mut state.refused).into_iter().for_each(|topic| self.topics.report(topic));
+
+        for topic in std::mem::take(&mut state.refused) {
+            self.topics.report(topic);
+        }
         heard_ms >= since_ms
     }
 
@@ -176,7 +185,8 @@ impl NacosClient {
         self.state.lock().authority.clone()
     }
 
-    /// Notes the instances that the client has registered in a service. Returns its earlier ones that are not among them.
+    /// Sets the client's instances in the service `name` to `paths`. Returns its previous instances
+    /// that are not among them.
     pub(super) fn register(
         &self,
         name: &ServiceName,
@@ -185,6 +195,7 @@ impl NacosClient {
         let mut state = self.state.lock();
         let before = state.registered.remove(name).unwrap_or_default();
         let replaced: BTreeSet<ZnodePath> = before.difference(&paths).cloned().collect();
+
         let owners = self.server.node().instances().owners();
         owners.change(&self.owner, paths.difference(&before), replaced.iter());
         if !paths.is_empty() {
@@ -193,22 +204,24 @@ impl NacosClient {
         replaced
     }
 
-    /// Returns the paths of its instances in a service.
+    /// Returns the paths of the client's instances in the service `name`.
     pub(super) fn registered_in(&self, name: &ServiceName) -> BTreeSet<ZnodePath> {
         self.state.lock().registered.get(name).cloned().unwrap_or_default()
     }
 
-    /// Returns the paths of its instances.
+    /// Returns the paths of all the client's instances.
     pub(super) fn registered(&self) -> Vec<ZnodePath> {
         self.state.lock().registered.values().flatten().cloned().collect()
     }
 
-    /// Begins to follow a topic. Error: the client, or all together, follow too many.
+    /// Subscribes to `topic`. Fails if this client, or all clients together, have too many
+    /// subscriptions.
     pub(super) fn follow(&self, topic: &Arc<Topic>) -> Result<(), ServiceError> {
         let mut state = self.state.lock();
         if state.followed.contains_key(topic) {
             return Ok(());
         }
+
         let (what, limit, names) = match &**topic {
             Topic::Instances(ServiceName { namespace, service, group, .. }, clusters) => {
                 let names = [namespace, service, group, clusters];
@@ -220,14 +233,18 @@ impl NacosClient {
             }
             Topic::Farewell | Topic::Question => return Ok(()),
         };
-        // The official clients have a connection for services, and others for entries.
+        // One counter suffices, because the official clients use separate connections for services
+        // and for configuration.
         if state.followed.len() >= limit {
             return Err(Error::TooLarge { what, limit: limit as u64 }.into());
         }
+
         let bytes = FOLLOWED_BYTES + names.iter().map(|name| name.len()).sum::<usize>();
-        let why = "the clients of this node follow too many services and entries: use another node";
-        let room = self.server.0.followed.take(self.site, bytes);
-        let room = room.ok_or_else(|| ServiceError::busy(why, 1_000))?;
+        let message =
+            "the clients of this node follow too many services and entries: use another node";
+        let permit = self.server.0.followed.take(self.site, bytes);
+        let permit = permit.ok_or_else(|| ServiceError::busy(message, 1_000))?;
+
         match &**topic {
             Topic::Instances(ServiceName { namespace, service, .. }, _) => {
                 self.topics.follow(topic.clone(), namespace, Some(service))?;
@@ -235,7 +252,7 @@ impl NacosClient {
             Topic::Entry(name) => self.topics.follow_data(topic.clone(), &name.path)?,
             Topic::Farewell | Topic::Question => {}
         }
-        state.followed.insert(topic.clone(), Delivered { latest: None, ms: 0, _room: room });
+        state.followed.insert(topic.clone(), Delivered { latest: None, ms: 0, _room: permit });
         Ok(())
     }
 
@@ -247,27 +264,29 @@ impl NacosClient {
         }
     }
 
-    /// Returns a list as the object `ServiceInfo` for an answer.
+    /// Encodes `list` as the `ServiceInfo` of a response.
     ///
-    /// Some clients ignore the list in the answer to a subscription: those in Python always, those in Java after a new connection. So a
-    /// client that begins to follow a service also gets the list as a message, and an answer never replaces a message.
+    /// Some clients ignore the list in a subscription's response: Python clients always, and Java
+    /// clients after reconnecting. A new subscriber is therefore also pushed the list, and a
+    /// response never takes the place of a push.
     pub(super) fn answer(
         &self,
         name: &ServiceName,
-        part: &ListFilter,
-        mut listed: ServiceList,
+        filter: &ListFilter,
+        mut list: ServiceList,
     ) -> [Bytes; 2] {
-        let topic = Topic::Instances(name.clone(), part.clusters.clone());
-        if let Some(told) = self.state.lock().followed.get_mut(&topic) {
-            // A later state may have been sent while this one was read.
-            let latest = told.latest.as_ref().filter(|latest| latest.zxid > listed.zxid);
-            listed = latest.cloned().unwrap_or(listed);
-            listed.ms = told.time(listed.ms);
+        let topic = Topic::Instances(name.clone(), filter.clusters.clone());
+        if let Some(subscription) = self.state.lock().followed.get_mut(&topic) {
+            // A newer state may have been pushed while this one was being read.
+            let latest = subscription.latest.as_ref().filter(|latest| latest.zxid > list.zxid);
+            list = latest.cloned().unwrap_or(list);
+            list.ms = subscription.time(list.ms);
         }
-        listed.list.service_info(&name.service, name, part, (listed.ms, CACHE_MS))
+        list.list.service_info(&name.service, name, filter, (list.ms, CACHE_MS))
     }
 
-    /// Returns the message about a topic that may have changed. `None` if there is none, or the client has the present list or may not have it.
+    /// Builds the push for a `topic` that may have changed. Returns `None` if there is nothing to
+    /// send, because the client is up to date or may not read the topic.
     pub(super) async fn news(&self, topic: &Arc<Topic>) -> Option<Parts> {
         let (name, clusters) = match &**topic {
             Topic::Farewell => return None,
@@ -283,27 +302,31 @@ impl NacosClient {
                 return Some(message("ConfigChangeNotifyRequest", vec![fields.into()]));
             }
         };
-        let listed = self.server.list(&self.authority(), name).await;
+
+        let list = self.server.list(&self.authority(), name).await;
         let state = &mut *self.state.lock();
-        // The client may have given it up meanwhile.
-        let told = state.followed.get_mut(topic)?;
-        let Ok(mut listed) = listed else {
+        // The client may have unsubscribed in the meantime.
+        let subscription = state.followed.get_mut(topic)?;
+        let Ok(mut list) = list else {
             state.refused.insert(topic.clone());
             return None;
         };
-        if told.latest.as_ref().is_some_and(|latest| latest.list.shows_same(&listed.list)) {
+        if subscription.latest.as_ref().is_some_and(|latest| latest.list.shows_same(&list.list)) {
             return None;
         }
-        listed.ms = told.time(listed.ms);
-        told.latest = Some(listed.clone());
-        let part = ListFilter { clusters: clusters.clone(), only_healthy: false };
-        let info = listed.list.service_info(&name.service, name, &part, (listed.ms, CACHE_MS));
-        let [service, group] = [&name.service, &name.group].map(|it| Value::from(it.as_str()));
+
+        list.ms = subscription.time(list.ms);
+        subscription.latest = Some(list.clone());
+
+        let filter = ListFilter { clusters: clusters.clone(), only_healthy: false };
+        let info = list.list.service_info(&name.service, name, &filter, (list.ms, CACHE_MS));
+        let [service, group] =
+            [&name.service, &name.group].map(|field| Value::from(field.as_str()));
         let head = format!(
             r#""module":"naming","serviceName":{service},"groupName":{group},"serviceInfo":"#
         );
-        let [begin, rest] = info;
-        let fields = vec![head.into(), begin, rest, Bytes::from_static(b"}")];
+        let [prefix, rest] = info;
+        let fields = vec![head.into(), prefix, rest, Bytes::from_static(b"}")];
         Some(message("NotifySubscriberRequest", fields))
     }
 }
@@ -313,23 +336,25 @@ impl Drop for NacosClient {
         let registered = std::mem::take(&mut self.state.get_mut().registered);
         let owners = self.server.node().instances().owners();
         owners.change(&self.owner, std::iter::empty(), registered.values().flatten());
-        let mut known = self.server.0.clients.0.lock();
+
+        let mut clients = self.server.0.clients.0.lock();
         if let Some(connection) = self.connection
-            // The connection may have opened another stream.
-            && known.get(&connection).is_some_and(|it| it.strong_count() == 0)
+            // Keep the entry if the connection has opened another stream since.
+            && clients.get(&connection).is_some_and(|entry| entry.strong_count() == 0)
         {
-            known.remove(&connection);
+            clients.remove(&connection);
         }
     }
 }
 
-/// Returns how long the instances of a client of this version stay after its connection has ended, ms.
+/// Returns how long instances outlive the connection of a client with this `version`.
 fn timeout_ms(version: &str) -> u32 {
     let is_slow = SLOW_CLIENTS.iter().any(|slow| version.starts_with(slow));
     if is_slow { SLOW_TIMEOUT_MS } else { TIMEOUT_MS }
 }
 
-/// Returns a message with these fields, which end with a brace. Some clients refuse one without the first two fields.
+/// Builds a push from `fields`, which must end with the closing brace. Some clients reject a
+/// message without `headers` and `requestId`.
 fn message(kind: &str, mut fields: Vec<Bytes>) -> Parts {
     fields.insert(0, Bytes::from_static(br#"{"headers":{},"requestId":"0","#));
     written(kind, Parts(fields))
@@ -343,12 +368,13 @@ mod tests {
     use crate::nacos::NacosServer;
     use crate::node::Node;
 
-    /// The clients check an idle connection every 5 s, three times with a time limit of 3 s each.
+    /// Clients health-check an idle connection every 5 seconds, with three attempts of 3 seconds
+    /// each.
     #[test]
-    fn a_client_has_time_to_leave_a_node_that_hangs() {
+    fn clients_have_time_to_fail_over_from_a_hung_node() {
         for (version, needed_ms) in [
             ("Nacos-Java-Client:v2.4.3", 26_000),
-            // It connects again only 7 s after the checks have failed.
+            // The Rust client reconnects only 7 seconds after the health checks have failed.
             ("Nacos-Rust-Client:0.8.3", 31_000),
             ("Nacos-Python-Client:v3.0.4", 50_000),
         ] {
@@ -357,26 +383,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_client_and_all_together_follow_a_limited_number_of_services() {
+    async fn subscriptions_are_limited_per_client_and_per_node() {
         let server = NacosServer::new(Node::in_memory().await, CancellationToken::new());
-        let followed = &server.0.followed;
-        let follow = |client: &Arc<NacosClient>, number: usize| {
+        let budget = &server.0.followed;
+        let subscribe = |client: &Arc<NacosClient>, number: usize| {
             let name = ServiceName::new("", "", &number.to_string()).unwrap();
             client.follow(&Arc::new(Topic::Instances(name, String::new())))
         };
+
         let client = NacosClient::new(&server, None, Some(1), "");
-        (0..NACOS_SERVICES_FOLLOWED_MAX).for_each(|number| follow(&client, number).unwrap());
-        assert!(follow(&client, 0).is_ok(), "it follows this one already");
-        assert!(!follow(&client, NACOS_SERVICES_FOLLOWED_MAX).unwrap_err().is_temporary());
+        for number in 0..NACOS_SERVICES_FOLLOWED_MAX {
+            subscribe(&client, number).unwrap();
+        }
+        assert!(subscribe(&client, 0).is_ok(), "it follows this one already");
+        assert!(!subscribe(&client, NACOS_SERVICES_FOLLOWED_MAX).unwrap_err().is_temporary());
 
         drop(client);
         assert_eq!(server.0.clients.len(), 0);
-        assert_eq!(followed.taken(), 0);
+        assert_eq!(budget.taken(), 0);
+
         let client = NacosClient::new(&server, None, Some(1), "");
-        let others = followed.all_but(0);
-        assert!(follow(&client, 0).unwrap_err().is_temporary());
-        drop(others);
-        assert!(follow(&client, 0).is_ok());
+        let reserved = budget.all_but(0);
+        assert!(subscribe(&client, 0).unwrap_err().is_temporary());
+        drop(reserved);
+        assert!(subscribe(&client, 0).is_ok());
         server.node().stop().await;
     }
 }

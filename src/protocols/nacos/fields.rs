@@ -1,4 +1,4 @@
-//! The fields of a request: of its JSON, or the parameters in its URL and its form.
+//! Request parameters, which come from a JSON body, or from the query string and form.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -10,12 +10,12 @@ use crate::types::PathError;
 
 pub(super) type Parameters = Map<String, Value>;
 
-/// The memory for an object, in bytes.
+/// The estimated memory of a parsed JSON object.
 const OBJECT_BYTES: usize = 640;
-/// The memory for a value in an object or a list, besides its text, in bytes.
+/// The estimated memory of a value in an object or array, apart from its text.
 pub(super) const VALUE_BYTES: usize = 160;
 
-/// Why a request is not valid. The message names the field.
+/// An invalid request parameter. The message names the parameter.
 #[derive(Debug, PartialEq)]
 pub(super) struct ParameterError(pub(super) String);
 
@@ -25,7 +25,8 @@ impl From<PathError> for ParameterError {
     }
 }
 
-/// Returns the text of a field; empty if it is missing. Clients write numbers and truth values also as texts.
+/// Returns a parameter as a string, which is empty if it is missing. Clients send numbers and
+/// booleans either as such or as strings.
 pub(super) fn text<'a>(fields: &'a Parameters, name: &str) -> Cow<'a, str> {
     match fields.get(name) {
         None | Some(Value::Null) => Cow::default(),
@@ -34,15 +35,15 @@ pub(super) fn text<'a>(fields: &'a Parameters, name: &str) -> Cow<'a, str> {
     }
 }
 
-/// Returns the text of a field that has two names.
-pub(super) fn either<'a>(fields: &'a Parameters, name: &str, other: &str) -> Cow<'a, str> {
+/// Returns the parameter `name` as a string, or the parameter `alias` if that is empty.
+pub(super) fn either<'a>(fields: &'a Parameters, name: &str, alias: &str) -> Cow<'a, str> {
     match text(fields, name) {
         text if !text.is_empty() => text,
-        _ => text(fields, other),
+        _ => text(fields, alias),
     }
 }
 
-/// Returns the value of a field. `None` if it is missing. Error: it is not valid.
+/// Parses a parameter. Returns `None` if it is missing, and fails if it is invalid.
 pub(super) fn value<T>(fields: &Parameters, name: &str) -> Result<Option<T>, ParameterError>
 where
     T: FromStr<Err: Display>,
@@ -51,21 +52,21 @@ where
         "" => Ok(None),
         text => match text.parse() {
             Ok(value) => Ok(Some(value)),
-            Err(why) => Err(ParameterError(format!("{name} is {text:?}: {why}"))),
+            Err(err) => Err(ParameterError(format!("{name} is {text:?}: {err}"))),
         },
     }
 }
 
-/// Returns how much memory a JSON takes at most when it has been read, in bytes.
+/// Returns an upper bound on the memory that `json` takes once it is parsed, in bytes.
 pub(super) fn memory_of(json: &[u8]) -> usize {
-    let (mut bytes, mut is_text, mut rest) = (json.len(), false, json.iter());
+    let (mut bytes, mut in_string, mut rest) = (json.len(), false, json.iter());
     while let Some(byte) = rest.next() {
         match byte {
-            b'"' => is_text = !is_text,
-            // The next character is escaped.
+            b'"' => in_string = !in_string,
+            // Skip the escaped character.
             b'\\' => drop(rest.next()),
-            b'{' if !is_text => bytes += OBJECT_BYTES,
-            b'[' | b',' if !is_text => bytes += VALUE_BYTES,
+            b'{' if !in_string => bytes += OBJECT_BYTES,
+            b'[' | b',' if !in_string => bytes += VALUE_BYTES,
             _ => {}
         }
     }
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_take_more_memory_than_texts() {
+    fn objects_take_more_memory_than_strings() {
         assert_eq!(memory_of(br#""{{,,[[\"{{""#), 12);
         let objects = serde_json::to_vec(&vec![serde_json::json!({"": 0}); 1_000]).unwrap();
         assert!(memory_of(&objects) > 700_000);

@@ -1,4 +1,5 @@
-//! The messages of the gRPC interface. Each has the name of a class of the Java client, and its fields as JSON.
+//! The framing of gRPC messages. Each message carries the name of a class in the Java client, and
+//! that class's fields as JSON.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +10,8 @@ use super::fields::{Parameters, memory_of};
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::http_server::grpc::Parts;
 
-/// Longer headers are refused. If the fields take more memory than this, they need room while the request is in progress. Heartbeats and most
-/// registrations need less. In bytes.
+/// The maximum size of a message's headers. It is also the size above which parsed fields count
+/// against the memory limit while the request runs. Heartbeats and most registrations are smaller.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
 /// `Payload` in `nacos_grpc_service.proto`.
@@ -30,78 +31,89 @@ struct Metadata {
     headers: BTreeMap<String, String>,
 }
 
-/// `google.protobuf.Any`, whose value is JSON here.
+/// `google.protobuf.Any`. Nacos puts JSON in its value.
 #[derive(Clone, PartialEq, Message)]
 struct Any {
     #[prost(bytes = "bytes", tag = "2")]
     value: Bytes,
 }
 
-/// Why a message is refused.
+/// Why a message was rejected.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum MessageError {
     Malformed(String),
-    /// There is no memory for it at present.
+    /// The memory limit for messages is currently exhausted.
     NoRoom,
 }
 
-/// A message of a client.
+/// A decoded message from a client.
 pub(super) struct Said {
-    /// The name of its class.
+    /// The name of the message's Java class.
     pub(super) kind: String,
-    /// What the client sends with each request, such as its token.
+    /// The headers that the client sends with each request, such as its token.
     pub(super) headers: BTreeMap<String, String>,
     pub(super) fields: Parameters,
-    /// For the fields, if they take much memory.
+    /// Accounts for the memory of `fields`, if they are large.
     _room: Option<Permit>,
 }
 
 impl Said {
-    /// Reads a message. `room` is the memory for the messages of all clients. Errors: the message is malformed, or there is no room.
+    /// Decodes `message`. Fails if it is malformed, or if it exceeds what is left of `budget`, the
+    /// memory limit that all clients share.
     pub(super) fn read(
         message: Bytes,
         site: ClientNetwork,
-        room: &FairLimit,
+        budget: &FairLimit,
     ) -> Result<Said, MessageError> {
         let malformed = MessageError::Malformed;
         let length = message.len();
         let Payload { metadata, body } = Payload::decode(message)
-            .map_err(|why| malformed(format!("the message is no Payload: {why}")))?;
+            .map_err(|err| malformed(format!("the message is no Payload: {err}")))?;
         let (Metadata { kind, headers }, json) =
             (metadata.unwrap_or_default(), body.unwrap_or_default().value);
         if length - json.len() > SMALL_BYTES_MAX {
             return Err(malformed(format!("the headers have more than {SMALL_BYTES_MAX} bytes")));
         }
+
+        // Reserve the memory before parsing.
         let bytes = memory_of(&json);
         let is_small = bytes <= SMALL_BYTES_MAX;
-        if !is_small && bytes > room.share_max() {
-            let why =
-                format!("the {kind} takes {bytes} bytes of memory: at most {}", room.share_max());
-            return Err(malformed(why));
+        if !is_small && bytes > budget.share_max() {
+            let reason =
+                format!("the {kind} takes {bytes} bytes of memory: at most {}", budget.share_max());
+            return Err(malformed(reason));
         }
-        let room =
-            if is_small { None } else { Some(room.take(site, bytes).ok_or(MessageError::NoRoom)?) };
-        let fields = match json.is_empty() {
-            true => Parameters::new(),
-            false => serde_json::from_slice(&json)
-                .map_err(|why| malformed(format!("the {kind} is no JSON object: {why}")))?,
+        let permit = if is_small {
+            None
+        } else {
+            Some(budget.take(site, bytes).ok_or(MessageError::NoRoom)?)
         };
-        Ok(Said { kind, headers, fields, _room: room })
+
+        let fields = if json.is_empty() {
+            Parameters::new()
+        } else {
+            serde_json::from_slice(&json)
+                .map_err(|err| malformed(format!("the {kind} is no JSON object: {err}")))?
+        };
+        Ok(Said { kind, headers, fields, _room: permit })
     }
 }
 
-/// Returns a message to a client. The JSON contains its fields.
+/// Encodes a message of the class `kind` for a client. `json` holds its fields.
 pub(super) fn written(kind: &str, json: impl Into<Parts>) -> Parts {
     let Parts(mut parts) = json.into();
     let metadata = Metadata { kind: kind.to_owned(), ..Metadata::default() };
     let mut head = Payload { metadata: Some(metadata), body: None }.encode_to_vec();
-    // The JSON comes last, so messages can share parts of it: the field `body`, its length, and in it the field `value` with its length.
+
+    // Put the JSON last, so that messages can share its buffers. Only its framing is written by
+    // hand: the tag and length of `body`, then the tag and length of `value`.
     let length = parts.iter().map(Bytes::len).sum();
     let lengths = [1 + prost::length_delimiter_len(length) + length, length];
     for (field, length) in [0x1a, 0x12].into_iter().zip(lengths) {
         head.push(field);
         prost::encode_length_delimiter(length, &mut head).expect("a vector has room");
     }
+
     parts.insert(0, head.into());
     Parts(parts)
 }
@@ -114,24 +126,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_has_the_fields_of_the_protocol() {
+    fn messages_match_the_protobuf_encoding() {
         // As protoc encodes it: metadata=2{type=3, headers=7{1, 2}, clientIp=8}, body=3{value=2}.
         let bytes =
             b"\x12\x10\x1a\x01T\x3a\x06\x0a\x01k\x12\x01v\x42\x03::1\x1a\x09\x12\x07{\"a\":1}";
         let read = |bytes: Bytes| Said::read(bytes, ClientNetwork::named(""), &FairLimit::new(0));
-        let said = read(Bytes::from_static(bytes)).unwrap();
-        assert_eq!((&*said.kind, &*said.headers["k"], &said.fields["a"]), ("T", "v", &1.into()));
-        let again = Parts(vec![r#"{"a""#.into(), ":1}".into()]);
-        let again = read(written("T", again).0.concat().into()).unwrap();
-        assert_eq!((again.kind, again.fields), (said.kind, said.fields));
+        let message = read(Bytes::from_static(bytes)).unwrap();
+        assert_eq!(
+            (&*message.kind, &*message.headers["k"], &message.fields["a"]),
+            ("T", "v", &1.into())
+        );
+
+        let parts = Parts(vec![r#"{"a""#.into(), ":1}".into()]);
+        let decoded = read(written("T", parts).0.concat().into()).unwrap();
+        assert_eq!((decoded.kind, decoded.fields), (message.kind, message.fields));
+
         let headers = BTreeMap::from([("k".to_owned(), "v".repeat(SMALL_BYTES_MAX))]);
         let long =
             Payload { metadata: Some(Metadata { headers, ..Metadata::default() }), body: None };
-        // Its objects would never fit into the memory.
+        // The parsed objects would never fit in the memory limit.
         let large = written("T", format!("{{\"a\":[{}0]}}", "{},".repeat(100))).0.concat();
         for bad in [&b"\xff"[..], b"\x1a\x03\x12\x01{", &long.encode_to_vec(), &large] {
-            let refused = read(Bytes::copy_from_slice(bad)).map(|said| said.kind).unwrap_err();
-            assert!(matches!(refused, MessageError::Malformed(_)), "{refused:?}");
+            let err = read(Bytes::copy_from_slice(bad)).map(|message| message.kind).unwrap_err();
+            assert!(matches!(err, MessageError::Malformed(_)), "{err:?}");
         }
     }
 }

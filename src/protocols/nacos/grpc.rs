@@ -1,7 +1,9 @@
-//! The gRPC interface: one method for requests, and one for a stream on which the node notifies the client of changes.
+//! The gRPC API: a unary method for requests, and a bidirectional stream on which the node pushes
+//! changes.
 //!
-//! A client first checks the server, and then opens the stream. Only the connection identifies it. If a client has to register again, its
-//! stream ends: then clients connect to the next server, and repeat their registrations and subscriptions.
+//! A client first checks the server, and then opens the stream. It is identified only by its
+//! connection. To make a client re-register, the node closes its stream. The client then connects
+//! to the next server, and redoes its registrations and subscriptions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,28 +37,28 @@ use crate::identity::Peer;
 use crate::services::{self, Caller, ServiceError};
 use crate::types::{self, ZnodePath};
 
-/// How long a request waits for the introduction of its client.
+/// How long a request waits for its connection's `ConnectionSetupRequest`.
 const INTRODUCTION: Duration = Duration::from_secs(1);
 
-/// How long a stream waits for changes at once.
+/// The longest single wait for changes on a stream.
 const FOLLOWING: Duration = Duration::from_secs(3_600);
 
-/// What clients do depends on these numbers.
+/// Nacos error codes. They determine how clients react.
 mod code {
-    /// The server is not ready: the client tries the next one.
+    /// The server is not ready, so the client tries the next one.
     pub(super) const NOT_READY: u16 = 300;
-    /// There is no such entry of the configuration.
+    /// The configuration entry does not exist.
     pub(super) const MISSING: u16 = 300;
-    /// The client has to connect again, and to register everything again.
+    /// The client must reconnect and redo all its registrations.
     pub(super) const UNREGISTERED: u16 = 301;
-    /// There is no such request.
+    /// The request type is unknown.
     pub(super) const NO_HANDLER: u16 = 302;
     pub(super) const INVALID: u16 = 400;
     pub(super) const NO_RIGHT: u16 = 403;
     pub(super) const FAILED: u16 = 500;
 }
 
-/// Returns the service that answers all requests.
+/// Builds the router for the gRPC port.
 pub(super) fn router(server: &NacosServer) -> Router {
     Router::new()
         .route("/Request/request", post(request))
@@ -65,7 +67,7 @@ pub(super) fn router(server: &NacosServer) -> Router {
         .with_state(server.clone())
 }
 
-/// The client of a request, as its connection shows it.
+/// The connection and peer that a request came from.
 #[derive(Clone)]
 struct GrpcClient {
     connection: Connection,
@@ -74,9 +76,9 @@ struct GrpcClient {
 
 impl GrpcClient {
     fn of(request: &Request) -> Result<GrpcClient, Status> {
-        let why = "clients of Nacos use gRPC over HTTP/2";
+        let message = "clients of Nacos use gRPC over HTTP/2";
         let connection = request.extensions().get::<Connection>().cloned();
-        let connection = connection.ok_or_else(|| Status::new(Code::InvalidArgument, why))?;
+        let connection = connection.ok_or_else(|| Status::new(Code::InvalidArgument, message))?;
         Ok(GrpcClient { connection, peer: request.extensions().get().cloned() })
     }
 
@@ -86,42 +88,43 @@ impl GrpcClient {
 }
 
 async fn request(State(server): State<NacosServer>, request: Request) -> Response {
-    let answering = async {
-        let from = GrpcClient::of(&request)?;
+    let result = async {
+        let origin = GrpcClient::of(&request)?;
         let message = Messages::of(request).only().await?;
-        let said = Said::read(message, from.site(), &server.0.messages)?;
-        Ok::<_, Status>(Box::pin(server.reply(&from, &said)).await)
+        let decoded = Said::read(message, origin.site(), &server.0.messages)?;
+        Ok::<_, Status>(Box::pin(server.reply(&origin, &decoded)).await)
     };
-    grpc::unary(answering.await)
+    grpc::unary(result.await)
 }
 
 impl From<MessageError> for Status {
     fn from(error: MessageError) -> Status {
         match error {
-            MessageError::Malformed(why) => Status::new(Code::InvalidArgument, why),
+            MessageError::Malformed(message) => Status::new(Code::InvalidArgument, message),
             MessageError::NoRoom => Status::no_room(),
         }
     }
 }
 
-/// The code by which the client goes, and why its request is refused.
+/// A Nacos error code, and the cause of the error.
 type NacosError = (u16, ServiceError);
 
-/// Returns the refusal of a request that failed.
-fn refusal(failed: ServiceError) -> NacosError {
-    let code = match &failed.reason().cause {
+/// Picks the Nacos error code for `err`.
+fn refusal(err: ServiceError) -> NacosError {
+    let code = match &err.reason().cause {
         Ok(types::Code::AuthFailed | types::Code::NoAuth) => code::NO_RIGHT,
         Ok(types::Code::NoNode) => code::MISSING,
-        _ if failed.is_temporary() => code::FAILED,
+        _ if err.is_temporary() => code::FAILED,
         _ => code::INVALID,
     };
-    (code, failed)
+    (code, err)
 }
 
-/// The class of an answer after which clients try again, also with another server.
+/// The response class that makes clients retry, possibly on another server.
 const REFUSAL: &str = "ErrorResponse";
 
-/// Returns the class of the answer to a request. `None` if this interface does not have the request.
+/// Returns the response class for the request class `kind`, or `None` if the request is not
+/// supported.
 fn answer_to(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "ServerCheckRequest" => "ServerCheckResponse",
@@ -140,100 +143,115 @@ fn answer_to(kind: &str) -> Option<&'static str> {
 }
 
 impl NacosServer {
-    async fn reply(&self, from: &GrpcClient, said: &Said) -> Parts {
-        let id = Value::from(&*text(&said.fields, "requestId"));
-        let answer = answer_to(&said.kind).unwrap_or(REFUSAL);
-        match self.carry_out(from, said).await {
+    /// Executes a request, and encodes its response or error.
+    async fn reply(&self, origin: &GrpcClient, request: &Said) -> Parts {
+        let id = Value::from(&*text(&request.fields, "requestId"));
+        let kind = answer_to(&request.kind).unwrap_or(REFUSAL);
+
+        match self.carry_out(origin, request).await {
             Ok(Parts(mut parts)) => {
-                let begin = format!(
+                let prefix = format!(
                     r#"{{"resultCode":200,"errorCode":0,"message":"success","requestId":{id},"success":true"#
                 );
-                parts.insert(0, begin.into());
+                parts.insert(0, prefix.into());
                 parts.push(Bytes::from_static(b"}"));
-                written(answer, Parts(parts))
+                written(kind, Parts(parts))
             }
-            Err((code, failed)) => {
+            Err((code, err)) => {
                 if code == code::FAILED {
                     count(&self.0.counters.failures);
                 }
-                let is_temporary = failed.is_temporary();
-                let why = Value::from(failed.into_message());
-                // The client for Rust also reads the last two fields.
+
+                let is_temporary = err.is_temporary();
+                let message = Value::from(err.into_message());
+                // The Rust client also requires the last two fields.
                 let json = format!(
-                    r#"{{"resultCode":500,"errorCode":{code},"message":{why},"requestId":{id},"success":false,"lastModified":0,"beta":false}}"#
+                    r#"{{"resultCode":500,"errorCode":{code},"message":{message},"requestId":{id},"success":false,"lastModified":0,"beta":false}}"#
                 );
-                written(if is_temporary { REFUSAL } else { answer }, json)
+                written(if is_temporary { REFUSAL } else { kind }, json)
             }
         }
     }
 
-    /// Returns the client that has introduced itself on the connection of a request.
-    async fn client(&self, from: &GrpcClient) -> Result<Arc<NacosClient>, NacosError> {
-        let Connection { id, introduction, .. } = &from.connection;
-        // On a busy node, a request can overtake the introduction. Who has not begun one was paused, and has to learn at once that it must
-        // register again: the client for Python ends its background tasks if it connects anew before the answer.
-        if let Some(introduced) = introduction.get() {
-            let _ = timeout(INTRODUCTION, introduced.cancelled()).await;
+    /// Returns the client that has completed its setup on the request's connection.
+    async fn client(&self, origin: &GrpcClient) -> Result<Arc<NacosClient>, NacosError> {
+        let Connection { id, introduction: setup, .. } = &origin.connection;
+        // On a busy node, a request can overtake the connection setup, so wait for one that has
+        // started. If none has, the client was paused and must be told immediately to re-register:
+        // the Python client stops its background tasks if it reconnects before the response
+        // arrives.
+        if let Some(done) = setup.get() {
+            let _ = timeout(INTRODUCTION, done.cancelled()).await;
         }
-        let why = || ServiceError::not_ready("Connection is unregistered.".to_owned());
-        self.0.clients.get(*id).ok_or_else(|| (code::UNREGISTERED, why()))
+
+        let error = || ServiceError::not_ready("Connection is unregistered.".to_owned());
+        self.0.clients.get(*id).ok_or_else(|| (code::UNREGISTERED, error()))
     }
 
-    /// Carries out a request. Returns the fields of the answer, each after a comma.
-    async fn carry_out(&self, from: &GrpcClient, said: &Said) -> Result<Parts, NacosError> {
-        let connection = from.connection.id;
-        if said.kind == "ServerCheckRequest" {
-            // For some clients in Rust, this is the only sign of life.
-            let known = self.0.clients.get(connection);
-            known.iter().for_each(|client| client.hear());
-            self.check_readiness().map_err(|failed| (code::NOT_READY, failed))?;
+    /// Executes a request. Returns the response's fields as JSON, each preceded by a comma.
+    async fn carry_out(&self, origin: &GrpcClient, request: &Said) -> Result<Parts, NacosError> {
+        let connection = origin.connection.id;
+        if request.kind == "ServerCheckRequest" {
+            // Some Rust clients send no other heartbeat.
+            if let Some(client) = self.0.clients.get(connection) {
+                client.hear();
+            }
+
+            self.check_readiness().map_err(|err| (code::NOT_READY, err))?;
             let id = Value::from(format!("{}-{connection}", self.node().id()));
             let fields = format!(r#","connectionId":{id},"supportAbilityNegotiation":false"#);
             return Ok(fields.into());
         }
-        // Some clients send any request to find out whether they are known.
-        let client = self.client(from).await?;
+
+        // Look the client up first, because some clients send an arbitrary request to learn whether
+        // they are still registered.
+        let client = self.client(origin).await?;
         client.hear();
-        if said.kind == "HealthCheckRequest" {
+        if request.kind == "HealthCheckRequest" {
             return Ok(Parts(Vec::new()));
         }
-        if answer_to(&said.kind).is_none() {
-            return Err(no_handler(&said.kind));
+        if answer_to(&request.kind).is_none() {
+            return Err(no_handler(&request.kind));
         }
-        let answering = self.answer(&client, from, said);
-        in_time(&self.0.requests, from.site(), PATIENCE, answering).await.map_err(refusal)
+
+        let future = self.answer(&client, origin, request);
+        in_time(&self.0.requests, origin.site(), PATIENCE, future).await.map_err(refusal)
     }
 
-    /// Like [`NacosServer::carry_out`], for a client that has introduced itself.
+    /// Authenticates and dispatches a request from a client that has completed its setup.
     async fn answer(
         &self,
         client: &Arc<NacosClient>,
-        from: &GrpcClient,
-        said: &Said,
+        origin: &GrpcClient,
+        request: &Said,
     ) -> Result<Parts, ServiceError> {
-        let (kind, fields) = (said.kind.as_str(), &said.fields);
-        let credentials = credentials(|name| said.headers.get(name).cloned().unwrap_or_default());
-        let caller = Caller::log_in(self.node(), from.peer.as_ref(), credentials).await?;
+        let (kind, fields) = (request.kind.as_str(), &request.fields);
+        let credentials =
+            credentials(|name| request.headers.get(name).cloned().unwrap_or_default());
+        let caller = Caller::log_in(self.node(), origin.peer.as_ref(), credentials).await?;
         client.identify(&caller.authority);
+
         match kind {
-            _ if kind.starts_with("Config") => self.configure(client, &caller, said).await,
+            _ if kind.starts_with("Config") => self.configure(client, &caller, request).await,
             "ServiceListRequest" => {
-                let (count, found) = self.services(&caller.authority, fields, Some(GROUP)).await?;
-                let names: Value = found.iter().map(|(_, service, _)| &**service).collect();
+                let (count, services) =
+                    self.services(&caller.authority, fields, Some(GROUP)).await?;
+                let names: Value = services.iter().map(|(_, service, _)| &**service).collect();
                 Ok(format!(r#","count":{count},"serviceNames":{names}"#).into())
             }
             "ServiceQueryRequest" | "SubscribeServiceRequest" => {
                 count(&self.0.counters.reads);
                 let (name, is_query) = (ServiceName::read(fields)?, kind == "ServiceQueryRequest");
-                // Clients in Python write the second name.
+                // Python clients send `healthOnly` instead.
                 let only_healthy = value(fields, "healthyOnly")?.or(value(fields, "healthOnly")?);
-                let part = ListFilter {
+                let filter = ListFilter {
                     clusters: either(fields, "clusters", "cluster").into_owned(),
                     only_healthy: is_query && only_healthy.unwrap_or(false),
                 };
-                let listed = self.list(&caller.authority, &name).await?;
+
+                let list = self.list(&caller.authority, &name).await?;
                 if !is_query {
-                    let topic = Arc::new(Topic::Instances(name.clone(), part.clusters.clone()));
+                    let topic = Arc::new(Topic::Instances(name.clone(), filter.clusters.clone()));
                     if value(fields, "subscribe")?.unwrap_or(true) {
                         client.follow(&topic)?;
                         client.topics.report(topic);
@@ -241,131 +259,148 @@ impl NacosServer {
                         client.unfollow(&topic);
                     }
                 }
-                let [begin, rest] = client.answer(&name, &part, listed);
-                Ok(Parts(vec![Bytes::from_static(br#","serviceInfo":"#), begin, rest]))
+
+                let [prefix, rest] = client.answer(&name, &filter, list);
+                Ok(Parts(vec![Bytes::from_static(br#","serviceInfo":"#), prefix, rest]))
             }
-            _ => self.change(client, &caller, said).await,
+            _ => self.change(client, &caller, request).await,
         }
     }
 
-    /// Registers or deregisters instances. A client has one instance or one batch in a service, which each request replaces.
+    /// Registers or deregisters instances. A client has one instance or one batch per service, and
+    /// each registration replaces the previous one.
     async fn change(
         &self,
         client: &NacosClient,
         caller: &Caller,
-        said: &Said,
+        request: &Said,
     ) -> Result<Parts, ServiceError> {
-        let fields = &said.fields;
-        let (name, what) = (ServiceName::read(fields)?, text(fields, "type"));
-        let one = fields.get("instance").map(std::slice::from_ref);
+        let fields = &request.fields;
+        let (name, action) = (ServiceName::read(fields)?, text(fields, "type"));
+        let single = fields.get("instance").map(std::slice::from_ref);
         let batch = fields.get("instances").and_then(Value::as_array).map(Vec::as_slice);
-        let sent = one.or(batch).unwrap_or_default();
-        if sent.len() > NACOS_BATCH_MAX {
-            let why = format!("instances has {} instances: at most {NACOS_BATCH_MAX}", sent.len());
-            return Err(ServiceError::bad_arguments(why));
+        let values = single.or(batch).unwrap_or_default();
+        if values.len() > NACOS_BATCH_MAX {
+            let message =
+                format!("instances has {} instances: at most {NACOS_BATCH_MAX}", values.len());
+            return Err(ServiceError::bad_arguments(message));
         }
-        let none = Parameters::new();
-        let sent = sent.iter().map(|one| SentInstance::read(one.as_object().unwrap_or(&none)));
-        let mut sent: Vec<SentInstance> = sent.collect::<Result<_, _>>()?;
-        sent.retain(SentInstance::offers_something);
-        // Persistent instances do not belong to the connection.
-        let is_own = said.kind != "PersistentInstanceRequest";
-        let (mut gone, registered): (BTreeSet<ZnodePath>, BTreeSet<ZnodePath>);
-        if what == "deregisterInstance" {
+
+        let empty = Parameters::new();
+        let parsed =
+            values.iter().map(|item| SentInstance::read(item.as_object().unwrap_or(&empty)));
+        let mut instances: Vec<SentInstance> = parsed.collect::<Result<_, _>>()?;
+        instances.retain(SentInstance::offers_something);
+
+        let (mut to_remove, registered): (BTreeSet<ZnodePath>, BTreeSet<ZnodePath>);
+        if action == "deregisterInstance" {
             let tree = self.node().local();
-            gone = sent.iter().map(|one| path_of(&tree, &name, one)).collect::<Result<_, _>>()?;
-            registered = client.registered_in(&name).difference(&gone).cloned().collect();
-        } else if what.ends_with("egisterInstance") {
+            to_remove = instances
+                .iter()
+                .map(|instance| path_of(&tree, &name, instance))
+                .collect::<Result<_, _>>()?;
+            registered = client.registered_in(&name).difference(&to_remove).cloned().collect();
+        } else if action.ends_with("egisterInstance") {
+            // The suffix matches both `registerInstance` and `batchRegisterInstance`.
             let life = Life::Connection(client.timeout_ms);
-            let registering = sent.into_iter().map(|one| register(self, caller, &name, one, life));
-            let registering = stream::iter(registering).buffered(NACOS_BATCH_WRITES_MAX);
-            gone = BTreeSet::new();
-            registered = registering.try_collect().await?;
+            let writes =
+                instances.into_iter().map(|instance| register(self, caller, &name, instance, life));
+            let writes = stream::iter(writes).buffered(NACOS_BATCH_WRITES_MAX);
+            to_remove = BTreeSet::new();
+            registered = writes.try_collect().await?;
         } else {
-            let why = format!("type is {what:?}: expected registerInstance or deregisterInstance");
-            return Err(ServiceError::bad_arguments(why));
+            let message =
+                format!("type is {action:?}: expected registerInstance or deregisterInstance");
+            return Err(ServiceError::bad_arguments(message));
         }
-        if is_own {
-            gone.extend(client.register(&name, registered));
-            // Another process may have the same address. Then it is the same instance, and leaves with its last owner.
-            let owned = self.node().instances().owned(gone.iter().cloned().collect()).await;
-            gone.retain(|path| !owned.contains(path));
+
+        // Persistent instances do not belong to the connection.
+        if request.kind != "PersistentInstanceRequest" {
+            to_remove.extend(client.register(&name, registered));
+            // Another process may have registered the same address. That is the same instance, and
+            // it is removed only with its last owner.
+            let owned = self.node().instances().owned(to_remove.iter().cloned().collect()).await;
+            to_remove.retain(|path| !owned.contains(path));
         }
-        let gone: Vec<ZnodePath> = gone.into_iter().collect();
-        for some in gone.chunks(NACOS_BATCH_WRITES_MAX) {
-            services::remove(self.node(), caller, some).await?;
+
+        let to_remove: Vec<ZnodePath> = to_remove.into_iter().collect();
+        for chunk in to_remove.chunks(NACOS_BATCH_WRITES_MAX) {
+            services::remove(self.node(), caller, chunk).await?;
         }
-        Ok(format!(r#","type":{}"#, Value::from(&*what)).into())
+        Ok(format!(r#","type":{}"#, Value::from(&*action)).into())
     }
 }
 
-/// Returns the refusal of a request that this interface does not have.
+/// Returns the error for an unsupported request class.
 fn no_handler(kind: &str) -> NacosError {
-    let why = match kind {
+    let message = match kind {
         _ if kind.starts_with("ConfigFuzzy") => {
             "roost has no patterns for configuration: listen to each entry"
         }
         _ if kind.starts_with("Lock") => "roost has no locks of Nacos",
         _ => "RequestHandler Not Found",
     };
-    (code::NO_HANDLER, ServiceError::not_ready(format!("{why} ({kind})")))
+    (code::NO_HANDLER, ServiceError::not_ready(format!("{message} ({kind})")))
 }
 
-/// The stream to a client.
+/// The bidirectional stream on which the node pushes to a client.
 struct Conversation {
     server: NacosServer,
     from: GrpcClient,
     messages: Messages,
-    /// `None` before it has introduced itself.
+    /// `None` until the `ConnectionSetupRequest` has arrived.
     client: Option<Arc<NacosClient>>,
-    /// The topics about which the client gets a message, if something has changed.
+    /// The topics that may have changed, and are waiting to be pushed.
     changed: BTreeSet<Arc<Topic>>,
-    /// Whether this node has ended it.
+    /// Whether this node, rather than the client, closed the stream.
     is_ended: bool,
 }
 
 async fn converse(State(server): State<NacosServer>, request: Request) -> Response {
-    // Some clients do not check the server before.
+    // Some clients open the stream without checking the server first.
     let ready = server.check_readiness();
-    let ready = ready.map_err(|failed| Status::new(Code::Unavailable, failed.into_message()));
-    let from = match ready.and_then(|()| GrpcClient::of(&request)) {
-        Ok(from) => from,
+    let ready = ready.map_err(|err| Status::new(Code::Unavailable, err.into_message()));
+    let origin = match ready.and_then(|()| GrpcClient::of(&request)) {
+        Ok(origin) => origin,
         Err(status) => return grpc::unary(Err(status)),
     };
-    from.connection.introduction.get_or_init(CancellationToken::new);
+
+    origin.connection.introduction.get_or_init(CancellationToken::new);
     let messages = Messages::of(request);
     let (client, changed, is_ended) = Default::default();
-    let conversation = Conversation { server, from, messages, client, changed, is_ended };
-    grpc::stream(stream::unfold(Some(conversation), async |conversation| {
-        let mut conversation = conversation?;
-        match conversation.next().await {
-            Ok(message) => Some((Ok(message), Some(conversation))),
+    let push_stream = Conversation { server, from: origin, messages, client, changed, is_ended };
+
+    grpc::stream(stream::unfold(Some(push_stream), async |push_stream| {
+        let mut push_stream = push_stream?;
+        match push_stream.next().await {
+            Ok(message) => Some((Ok(message), Some(push_stream))),
             Err(status) => Some((Err(status), None)),
         }
     }))
 }
 
 impl Conversation {
-    /// Returns the next message for the client. Error: how the stream ends.
+    /// Returns the next push. An error is the status that closes the stream.
     async fn next(&mut self) -> Result<Parts, Status> {
         loop {
             let Conversation { server, messages, client, changed, .. } = self;
-            let news = client.as_ref().map(|client| client.topics.next(FOLLOWING));
-            let news = OptionFuture::from(news);
-            let why = tokio::select! {
+            let update = client.as_ref().map(|client| client.topics.next(FOLLOWING));
+            let update = OptionFuture::from(update);
+
+            let reason = tokio::select! {
                 biased;
                 () = server.ends() => "this node stops, or has no leader: use another one",
                 message = messages.next() => match message? {
                     Some(message) => {
-                        let said = Said::read(message, self.from.site(), &server.0.messages)?;
-                        self.hear(&said);
+                        let decoded = Said::read(message, self.from.site(), &server.0.messages)?;
+                        self.hear(&decoded);
                         continue;
                     }
                     None => return Err(Status::new(Code::Ok, "")),
                 },
-                Some(news) = news => match news {
-                    Some(Ok(news)) => {
-                        changed.extend(news.topics);
+                Some(update) = update => match update {
+                    Some(Ok(update)) => {
+                        changed.extend(update.topics);
                         continue;
                     }
                     Some(Err(_)) | None => "this node stops, or its clients follow too much",
@@ -380,18 +415,20 @@ impl Conversation {
                     }
                 }
             };
+
             self.is_ended = true;
-            return Err(Status::new(Code::Unavailable, why));
+            return Err(Status::new(Code::Unavailable, reason));
         }
     }
 
-    fn hear(&mut self, said: &Said) {
+    /// Handles a message that the client sent on the stream.
+    fn hear(&mut self, message: &Said) {
         let Conversation { server, from: GrpcClient { connection, peer }, client, .. } = self;
         match client {
-            // Everything else is an answer.
+            // After the setup, the client only acknowledges pushes.
             Some(client) => client.hear(),
-            None if said.kind == "ConnectionSetupRequest" => {
-                let version = text(&said.fields, "clientVersion");
+            None if message.kind == "ConnectionSetupRequest" => {
+                let version = text(&message.fields, "clientVersion");
                 *client =
                     Some(NacosClient::new(server, peer.as_ref(), Some(connection.id), &version));
                 connection.introduction.get_or_init(CancellationToken::new).cancel();
@@ -404,7 +441,8 @@ impl Conversation {
 impl Drop for Conversation {
     fn drop(&mut self) {
         let Some(client) = self.client.as_ref().filter(|_| !self.is_ended) else { return };
-        // The leader asks whether its programs are still alive.
+
+        // Have the leader probe whether the providers are still alive.
         let (node, tree) = (self.server.node(), self.server.node().local());
         let paths = client.registered();
         for session in paths.iter().filter_map(|path| tree.own_session(path.as_str())) {
@@ -421,18 +459,18 @@ mod tests {
     use crate::node::Node;
 
     #[tokio::test]
-    async fn a_request_waits_only_for_an_introduction_that_has_begun() {
+    async fn request_waits_only_for_a_setup_that_has_started() {
         let server = NacosServer::new(Node::lone().await, CancellationToken::new());
-        let from = GrpcClient { connection: Connection::lone(1), peer: None };
-        let refused = server.client(&from).now_or_never().expect("the answer comes at once");
-        assert_eq!(refused.err().map(|(code, _)| code), Some(code::UNREGISTERED));
+        let origin = GrpcClient { connection: Connection::lone(1), peer: None };
+        let result = server.client(&origin).now_or_never().expect("the answer comes at once");
+        assert_eq!(result.err().map(|(code, _)| code), Some(code::UNREGISTERED));
 
-        let introduced = from.connection.introduction.get_or_init(CancellationToken::new);
-        let mut asking = Box::pin(server.client(&from));
-        assert!(asking.as_mut().now_or_never().is_none(), "the introduction is on its way");
+        let setup_done = origin.connection.introduction.get_or_init(CancellationToken::new);
+        let mut lookup = Box::pin(server.client(&origin));
+        assert!(lookup.as_mut().now_or_never().is_none(), "the introduction is on its way");
         let _client = NacosClient::new(&server, None, Some(1), "");
-        introduced.cancel();
-        assert!(asking.await.is_ok());
+        setup_done.cancel();
+        assert!(lookup.await.is_ok());
         server.node().stop().await;
     }
 }

@@ -1,29 +1,32 @@
-//! The interface for clients of Nacos, versions 1 to 3. docs/NACOS.md is its manual.
+//! The Nacos API, for clients of versions 1 to 3. See `docs/NACOS.md` for the manual.
 //!
-//! It translates requests into calls of `crate::services`, and has no rules of the registry. An instance is a registration in roost's own
-//! layout with a session of its own, which its client does not know.
+//! This module only translates requests into calls to `crate::services`, which has the registry's
+//! rules. An instance is stored in roost's native layout with its own session, which the client is
+//! unaware of.
 //!
-//! | file | task |
+//! | file | purpose |
 //! |---|---|
-//! | `name`, `instance` | services and instances for Nacos and for the registry |
-//! | `list` | lists of instances as JSON |
+//! | `name`, `instance` | conversion of service names and instances between Nacos and the registry |
+//! | `list` | instance lists as JSON |
 //! | `writes` | registrations, heartbeats and deregistrations |
-//! | `time` | the time of a list |
-//! | `clients` | what each client follows, and the messages about changes |
-//! | `fields` | the fields of requests |
-//! | `http` | the HTTP interface, and logins |
-//! | `frame`, `grpc` | the gRPC interface |
-//! | `namespaces` | the requests for namespaces |
-//! | `config` | the entries of the configuration, by HTTP and gRPC |
-//! | `interface` | its section of the configuration |
+//! | `time` | the timestamp of a list |
+//! | `clients` | each client's subscriptions, and the pushes for them |
+//! | `fields` | request parameters |
+//! | `http` | the HTTP API and authentication |
+//! | `frame`, `grpc` | the gRPC API |
+//! | `namespaces` | namespace requests |
+//! | `config` | the configuration service, over HTTP and gRPC |
+//! | `interface` | the `[nacos]` section of the node's configuration |
 //!
 //! **Rules:**
 //!
-//! - A client has to register again only if this node has applied the end of its registration. A node that lags behind, or has no leader,
-//!   must not cause that for all its clients.
-//! - Clients ignore a list if its `lastRefTime` is not later than in their present list. So it is the time of the state that the list shows,
-//!   and it increases with each list of a service that a client gets.
-//! - The work after a change is proportional to what has changed and to the clients that follow it. They share the encoded list.
+//! - A client is told to re-register only after this node has applied the removal of its
+//!   registration. A node that lags or has no leader must not make all its clients re-register.
+//! - Clients ignore a list unless its `lastRefTime` is later than that of the list they have. The
+//!   field is therefore the time of the state that the list shows, and it increases with every list
+//!   of a service that a client receives.
+//! - The work after a change is proportional to what changed and to the number of its subscribers,
+//!   who share one encoded list.
 
 mod clients;
 mod config;
@@ -72,14 +75,14 @@ use name::{ServiceName, registry_namespace};
 
 pub use interface::{ABOUT, Section};
 
-/// How long a request may take. Clients wait for 3 s.
+/// The request timeout. Clients themselves wait for 3 seconds.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// The time between two messages about changes to a client. Clients get changes in quick succession together.
+/// The minimum interval between pushes to a client. Changes in quick succession are batched.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The time between two looks at which clients are alive.
+/// The interval between checks of which clients are alive.
 const LOOK: Duration = Duration::from_millis(2_500);
 
-/// The interface of one node. A clone is the same one.
+/// The Nacos server of one node. Clones share the same state.
 #[derive(Clone)]
 pub struct NacosServer(Arc<Inner>);
 
@@ -91,18 +94,18 @@ struct Inner {
     clients: Clients,
     connections: FairLimit,
     requests: FairLimit,
-    /// The room that is left for the parameters of requests, in bytes.
+    /// Limits the memory used by the parameters of HTTP requests, in bytes.
     bodies: FairLimit,
-    /// The room that is left for the fields of large messages, in bytes.
+    /// Limits the memory used by the parsed fields of large gRPC messages, in bytes.
     messages: FairLimit,
-    /// The room that is left for the names that clients follow, in bytes.
+    /// Limits the memory used by subscriptions, in bytes.
     followed: FairLimit,
     counters: NacosCounters,
 }
 
 impl From<ParameterError> for ServiceError {
-    fn from(ParameterError(why): ParameterError) -> ServiceError {
-        ServiceError::bad_arguments(why)
+    fn from(ParameterError(message): ParameterError) -> ServiceError {
+        ServiceError::bad_arguments(message)
     }
 }
 
@@ -120,7 +123,7 @@ fn count(counter: &AtomicU64) {
 }
 
 impl NacosServer {
-    /// Returns the interface of this node. Its streams end when `stop` is cancelled.
+    /// Creates a server for `node`. Its streams close when `stop` is cancelled.
     pub fn new(node: Node, stop: CancellationToken) -> NacosServer {
         NacosServer(Arc::new(Inner {
             catalogue: Catalogue::new(node.clone()),
@@ -137,7 +140,7 @@ impl NacosServer {
         }))
     }
 
-    /// Returns its metrics.
+    /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
         let Inner { connections, counters, clients, .. } = &*self.0;
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
@@ -161,25 +164,28 @@ impl NacosServer {
         self.node().now_micros() / 1_000
     }
 
-    /// Checks that this node can serve clients as well as others. Error: they should use another one.
+    /// Fails if clients would be better served by another node.
     fn check_readiness(&self) -> Result<(), ServiceError> {
         http_server::check_readiness(self.node())
     }
 
-    /// Returns when streams have to end, because the node stops or their clients should use another one.
+    /// Completes when streams must close, because the node is stopping or its clients should move
+    /// to another node.
     async fn ends(&self) {
         http_server::ends(self.node(), &self.0.stop).await;
     }
 
-    /// Returns the list of a service, which need not exist. Error: the client may not follow the service.
+    /// Returns the instance list of a service, which is empty if the service does not exist. Fails
+    /// if the client may not subscribe to the service.
     async fn list(
         &self,
         authority: &[AclId],
         name: &ServiceName,
     ) -> Result<ServiceList, ServiceError> {
-        // The service may have a later state, but never an earlier one.
+        // Take the timestamp's state first, so that the service's state is never older than it.
         let tree = self.node().local();
         let service = self.0.catalogue.service(authority, &name.namespace, &name.service).await?;
+
         let (zxid, list) = match service {
             Some(service) => {
                 let lists = service.answer(lists).await;
@@ -191,45 +197,53 @@ impl NacosServer {
                 (tree.zxid(), Arc::default())
             }
         };
+
         Ok(ServiceList { zxid, ms: time::time_of(&tree), list })
     }
 
-    /// Returns how many services there are in the group of a request, or else in `default` or all, and the page that it asks for.
+    /// Returns the total number of services and the requested page of them. If the request names no
+    /// group, lists `default_group`, or all groups if that is `None`.
     async fn services(
         &self,
         authority: &[AclId],
         fields: &Parameters,
-        default: Option<&str>,
+        default_group: Option<&str>,
     ) -> Result<(usize, Vec<Listing>), ServiceError> {
         let page: usize = value(fields, "pageNo")?.unwrap_or(1);
         let size = value(fields, "pageSize")?.unwrap_or(20);
-        let skipped = page.saturating_sub(1).saturating_mul(size);
+        let offset = page.saturating_sub(1).saturating_mul(size);
+
         let namespace = either(fields, "namespaceId", "namespace");
-        let seen = self.0.catalogue.all(authority, registry_namespace(&namespace)).await;
+        let view = self.0.catalogue.all(authority, registry_namespace(&namespace)).await;
         let group = text(fields, "groupName");
-        let group = Some(&*group).filter(|group| !group.is_empty()).or(default);
-        let count = seen.projection.services(group).count();
-        Ok((count, seen.projection.services(group).skip(skipped).take(size).collect()))
+        let group = Some(&*group).filter(|group| !group.is_empty()).or(default_group);
+
+        let count = view.projection.services(group).count();
+        Ok((count, view.projection.services(group).skip(offset).take(size).collect()))
     }
 
-    /// Renews what the clients have registered while they are alive, until the node stops.
+    /// Periodically renews the instances of all live clients. Runs until the node stops.
     async fn look_after(&self) {
         let mut since_ms = self.now_ms();
         loop {
             time::catch_up(self.node()).await;
             tokio::time::sleep(LOOK).await;
+
             let now_ms = self.now_ms();
             for client in self.0.clients.all() {
-                let (is_heard, paths) = (client.is_heard(since_ms, now_ms), client.registered());
+                let (is_alive, paths) = (client.is_heard(since_ms, now_ms), client.registered());
                 let authority = client.authority();
                 self.node().access().note_poll(&authority);
-                // Not earlier: it must have all that the client has registered.
+
+                // Read the state only now, so that it contains all of `paths`.
                 let tree = self.node().local();
                 for path in paths {
                     match tree.own_session(path.as_str()) {
-                        Some(session) if is_heard => {
+                        Some(session) if is_alive => {
                             self.node().sessions().touch_soon(session, &authority);
                         }
+
+                        // The instance was removed, so the client has to re-register.
                         None if tree.get(path.as_str()).is_none() => {
                             client.topics.report(Arc::new(Topic::Farewell));
                         }
@@ -238,12 +252,14 @@ impl NacosServer {
                 }
                 consume_budget().await;
             }
+
             since_ms = now_ms;
         }
     }
 }
 
-/// Serves clients of Nacos on these sockets like [`http_server::serve`], until the interface's `stop`.
+/// Serves Nacos clients on the `http` and `grpc` listeners, like [`http_server::serve`], until the
+/// server's `stop` token is cancelled.
 pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::Result<()> {
     let serve = |listener, router| {
         let served = Served {
@@ -256,11 +272,12 @@ pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::R
         };
         http_server::serve(listener, server.node().clone(), served, server.0.stop.clone())
     };
+
     let (http, grpc) = (serve(http, http::router(&server)), serve(grpc, grpc::router(&server)));
     let serving = async { tokio::try_join!(http, grpc).map(drop) };
     tokio::select! {
         biased;
-        served = serving => served,
+        result = serving => result,
         () = server.look_after() => Ok(()),
     }
 }
