@@ -1,4 +1,4 @@
-//! Instances of Consul, and the registrations of their copies.
+//! Reads service instances from Consul, and registers their copies there.
 
 use serde_json::{Map, Value, json};
 
@@ -11,7 +11,8 @@ use crate::types::map_of;
 
 const PROTOCOL: &str = "consul";
 
-/// Most metadata of an instance in Consul, and the longest key and value, bytes.
+/// Consul's limits on an instance's metadata: the number of entries, and the lengths of keys and
+/// values.
 const META_MAX: usize = 64;
 const META_KEY_BYTES_MAX: usize = 128;
 const META_VALUE_BYTES_MAX: usize = 512;
@@ -36,13 +37,15 @@ impl Registry for ConsulClient {
     }
 }
 
-/// Reads entries of `GET /v1/health/service/<name>`. Instances are the same in two registries if they have the same address: their hosts
-/// have other names there.
+/// Parses the entries of `GET /v1/health/service/<name>`. Instances are matched across registries
+/// by address, because their node names differ.
 fn instances(entries: &[Value]) -> Instances {
     let mut instances = Instances::new();
     for entry in entries {
         let Some((name, listed)) = listed(entry) else { continue };
-        // A program that has moved has a copy beside its registration for a while.
+
+        // A provider that has migrated has both its own registration and a copy for a while. Prefer
+        // its own registration.
         let is_registered = instances.get(&name).is_some_and(|known| known.mark.is_none());
         if listed.copy.is_some() || !is_registered {
             instances.insert(name, listed);
@@ -51,12 +54,12 @@ fn instances(entries: &[Value]) -> Instances {
     instances
 }
 
-/// Returns the id of the copy of an instance, and of its check.
+/// Returns the id used for both the copy of an instance and its health check.
 fn id_of((service, address): &MirroredName) -> String {
     format!("{MARK}-{service}-{address}")
 }
 
-/// Returns a text that is not empty.
+/// Returns `value` if it is a non-empty string.
 fn text(value: Option<&Value>) -> Option<&str> {
     value?.as_str().filter(|text| !text.is_empty())
 }
@@ -66,29 +69,36 @@ fn listed(entry: &Value) -> Option<(MirroredName, MirroredInstance)> {
     let host = text(service.get("Address")).or_else(|| text(entry.pointer("/Node/Address")))?;
     let port = service.get("Port")?.as_u64()?;
     let name = (text(service.get("Service"))?.to_owned(), format!("{host}:{port}"));
+
     let meta = service.get("Meta").and_then(Value::as_object);
     let mark = text(meta.and_then(|meta| meta.get(MARK)));
     let checks = entry.get("Checks").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let is_critical = checks.iter().any(|check| check["Status"] == "critical");
-    // Proxies of Connect belong to their registry. roost refuses an instance without a port, and Consul one without weight.
+
+    // Connect proxies only make sense in their own registry. roost rejects instances without a
+    // port, and Consul rejects those with no weight.
     let has_weight = entry.pointer("/Service/Weights/Passing").is_none_or(|weight| *weight != 0);
     let is_copied = !is_critical && port != 0 && has_weight && text(service.get("Kind")).is_none();
+
     let copy = || is_copied.then(|| copy_of(&name, host, service));
     let instance = MirroredInstance::new(PROTOCOL, mark, copy);
     Some((name, instance))
 }
 
-/// Returns the registration of a copy, and its mark.
+/// Builds the registration for a copy of an instance, and returns it with its mark.
 fn copy_of(name: &MirroredName, host: &str, service: &Map<String, Value>) -> (Value, String) {
     let field = |name: &str| service.get(name).cloned().unwrap_or_default();
     let meta = service.get("Meta").and_then(Value::as_object).into_iter().flatten();
     let meta = meta.filter(|(key, value)| is_possible(key, value)).take(META_MAX - 1);
     let mut meta: Map<String, Value> =
         map_of(meta.map(|(key, value)| (key.clone(), value.clone())));
+
     let mut copy = json!({
         "Name": name.0, "Address": host, "Port": field("Port"), "Tags": field("Tags"), "Meta": meta,
         "Weights": field("Weights"),
     });
+
+    // The mark is computed before the mirror adds its own fields.
     let mark = mark_of(PROTOCOL, &copy);
     meta.insert(MARK.to_owned(), mark.clone().into());
     let id = id_of(name);
@@ -101,7 +111,7 @@ fn copy_of(name: &MirroredName, host: &str, service: &Map<String, Value>) -> (Va
     (copy, mark)
 }
 
-/// Returns whether Consul accepts this as metadata. Other registries allow more.
+/// Returns whether Consul accepts this metadata entry. Other registries are more permissive.
 fn is_possible(key: &str, value: &Value) -> bool {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     !key.is_empty()
@@ -127,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_what_consumers_read_and_ends_with_the_mirror() {
+    fn copy_keeps_the_fields_that_consumers_read_and_has_a_ttl() {
         let meta = json!({"zone": "a", "dubbo.url": "x", "long": "x".repeat(600)});
         let all = instances(&[entry("shop-1", "", &meta, "warning")]);
         let (copy, mark) = all[&name("10.0.0.7:80")].copy.clone().unwrap();
@@ -140,9 +150,10 @@ mod tests {
         );
 
         let registered = json!({"Service": {"ID": copy["ID"], "Service": "shop", "Address": "10.0.0.7", "Port": 80, "Meta": copy["Meta"]}});
-        let there = instances(std::slice::from_ref(&registered));
-        assert_eq!(there[&name("10.0.0.7:80")].mark, Some(mark));
-        // The program has moved.
+        let in_target = instances(std::slice::from_ref(&registered));
+        assert_eq!(in_target[&name("10.0.0.7:80")].mark, Some(mark));
+
+        // The provider has migrated and registered itself.
         let own = entry("shop-1", "10.0.0.7", &json!(null), "passing");
         for both in [[own.clone(), registered.clone()], [registered, own]] {
             assert_eq!(instances(&both)[&name("10.0.0.7:80")].mark, None);
@@ -150,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gets_no_traffic_or_cannot_be_registered_is_not_copied() {
+    fn unhealthy_or_unregistrable_instances_are_not_copied() {
         let mut all = [
             entry("a", "10.0.0.1", &json!({}), "critical"),
             entry("b", "10.0.0.2", &json!({}), "passing"),
@@ -161,6 +172,7 @@ mod tests {
         all[1]["Service"]["Port"] = 0.into();
         all[2]["Service"]["Kind"] = "connect-proxy".into();
         all[3]["Service"]["Weights"]["Passing"] = 0.into();
+
         let all = instances(&all);
         assert_eq!(all.len(), 5);
         assert!(all.values().all(|listed| *listed == MirroredInstance::default()), "{all:?}");

@@ -1,4 +1,5 @@
-//! The tasks of a mirror, which begin with a connection to each side and are repeated when one is lost.
+//! Runs a mirror's tasks: connects to the source and the target, and starts over when a connection
+//! is lost.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -19,30 +20,32 @@ use super::{MirrorError, MirrorRoot, Result, Side};
 use crate::clock::Clock;
 use crate::types::{CreateMode, ZnodePath, ensure};
 
-/// Interval between two attempts to connect, and between two looks at the lock of another mirror.
+/// The interval between connection attempts, and between checks of another mirror's lock.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a copy waits for a server that it has lost, or for another mirror to end: longer than an election, and than the session of
-/// a mirror that was killed.
+/// How long a one-off copy waits for a lost server or for another mirror to finish. It is longer
+/// than an election, and longer than the session timeout of a mirror that was killed.
 pub(super) const WAIT_MS_MAX: u64 = 40_000;
-/// How often differences are looked at again before they count, because either side may have changed meanwhile.
+/// How many times differences are rechecked before they are reported, because either side may have
+/// changed during the comparison.
 const COMPARISONS_MAX: usize = 4;
 const COMPARISON_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Where a mirror copies from.
+/// The source that a mirror copies from.
 #[derive(Clone, Debug)]
 pub enum MirrorSource {
-    /// Running servers.
+    /// A running cluster.
     Servers(Side),
-    /// The directories with the snapshots and logs of a stopped ZooKeeper server.
+    /// The snapshot and log directories of a stopped ZooKeeper server.
     Files(Vec<PathBuf>),
 }
 
-/// Returns how long the znode at a path of the source lives.
+/// Looks up the create mode (persistent, container or TTL) of a znode in the source.
 pub type Lifetimes = Box<dyn Fn(&str) -> Option<CreateMode> + Send + Sync>;
 
-/// Returns the lifetimes in the files of a ZooKeeper server, which may be running. Error: which file is damaged or missing.
-pub fn lifetimes(places: &[PathBuf]) -> Result<Lifetimes, String> {
-    let (contents, _) = files::read(places)?;
+/// Reads the create modes from the files of a ZooKeeper server, which may be running. An error
+/// names the file that is corrupt or missing.
+pub fn lifetimes(paths: &[PathBuf]) -> Result<Lifetimes, String> {
+    let (contents, _) = files::read(paths)?;
     Ok(Box::new(move |path| {
         Some(match contents.kind(path)? {
             ZnodeKind::Container => CreateMode::Container,
@@ -52,146 +55,158 @@ pub fn lifetimes(places: &[PathBuf]) -> Result<Lifetimes, String> {
     }))
 }
 
-/// What to do with znodes that the target already has when it has no copy yet.
+/// What to do with znodes that already exist in the target before the first copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
-    /// Copy nothing if there are any.
+    /// Fail without copying anything.
     Refuse,
-    /// Replace the znodes that the source has, too, and keep the others.
+    /// Overwrite the znodes that also exist in the source, and keep the others.
     Merge,
-    /// Make the target equal to the source: replace or delete them all.
+    /// Make the target identical to the source, by overwriting or deleting all of them.
     Replace,
 }
 
-/// What a mirror does.
+/// The operation that a mirror performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Task {
-    /// Makes the target equal to the source, once.
+    /// Copy the source to the target once.
     Copy,
-    /// Keeps the target equal to the source. Ends only with an error.
+    /// Keep the target in sync with the source, until stopped or until an error occurs.
     Follow,
-    /// Compares both sides.
+    /// Compare source and target without changing anything.
     Verify,
 }
 
-/// A mirror.
+/// The configuration and shared state of a mirror.
 pub struct Mirror {
-    /// Where it copies from.
+    /// The source to copy from.
     pub from: MirrorSource,
-    /// Where it copies to.
+    /// The target to copy to.
     pub to: Side,
-    /// Which tree.
+    /// The root of the mirrored subtree on each side.
     pub place: MirrorRoot,
-    /// What happens to znodes that the target already has.
+    /// What to do with znodes that already exist in the target.
     pub existing: Existing,
-    /// Tells which znodes of the source are containers or have a TTL, which servers do not show.
+    /// Identifies the container and TTL znodes of the source, which servers do not reveal.
     pub lifetimes: Option<Lifetimes>,
-    /// Interval between two complete comparisons while it follows.
+    /// The interval between full comparisons while following the source.
     pub recheck: Duration,
-    /// How far it is.
+    /// Counters that report the mirror's progress.
     pub progress: Arc<Progress>,
-    /// The clock of `progress`.
+    /// The clock for the timestamps in `progress`.
     pub clock: Clock,
-    /// Takes messages for the user.
+    /// A callback that shows a message to the user.
     pub tell: Box<dyn Fn(&str) + Send + Sync>,
-    /// Ends the task at the next opportunity.
+    /// Notify this to stop the task at the next opportunity.
     pub stop: Notify,
 }
 
-/// What a task keeps when it loses a connection.
+/// The state that a task keeps across reconnects.
 #[derive(Default)]
 struct Memory {
     source: Session,
     target: Session,
     contents: Option<Arc<Contents>>,
     learned: Learned,
+
+    /// A random id that identifies this mirror in the lock.
     id: u64,
-    /// Whether a server of each side has answered.
+    /// Whether both sides have been reached at least once.
     is_reached: bool,
-    /// When the waiting for a connection or a lock began.
+    /// When the task started waiting for a connection or a lock.
     waits_since_ms: Option<u64>,
 }
 
 impl Mirror {
-    /// Carries a task out.
+    /// Runs `task`, reconnecting if a connection is lost.
     pub async fn run(&self, task: Task) -> Result<Summary> {
-        let mut memory = Memory { id: rand::random(), ..Memory::default() };
-        let mut told = String::new();
+        let mut state = Memory { id: rand::random(), ..Memory::default() };
+        let mut last_reported = String::new();
         loop {
-            let why = match self.attempt(task, &mut memory).await {
-                Err(MirrorError::Lost(why)) => why,
-                done => return done,
+            let reason = match self.attempt(task, &mut state).await {
+                Err(MirrorError::Lost(reason)) => reason,
+                result => return result,
             };
+
             let now_ms = self.clock.now_ms();
-            let since_ms = *memory.waits_since_ms.get_or_insert(now_ms);
-            let is_patient = task == Task::Follow || now_ms - since_ms < WAIT_MS_MAX;
-            if !memory.is_reached || !is_patient {
-                return Err(MirrorError::Lost(why));
+            let since_ms = *state.waits_since_ms.get_or_insert(now_ms);
+            let may_retry = task == Task::Follow || now_ms - since_ms < WAIT_MS_MAX;
+            if !state.is_reached || !may_retry {
+                return Err(MirrorError::Lost(reason));
             }
-            if told != why {
-                (self.tell)(&format!("{why}; trying again"));
-                told = why;
+
+            if last_reported != reason {
+                (self.tell)(&format!("{reason}; trying again"));
+                last_reported = reason;
             }
-            // Until the next attempt.
+
+            // Sleep until the next attempt, unless the mirror is stopped.
             if timeout(RETRY_INTERVAL, self.stop.notified()).await.is_ok() {
                 return Err(MirrorError::Interrupted);
             }
         }
     }
 
+    /// Runs `task`, but fails with `Interrupted` if the mirror is stopped first.
     async fn unless_stopped<T>(&self, task: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             biased;
             () = self.stop.notified() => Err(MirrorError::Interrupted),
-            done = task => done,
+            result = task => result,
         }
     }
 
-    async fn attempt(&self, task: Task, memory: &mut Memory) -> Result<Summary> {
-        let (source, target) = self.unless_stopped(self.open(memory)).await?;
-        memory.is_reached = true;
-        memory.learned.has_only_plain |= target.version < Version::CONTAINERS;
-        let done = self.unless_stopped(self.work(task, memory, &source, &target)).await;
-        if !matches!(done, Err(MirrorError::Lost(_))) {
-            // The next mirror need not wait until the session has expired.
+    async fn attempt(&self, task: Task, state: &mut Memory) -> Result<Summary> {
+        let (source, target) = self.unless_stopped(self.open(state)).await?;
+        state.is_reached = true;
+        state.learned.has_only_plain |= target.version < Version::CONTAINERS;
+
+        let result = self.unless_stopped(self.work(task, state, &source, &target)).await;
+
+        if !matches!(result, Err(MirrorError::Lost(_))) {
+            // Release the lock, so that the next mirror does not have to wait for the session to
+            // expire.
             target.close().await;
         }
-        if done.is_ok() {
+        if result.is_ok() {
             source.close().await;
         }
-        done
+        result
     }
 
-    async fn open(&self, memory: &mut Memory) -> Result<(Connection, Connection)> {
+    async fn open(&self, state: &mut Memory) -> Result<(Connection, Connection)> {
         let source = match &self.from {
-            MirrorSource::Servers(side) => side.open(&mut memory.source).await?,
+            MirrorSource::Servers(side) => side.open(&mut state.source).await?,
             MirrorSource::Files(dirs) => {
-                let contents = match memory.contents.take() {
+                let contents = match state.contents.take() {
                     Some(contents) => contents,
                     None => Arc::new(self.read_files(dirs).await?),
                 };
-                Connection::to_files(memory.contents.insert(contents).clone())
+                Connection::to_files(state.contents.insert(contents).clone())
             }
         };
-        Ok((source, self.to.open(&mut memory.target).await?))
+        Ok((source, self.to.open(&mut state.target).await?))
     }
 
     async fn read_files(&self, dirs: &[PathBuf]) -> Result<Contents> {
         let dirs = dirs.to_vec();
-        let reading = tokio::task::spawn_blocking(move || files::read(&dirs)).await;
-        let (contents, about) = reading
+        let result = tokio::task::spawn_blocking(move || files::read(&dirs)).await;
+        let (contents, description) = result
             .map_err(|err| MirrorError::Fatal(err.to_string()))?
             .map_err(MirrorError::Fatal)?;
+
         self.check_lists(&contents)?;
-        (self.tell)(&about);
+        (self.tell)(&description);
         Ok(contents)
     }
 
-    /// Checks that the files have the access control list of each znode: without it, a copy would be open to everybody.
+    /// Checks that the files contain the ACL of every znode. A copy without its ACL would be open
+    /// to everyone.
     fn check_lists(&self, contents: &Contents) -> Result<()> {
-        let mut without = contents.without_acl().filter(|path| self.place.relative(path).is_some());
-        let Some(first) = without.next() else { return Ok(()) };
-        let others = match without.count() {
+        let mut missing = contents.without_acl().filter(|path| self.place.relative(path).is_some());
+        let Some(first) = missing.next() else { return Ok(()) };
+
+        let others = match missing.count() {
             0 => String::new(),
             count => format!(" and {count} others"),
         };
@@ -203,7 +218,7 @@ impl Mirror {
     async fn work(
         &self,
         task: Task,
-        memory: &mut Memory,
+        state: &mut Memory,
         source: &Connection,
         target: &Connection,
     ) -> Result<Summary> {
@@ -214,6 +229,7 @@ impl Mirror {
                 place.path
             )));
         }
+
         let (mut record, is_followed) = match task {
             Task::Verify => {
                 let record = MirrorRecord::load(target, self).await?;
@@ -221,16 +237,18 @@ impl Mirror {
                 let is_followed = record.is_locked(target).await?;
                 (record, is_followed)
             }
-            _ => (self.prepare(task, memory.id, source, target).await?, task == Task::Follow),
+            _ => (self.prepare(task, state.id, source, target).await?, task == Task::Follow),
         };
+
         let watches = task == Task::Follow && source.version < Version::RECURSIVE_WATCHES;
         if task == Task::Follow && !watches {
             source.watch([place.source("")]).await?;
         }
+
         let replaces = if task == Task::Verify {
             self.existing != Existing::Merge
         } else {
-            self.existing == Existing::Replace && !memory.learned.is_copied
+            self.existing == Existing::Replace && !state.learned.is_copied
         };
         let rule = WalkRule {
             only_compares: task == Task::Verify,
@@ -240,12 +258,14 @@ impl Mirror {
             watches,
             is_between_roosts: source.is_roost && target.is_roost,
         };
+
         self.progress.znodes.store(0, Ordering::Relaxed);
-        let mut walk = Walk::new(self, (source, target), &mut record, &mut memory.learned, rule);
+        let mut walk = Walk::new(self, (source, target), &mut record, &mut state.learned, rule);
         if task == Task::Follow {
-            memory.waits_since_ms = None;
+            state.waits_since_ms = None;
             match walk.follow().await? {}
         }
+
         walk.run(vec![Visit::new(String::new(), Depth::All)], BTreeSet::new()).await?;
         if task == Task::Verify {
             look_again(&mut walk).await?;
@@ -253,23 +273,27 @@ impl Mirror {
         Ok(walk.summary)
     }
 
-    /// Deletes the copies of ephemeral znodes and the record of a mirror, after everybody uses the target.
+    /// Finishes a migration once all clients use the target: deletes the copies of ephemeral
+    /// znodes, and the mirror's record.
     pub async fn finish(&self) -> Result<Summary> {
         let finishing = async {
             let target = self.to.open(&mut Session::default()).await?;
             let Some(mut record) = MirrorRecord::load(&target, self).await? else {
-                let why = format!("no mirror has copied to {} of the target", self.place.as_path);
-                return Err(MirrorError::Fatal(why));
+                let message =
+                    format!("no mirror has copied to {} of the target", self.place.as_path);
+                return Err(MirrorError::Fatal(message));
             };
             if record.is_locked(&target).await? {
-                let why = "the mirror is still running: stop it first";
-                return Err(MirrorError::Fatal(why.to_owned()));
+                let message = "the mirror is still running: stop it first";
+                return Err(MirrorError::Fatal(message.to_owned()));
             }
+
             let (mut learned, rule) = (Learned::default(), WalkRule::default());
-            // It reads nothing from a source.
+            // This walk never reads from the source, so pass the target for both sides.
             let sides = (&target, &target);
             let mut walk = Walk::new(self, sides, &mut record, &mut learned, rule);
             walk.release().await?;
+
             let summary = walk.summary;
             if summary.differences == 0 {
                 record.remove(&target).await?;
@@ -277,40 +301,45 @@ impl Mirror {
             target.close().await;
             Ok(summary)
         };
+
         self.unless_stopped(finishing).await
     }
 
-    /// Returns for how long the target may have lacked a change of the source, in milliseconds; `None` before the first copy is
-    /// complete.
+    /// Returns an upper bound on how far the target lags behind the source, in ms. `None` until the
+    /// first copy is complete.
     pub fn lag_ms(&self) -> Option<u64> {
         let current_ms = self.progress.current_ms.load(Ordering::Relaxed);
         (current_ms > 0).then(|| self.clock.now_ms().saturating_sub(current_ms))
     }
 }
 
-/// Visits what differs again, because it may have changed during the comparison.
+/// Rechecks the znodes that differ, because they may have changed during the comparison.
 async fn look_again(walk: &mut Walk<'_>) -> Result<()> {
     for _ in 0..COMPARISONS_MAX {
-        let are_all_known = walk.summary.examples.len() as u64 == walk.summary.differences;
-        if walk.summary.differences == 0 || !are_all_known {
+        let are_all_listed = walk.summary.examples.len() as u64 == walk.summary.differences;
+        if walk.summary.differences == 0 || !are_all_listed {
             break;
         }
-        // A change that is being copied needs a moment.
+
+        // Give a running mirror time to copy the change.
         sleep(COMPARISON_INTERVAL).await;
-        let before = std::mem::take(&mut walk.summary);
-        let relatives = before.examples.into_iter().map(|difference| difference.relative);
+
+        let previous = std::mem::take(&mut walk.summary);
+        let relatives = previous.examples.into_iter().map(|difference| difference.relative);
         let relatives: BTreeSet<String> = relatives.collect();
-        let visits = relatives.iter().map(|it| Visit::new(it.clone(), Depth::Itself)).collect();
+        let visits =
+            relatives.iter().map(|relative| Visit::new(relative.clone(), Depth::Itself)).collect();
         walk.run(visits, relatives).await?;
-        walk.summary.znodes = before.znodes;
-        walk.summary.ephemerals_left_out = before.ephemerals_left_out;
+        walk.summary.znodes = previous.znodes;
+        walk.summary.ephemerals_left_out = previous.ephemerals_left_out;
     }
     Ok(())
 }
 
-/// Returns whether a text is the path of a znode that mirrors do not use themselves.
+/// Checks that `path` can be mirrored. Fails for `/zookeeper` and its descendants, which belong to
+/// the servers.
 pub fn check_place(path: &ZnodePath) -> Result<(), String> {
-    let is_theirs = path.as_str() == "/zookeeper" || path.as_str().starts_with("/zookeeper/");
-    ensure!(!is_theirs, "{path} belongs to the servers and cannot be copied");
+    let is_reserved = path.as_str() == "/zookeeper" || path.as_str().starts_with("/zookeeper/");
+    ensure!(!is_reserved, "{path} belongs to the servers and cannot be copied");
     Ok(())
 }

@@ -1,9 +1,10 @@
-//! Keys of etcd that have a lease, and their copies.
+//! Mirrors etcd keys that have a lease.
 //!
-//! A value has no place for a mark. So all copies have the same lease, and no other key has it.
+//! An etcd value has no room for a mark, so copies are recognized by their lease instead: all
+//! copies share one lease, which no other key has.
 //!
-//! Locks and election candidates are not copied. A copy could not exclude anyone on the other side
-//! in time, and it would block the lock there after its holder has released it.
+//! Locks and election candidates are not copied. A copy would arrive too late to exclude anyone on
+//! the other side, and it would keep blocking the lock there after its holder has released it.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -19,16 +20,17 @@ use crate::types::{SessionId, ZnodePath, map_of};
 
 const PROTOCOL: &str = "etcd";
 
-/// The lease of the copies: `roost` as a number. Servers choose others.
+/// The lease id of all copies: the bytes of `roost` as a number. Servers generate different ids.
 const COPIES: &str = "491495846772";
 
-/// The first part of the name of each key.
+/// The placeholder that keys use as the service part of their `MirroredName`.
 const KEY: &str = "key";
 
-/// Servers with URLs such as `http://host:2379`.
+/// An etcd cluster, with URLs such as `http://host:2379`.
 pub(crate) struct Etcd(pub(crate) Servers);
 
 impl Etcd {
+    /// Renews the lease of the copies, granting it if necessary, and reads all keys.
     async fn read_instances(&self) -> Result<Instances, Error> {
         let lease = json!({ "ID": COPIES });
         let renewed = self.0.ask_etcd(&["lease", "keepalive"], lease).await?;
@@ -36,12 +38,15 @@ impl Etcd {
             let lease = json!({ "ID": COPIES, "TTL": LEASE_S });
             self.0.ask_etcd(&["lease", "grant"], lease).await?;
         }
+
+        // A range from the zero byte to the zero byte selects all keys.
         let first = BASE64_STANDARD.encode([0]);
         let all = json!({ "key": first, "range_end": first });
         Ok(instances(&self.0.ask_etcd(&["kv", "range"], all).await?))
     }
 
-    /// Puts a copy without a condition. If a client has just put the same key, restores that key.
+    /// Writes a copy with a plain put. If that overwrites a key that a client has just written,
+    /// restores the client's key.
     async fn put_unconditionally(&self, key: String, value: Value) -> Result<(), Error> {
         let put = json!({ "key": key, "value": value, "lease": COPIES, "prev_kv": true });
         let response = self.0.ask_etcd(&["kv", "put"], put).await?;
@@ -71,7 +76,7 @@ impl Registry for Etcd {
             CopyChange::Register(copy) => {
                 let put =
                     json!([{ "request_put": { "key": key, "value": copy, "lease": COPIES } }]);
-                // A program may have put the key a moment ago.
+                // A provider may have just written the key, so only create it or replace a copy.
                 let replace = json!({ "compare": [is_copy(&key)], "success": put });
                 json!({
                     "compare": [{ "key": key, "target": "CREATE", "create_revision": 0 }],
@@ -79,7 +84,7 @@ impl Registry for Etcd {
                     "failure": [{ "request_txn": replace }],
                 })
             }
-            // Each comparison renews the lease.
+            // Every read of the instances already renews the shared lease.
             CopyChange::Renew => return Box::pin(async { Ok(()) }),
             CopyChange::Remove => {
                 let delete = json!([{ "request_delete_range": { "key": key } }]);
@@ -90,8 +95,8 @@ impl Registry for Etcd {
     }
 }
 
-/// Returns whether roost would take an instance for a lock if a conditional transaction created it.
-/// This applies to formats that contain only an address, such as go-zero's.
+/// Returns whether roost would mistake an instance for a lock if a conditional transaction created
+/// it. This applies to formats that contain only an address, such as go-zero's.
 fn needs_plain_put(key: &str, base64_value: &Value) -> bool {
     let Ok(path) = ZnodePath::of_key(key.as_bytes()) else { return false };
     let Ok(value) = BASE64_STANDARD.decode(base64_value.as_str().unwrap_or_default()) else {
@@ -118,22 +123,24 @@ fn is_lock(key: &str, decimal_lease: &str) -> bool {
     name == format!("{lease:x}") && name != decimal_lease
 }
 
-/// Returns the condition that a key is a copy.
+/// Returns the txn comparison that holds if `key` is a copy.
 fn is_copy(key: &str) -> Value {
     json!({ "key": key, "target": "LEASE", "lease": COPIES })
 }
 
-/// Reads the answer to a request for keys. Bytes are base64, and fields that are 0 or empty are missing. Leaves out keys that are not text.
-fn instances(answer: &Value) -> Instances {
-    let keys = answer["kvs"].as_array().into_iter().flatten();
-    let listed = keys.filter_map(|found| {
-        let text = |field: &str| found[field].as_str().unwrap_or_default();
+/// Parses a range response, in which bytes are base64-encoded and zero or empty fields are omitted.
+/// Keys that are not UTF-8 are skipped.
+fn instances(response: &Value) -> Instances {
+    let keys = response["kvs"].as_array().into_iter().flatten();
+    let listed = keys.filter_map(|kv| {
+        let text = |field: &str| kv[field].as_str().unwrap_or_default();
         let key = String::from_utf8(BASE64_STANDARD.decode(text("key")).ok()?).ok()?;
         let value = Value::from(text("value"));
         let mark = mark_of(PROTOCOL, &value);
+
         let instance = match text("lease") {
             COPIES => MirroredInstance { mark: Some(mark), copy: None },
-            // Nobody would delete the copy after the end of the mirror.
+            // Without a lease, nothing would delete the copy once the mirror has stopped.
             "" => MirroredInstance::default(),
             lease if is_lock(&key, lease) => MirroredInstance::default(),
             _ => MirroredInstance { mark: None, copy: Some((value, mark)) },
@@ -164,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_with_a_lease_are_copied_and_copies_are_known_by_theirs() {
+    fn leased_keys_are_copied_and_copies_are_recognized_by_their_lease() {
         let old = read(&[
             (b"shop/1", "10.0.0.1:80", Some("7")),
             (b"shop/2", "10.0.0.2:80", Some("8")),
@@ -173,17 +180,20 @@ mod tests {
             (b"\xff", "", Some("7")),
         ]);
         assert_eq!(old.len(), 4);
+
         let new = read(&[
             (b"shop/1", "10.0.0.1:80", Some(COPIES)),
             (b"shop/2", "another", Some(COPIES)),
             (b"shop/4", "", Some(COPIES)),
             (b"shop/5", "", Some("1")),
         ]);
+
         let name = |key: &str| (KEY.to_owned(), key.to_owned());
         let plan = Plan::new(&old, &new, &mut Doubt::default(), 0);
         let value = Value::from(BASE64_STANDARD.encode("10.0.0.2:80"));
         assert_eq!(plan.register, [(name("shop/2"), value), (name("shop/3"), "".into())]);
         assert_eq!((plan.renew, plan.remove), (vec![name("shop/1")], vec![name("shop/4")]));
+
         let back = Plan::new(&new, &old, &mut Doubt::default(), 0);
         assert_eq!(back.register, [(name("shop/5"), "".into())]);
     }

@@ -1,4 +1,4 @@
-//! Instances of Eureka, and the registrations of their copies.
+//! Reads service instances from Eureka, and registers their copies there.
 
 use serde_json::{Map, Value, json};
 
@@ -11,7 +11,7 @@ use crate::clock::Clock;
 
 const PROTOCOL: &str = "eureka";
 
-/// What differs between servers, or changes with every heartbeat.
+/// Fields that differ between servers or change with every heartbeat.
 const VOLATILE: [&str; 7] = [
     "actionType",
     "lastDirtyTimestamp",
@@ -31,7 +31,8 @@ impl Registry for EurekaClient {
         Box::pin(async move {
             match change {
                 CopyChange::Register(mut copy) => {
-                    // Netflix's server ignores a registration that is not newer than the one before.
+                    // Netflix's server ignores a registration unless it is newer than the previous
+                    // one.
                     copy["lastDirtyTimestamp"] = Clock::system().wall_ms().to_string().into();
                     self.register(app, &copy).await
                 }
@@ -42,9 +43,10 @@ impl Registry for EurekaClient {
     }
 }
 
-/// Reads the answer to `GET apps`. Error: it is something else.
-fn instances(answer: &Value) -> Result<Instances, String> {
-    let applications = answer.get("applications").ok_or("the answer has no applications")?;
+/// Parses the response to `GET apps`. Fails if it has a different shape.
+fn instances(response: &Value) -> Result<Instances, String> {
+    let applications = response.get("applications").ok_or("the answer has no applications")?;
+
     let mut instances = Instances::new();
     for app in several(applications.get("application")) {
         for instance in several(app.get("instance")).filter_map(Value::as_object) {
@@ -58,7 +60,7 @@ fn instances(answer: &Value) -> Result<Instances, String> {
     Ok(instances)
 }
 
-/// Yields the values of a list, or the only value: old servers write lists with one entry like that.
+/// Iterates over a JSON list. Older servers encode a one-element list as just the element.
 fn several(value: Option<&Value>) -> impl Iterator<Item = &Value> {
     let list = match value {
         Some(Value::Array(values)) => values.as_slice(),
@@ -70,12 +72,12 @@ fn several(value: Option<&Value>) -> impl Iterator<Item = &Value> {
 
 fn listed(instance: &Map<String, Value>) -> MirroredInstance {
     let mark = instance.get("metadata").and_then(|metadata| metadata.get(MARK)?.as_str());
-    // Eureka refuses instances without an address.
+    // Eureka rejects instances without an address.
     let has_address = instance.contains_key("ipAddr");
     MirroredInstance::new(PROTOCOL, mark, || has_address.then(|| copy_of(instance)))
 }
 
-/// Returns the registration of a copy, and its mark.
+/// Builds the registration for a copy of an instance, and returns it with its mark.
 fn copy_of(original: &Map<String, Value>) -> (Value, String) {
     let mut copy = original.clone();
     copy.retain(|name, _| !VOLATILE.contains(&name.as_str()));
@@ -85,6 +87,8 @@ fn copy_of(original: &Map<String, Value>) -> (Value, String) {
     };
     metadata.remove("@class");
     copy.insert("metadata".to_owned(), metadata.clone().into());
+
+    // The mark is computed before the mirror adds its own fields.
     let mut copy = Value::Object(copy);
     let mark = mark_of(PROTOCOL, &copy);
     metadata.insert(MARK.to_owned(), mark.clone().into());
@@ -102,22 +106,24 @@ mod tests {
             "metadata": {"zone": zone}})
     }
 
-    /// Returns how a server lists its only instance. Old servers write lists with one entry as the entry.
+    /// Parses a response that contains only `instance`, encoded as older servers do.
     fn only(instance: &Value) -> MirroredInstance {
-        let answer = json!({"applications": {"application": {"instance": instance}}});
-        instances(&answer).unwrap().remove(&("A".to_owned(), "a".to_owned())).unwrap()
+        let response = json!({"applications": {"application": {"instance": instance}}});
+        instances(&response).unwrap().remove(&("A".to_owned(), "a".to_owned())).unwrap()
     }
 
     #[test]
-    fn a_copy_has_what_consumers_read_and_ends_with_the_mirror() {
+    fn copy_keeps_the_fields_that_consumers_read_and_has_a_lease() {
         let (copy, mark) = only(&instance("x")).copy.unwrap();
         assert_eq!(copy["metadata"], json!({"zone": "x", "roost-mirror": mark}));
         assert_eq!((&copy["ipAddr"], &copy["status"]), (&json!("10.0.0.7"), &json!("UP")));
         assert_eq!(copy["leaseInfo"]["durationInSecs"], LEASE_S);
         assert_eq!(only(&copy), MirroredInstance { mark: Some(mark.clone()), copy: None });
-        let mut of_consul = copy;
-        of_consul["metadata"][MARK] = "consul-1".into();
-        assert_eq!(only(&of_consul), MirroredInstance::default());
+
+        let mut from_consul = copy;
+        from_consul["metadata"][MARK] = "consul-1".into();
+        assert_eq!(only(&from_consul), MirroredInstance::default());
+
         let mut later = instance("x");
         later["lastUpdatedTimestamp"] = "2".into();
         assert_eq!(only(&later).copy.unwrap().1, mark);
@@ -126,9 +132,9 @@ mod tests {
 
     #[test]
     fn an_instance_without_an_address_is_not_copied() {
-        let mut nameless = instance("x");
-        nameless.as_object_mut().unwrap().remove("ipAddr");
-        assert_eq!(only(&nameless), MirroredInstance::default());
+        let mut no_address = instance("x");
+        no_address.as_object_mut().unwrap().remove("ipAddr");
+        assert_eq!(only(&no_address), MirroredInstance::default());
         assert_eq!(instances(&json!({"applications": {}})).unwrap().len(), 0);
         assert!(instances(&json!({})).is_err());
     }

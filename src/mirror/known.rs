@@ -1,7 +1,8 @@
-//! Which znodes of the target are copies.
+//! Tracks which znodes in the target are copies.
 //!
-//! A mirror deletes only znodes that it has copied, also when it was not running while their originals were deleted. So it keeps
-//! a hash of each path. The hashes are in a fixed number of buckets, and each bucket is stored in one znode of the target.
+//! A mirror only deletes znodes that it has copied, even if their originals were deleted while it
+//! was not running. It therefore stores a hash of each copied path. The hashes are split into a
+//! fixed number of buckets, and each bucket is stored in one znode in the target.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +10,21 @@ use sha1::{Digest, Sha1};
 
 use crate::types::ensure;
 
-/// Number of buckets. A bucket of a megabyte has 125,000 hashes, so this is enough for 32 million znodes.
+/// The number of buckets. A 1 MB bucket holds 125,000 hashes, so this is enough for 32 million
+/// znodes.
 pub(super) const BUCKETS: usize = 256;
-/// The first byte of a stored bucket.
+/// The format version, which is the first byte of a stored bucket.
 const FORMAT: u8 = 1;
-/// The bit of a stored hash that tells whether the original is ephemeral.
+/// The bit in a stored hash that is set if the original is ephemeral.
 const EPHEMERAL: u64 = 1;
 
-/// Hashes of the relative paths of all copies, and whether their originals are ephemeral.
+/// The set of copied znodes. It maps the hash of each relative path to whether the original is
+/// ephemeral.
 #[derive(Debug)]
 pub(super) struct Copies {
     buckets: Vec<BTreeMap<u64, bool>>,
+
+    /// For each bucket, whether it has changed since it was last stored.
     changed: Vec<bool>,
 }
 
@@ -29,6 +34,7 @@ impl Default for Copies {
     }
 }
 
+/// Returns the bucket index and the hash of a relative path.
 fn hash(relative: &str) -> (usize, u64) {
     let hash = Sha1::digest(relative.as_bytes());
     let first = hash.first_chunk().expect("it has 20 bytes");
@@ -36,7 +42,8 @@ fn hash(relative: &str) -> (usize, u64) {
 }
 
 impl Copies {
-    /// Returns whether there is a copy at this path, and whether its original is ephemeral.
+    /// Returns whether the original of the copy at `relative` is ephemeral, or `None` if there is
+    /// no copy.
     pub(super) fn get(&self, relative: &str) -> Option<bool> {
         let (bucket, hash) = hash(relative);
         self.buckets[bucket].get(&hash).copied()
@@ -60,35 +67,40 @@ impl Copies {
         self.buckets.iter().map(BTreeMap::len).sum()
     }
 
-    /// Returns each bucket that has changed since the last call, as it is stored.
+    /// Returns the index and encoding of every bucket that has changed since the last call.
     pub(super) fn changed(&mut self) -> Vec<(usize, Vec<u8>)> {
         let mut changed = Vec::new();
-        for (at, bucket) in self.buckets.iter().enumerate() {
-            if std::mem::take(&mut self.changed[at]) {
+        for (index, bucket) in self.buckets.iter().enumerate() {
+            if std::mem::take(&mut self.changed[index]) {
                 let mut bytes = vec![FORMAT];
                 for (hash, is_ephemeral) in bucket {
                     bytes.extend((hash | u64::from(*is_ephemeral)).to_be_bytes());
                 }
-                changed.push((at, bytes));
+                changed.push((index, bytes));
             }
         }
         changed
     }
 
-    /// Makes the next call of `changed` return these buckets again, because they were not stored.
+    /// Marks `buckets` as dirty again, because storing them failed.
     pub(super) fn not_stored(&mut self, buckets: impl IntoIterator<Item = usize>) {
-        buckets.into_iter().for_each(|at| self.changed[at] = true);
+        for index in buckets {
+            self.changed[index] = true;
+        }
     }
 
-    /// Loads a stored bucket. Error: it is damaged, or a newer version has written it.
-    pub(super) fn load(&mut self, at: usize, bytes: &[u8]) -> Result<(), String> {
+    /// Loads a stored bucket. Fails if it is corrupt or was written by a newer version.
+    pub(super) fn load(&mut self, index: usize, bytes: &[u8]) -> Result<(), String> {
         let Some((&format, hashes)) = bytes.split_first() else { return Ok(()) };
         let (hashes, rest) = hashes.as_chunks::<8>();
-        let is_known = format == FORMAT && rest.is_empty() && at < BUCKETS;
-        ensure!(is_known, "it is damaged, or a newer version of roost has written it");
+        let is_valid = format == FORMAT && rest.is_empty() && index < BUCKETS;
+        ensure!(is_valid, "it is damaged, or a newer version of roost has written it");
+
         let hashes = hashes.iter().map(|hash| u64::from_be_bytes(*hash));
-        // They are sorted, and `collect` makes a map of them that is half as large as one that grows.
-        self.buckets[at] = hashes.map(|hash| (hash & !EPHEMERAL, hash & EPHEMERAL != 0)).collect();
+        // The hashes are sorted, so `collect` bulk-builds a map that is half the size of one built
+        // by inserting.
+        self.buckets[index] =
+            hashes.map(|hash| (hash & !EPHEMERAL, hash & EPHEMERAL != 0)).collect();
         Ok(())
     }
 }
@@ -98,24 +110,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_stored_is_known_again() {
+    fn buckets_round_trip_and_only_changes_are_stored() {
         let mut known = Copies::default();
-        for at in 0..1_000 {
-            known.insert(&format!("/a/{at}"), at % 2 == 0);
+        for index in 0..1_000 {
+            known.insert(&format!("/a/{index}"), index % 2 == 0);
         }
         known.remove("/a/7");
-        let mut again = Copies::default();
-        for (at, bytes) in known.changed() {
-            again.load(at, &bytes).unwrap();
+
+        let mut loaded = Copies::default();
+        for (index, bytes) in known.changed() {
+            loaded.load(index, &bytes).unwrap();
         }
         assert!(known.changed().is_empty());
-        assert_eq!((again.len(), again.get("/a/7"), again.get("/b")), (999, None, None));
-        assert_eq!((again.get("/a/8"), again.get("/a/9")), (Some(true), Some(false)));
-        // An entry that does not change needs no write.
+        assert_eq!((loaded.len(), loaded.get("/a/7"), loaded.get("/b")), (999, None, None));
+        assert_eq!((loaded.get("/a/8"), loaded.get("/a/9")), (Some(true), Some(false)));
+
+        // An unchanged entry causes no write.
         known.insert("/a/8", true);
         assert!(known.changed().is_empty());
         known.insert("/a/8", false);
         assert_eq!(known.changed().len(), 1);
-        assert!(again.load(0, &[2]).is_err() && again.load(0, &[1, 2]).is_err());
+
+        assert!(loaded.load(0, &[2]).is_err() && loaded.load(0, &[1, 2]).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! Instances of Nacos, and the registrations of their copies.
+//! Reads service instances from Nacos, and registers their copies there.
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
@@ -13,10 +13,11 @@ use crate::types::map_of;
 
 const PROTOCOL: &str = "nacos";
 
-/// Services in one answer.
+/// The number of services per page.
 const PAGE: usize = 500;
 
-/// Servers with URLs such as `http://host:8848/nacos`. Mirrors use the default namespace.
+/// A Nacos cluster, with URLs such as `http://host:8848/nacos`. The mirror uses the default
+/// namespace.
 pub(crate) struct Nacos(pub(crate) Servers);
 
 #[derive(Deserialize)]
@@ -40,15 +41,19 @@ impl Nacos {
             let fields = [("pageNo", page), ("pageSize", PAGE)];
             let fields = fields.map(|(name, value)| (name, value.to_string()));
             let fields = [&fields[..], &[("hasIpCount", "true".to_owned())]].concat();
-            let found: NacosServicesPage =
+            let response: NacosServicesPage =
                 self.0.read(&["v1", "ns", "catalog", "services"], &fields).await?;
-            let is_last = found.service_list.is_empty() || page * PAGE >= found.count;
-            let services = found.service_list.into_iter();
-            names.extend(services.map(|it| format!("{}@@{}", it.group_name, it.name)));
+
+            let is_last = response.service_list.is_empty() || page * PAGE >= response.count;
+            let services = response.service_list.into_iter();
+            names.extend(
+                services.map(|service| format!("{}@@{}", service.group_name, service.name)),
+            );
             if is_last {
                 break;
             }
         }
+
         let lists = stream::iter(names).map(async |name: String| {
             self.0.read(&["v1", "ns", "instance", "list"], &[("serviceName", name)]).await
         });
@@ -87,6 +92,8 @@ fn instances(services: &[Value]) -> Instances {
     map_of(hosts)
 }
 
+/// Returns the query parameters that identify an instance, whose name has the form
+/// `port#ip#cluster`.
 fn fields_of((service, instance): &MirroredName) -> Vec<(&'static str, String)> {
     let mut parts = instance.splitn(3, '#').map(str::to_owned);
     let mut part = || parts.next().unwrap_or_default();
@@ -99,23 +106,25 @@ fn listed(service: &str, host: &Map<String, Value>) -> Option<(MirroredName, Mir
     let (ip, port) = (text("ip")?, host.get("port")?.as_u64()?);
     let cluster = text("clusterName").unwrap_or_default();
     let name = (service.to_owned(), format!("{port}#{ip}#{cluster}"));
+
     let metadata = host.get("metadata").and_then(Value::as_object).cloned().unwrap_or_default();
     let mark = metadata.get(MARK).and_then(Value::as_str);
-    // roost refuses an instance without a port.
+    // roost rejects instances without a port.
     let is_copied = host.get("healthy") != Some(&Value::Bool(false)) && port != 0;
     let copy = || is_copied.then(|| copy_of(host, metadata.clone()));
     Some((name, MirroredInstance::new(PROTOCOL, mark, copy)))
 }
 
-/// Returns the further parameters of the registration of a copy, and its mark.
+/// Builds the additional parameters for registering a copy, and returns them with its mark.
 fn copy_of(host: &Map<String, Value>, mut metadata: Map<String, Value>) -> (Value, String) {
     metadata.retain(|key, _| !key.starts_with("preserved."));
     let weight = host.get("weight").cloned().unwrap_or_else(|| json!(1.0));
     let mark = mark_of(PROTOCOL, &json!([weight, metadata]));
+
     metadata.insert(MARK.to_owned(), mark.clone().into());
     let lease_ms = (LEASE_S * 1_000).to_string();
-    for time in ["heart.beat.timeout", "ip.delete.timeout"] {
-        metadata.insert(format!("preserved.{time}"), lease_ms.clone().into());
+    for setting in ["heart.beat.timeout", "ip.delete.timeout"] {
+        metadata.insert(format!("preserved.{setting}"), lease_ms.clone().into());
     }
     let metadata = Value::Object(metadata).to_string();
     (json!({ "weight": weight.to_string(), "metadata": metadata }), mark)
@@ -135,11 +144,12 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_what_consumers_read_and_ends_with_the_mirror() {
+    fn copy_keeps_the_fields_that_consumers_read_and_has_a_lease() {
         let original = json!({"zone": "a", "preserved.heart.beat.timeout": "3000"});
         let (name, listed) = only(host(original));
         let (copy, mark) = listed.copy.unwrap();
         assert_eq!(copy["weight"], "2.0");
+
         let metadata: Value = serde_json::from_str(copy["metadata"].as_str().unwrap()).unwrap();
         let expected = json!({"zone": "a", "roost-mirror": mark, "preserved.heart.beat.timeout": "90000",
             "preserved.ip.delete.timeout": "90000"});
@@ -148,6 +158,7 @@ mod tests {
             only(host(metadata)),
             (name.clone(), MirroredInstance { mark: Some(mark), copy: None })
         );
+
         let fields = fields_of(&name).into_iter().map(|(name, value)| format!("{name}={value}"));
         assert_eq!(
             fields.collect::<Vec<_>>().join("&"),
@@ -156,12 +167,12 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_work_is_not_copied() {
-        let mut sick = host(json!({}));
-        sick["healthy"] = false.into();
-        let of_eureka = host(json!({"roost-mirror": "eureka-1"}));
+    fn unhealthy_instances_and_foreign_copies_are_not_copied() {
+        let mut unhealthy = host(json!({}));
+        unhealthy["healthy"] = false.into();
+        let from_eureka = host(json!({"roost-mirror": "eureka-1"}));
         assert_eq!(
-            [only(sick).1, only(of_eureka).1],
+            [only(unhealthy).1, only(from_eureka).1],
             [MirroredInstance::default(), MirroredInstance::default()]
         );
         assert!(instances(&[json!({}), json!({"hosts": [{}]})]).is_empty());

@@ -1,25 +1,25 @@
-//! Where a copied tree begins on both sides, and what belongs to it.
+//! The root of a mirrored subtree on each side, and the mapping of paths between them.
 
 use crate::types::ZnodePath;
 
-/// Children of the root that belong to the servers and are not copied with the root.
+/// The top-level znodes that belong to the servers, and are skipped when the root is mirrored.
 const OF_THE_SERVER: [&str; 2] = ["/zookeeper", "/roost"];
 
-/// The top of a tree on both sides. Inside a mirror, a znode has a path relative to it: empty for the top itself, otherwise it
-/// begins with a slash.
+/// The root of the mirrored subtree on each side. The mirror identifies znodes by paths relative to
+/// it, which are empty for the root itself and otherwise start with a slash.
 #[derive(Clone, Debug)]
 pub struct MirrorRoot {
-    /// The path in the source.
+    /// The root path in the source.
     pub path: ZnodePath,
-    /// The path in the target.
+    /// The root path in the target.
     pub as_path: ZnodePath,
 }
 
-fn join(top: &ZnodePath, relative: &str) -> String {
-    match (top.is_root(), relative) {
+fn join(root: &ZnodePath, relative: &str) -> String {
+    match (root.is_root(), relative) {
         (true, "") => "/".to_owned(),
         (true, relative) => relative.to_owned(),
-        (false, relative) => format!("{top}{relative}"),
+        (false, relative) => format!("{root}{relative}"),
     }
 }
 
@@ -32,7 +32,8 @@ impl MirrorRoot {
         join(&self.as_path, relative)
     }
 
-    /// Returns the relative path of a path in the source; `None` if it is not copied.
+    /// Converts a path in the source to a relative path. Returns `None` if that znode is not
+    /// mirrored.
     pub(super) fn relative(&self, source: &str) -> Option<String> {
         let relative = match self.path.is_root() {
             true if source == "/" => "",
@@ -43,18 +44,21 @@ impl MirrorRoot {
         (is_below && !self.is_left_out(relative)).then(|| relative.to_owned())
     }
 
-    /// Returns whether this or something above it belongs to the servers of one side.
+    /// Returns whether `relative` is at or below a path that is reserved for the servers on either
+    /// side.
     pub(super) fn is_left_out(&self, relative: &str) -> bool {
-        let is_theirs = OF_THE_SERVER.into_iter().any(|own| {
-            relative.strip_prefix(own).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        let is_reserved = OF_THE_SERVER.into_iter().any(|reserved| {
+            relative
+                .strip_prefix(reserved)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         });
-        is_theirs && (self.path.is_root() || self.as_path.is_root())
+        is_reserved && (self.path.is_root() || self.as_path.is_root())
     }
 }
 
-/// Returns the path of the parent; `None` for the top.
+/// Returns the relative path of the parent, or `None` for the root.
 pub(super) fn parent(relative: &str) -> Option<&str> {
-    relative.rfind('/').map(|at| &relative[..at])
+    relative.rfind('/').map(|index| &relative[..index])
 }
 
 pub(super) fn overlap(a: &ZnodePath, b: &ZnodePath) -> bool {
@@ -71,18 +75,22 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_translated_and_those_of_the_servers_left_out() {
+    fn paths_are_translated_and_reserved_paths_are_excluded() {
         let all = place("/", "/");
         assert_eq!((all.source(""), all.target("/a")), ("/".to_owned(), "/a".to_owned()));
         assert_eq!(all.relative("/"), Some(String::new()));
         assert_eq!(all.relative("/zookeepers/a"), Some("/zookeepers/a".to_owned()));
-        for left_out in ["/zookeeper", "/zookeeper/quota", "/roost/policies"] {
-            assert_eq!(all.relative(left_out), None, "{left_out}");
+        for excluded in ["/zookeeper", "/zookeeper/quota", "/roost/policies"] {
+            assert_eq!(all.relative(excluded), None, "{excluded}");
         }
-        let part = place("/a/b", "/c");
-        assert_eq!((part.source("/x"), part.target("")), ("/a/b/x".to_owned(), "/c".to_owned()));
-        assert_eq!(part.relative("/a/b"), Some(String::new()));
-        assert_eq!(part.relative("/a/b/zookeeper"), Some("/zookeeper".to_owned()));
-        assert_eq!(part.relative("/a/bc"), None);
+
+        let subtree = place("/a/b", "/c");
+        assert_eq!(
+            (subtree.source("/x"), subtree.target("")),
+            ("/a/b/x".to_owned(), "/c".to_owned())
+        );
+        assert_eq!(subtree.relative("/a/b"), Some(String::new()));
+        assert_eq!(subtree.relative("/a/b/zookeeper"), Some("/zookeeper".to_owned()));
+        assert_eq!(subtree.relative("/a/bc"), None);
     }
 }

@@ -1,4 +1,4 @@
-//! What a mirror checks before it changes the target.
+//! The checks and locking that a mirror performs before it changes the target.
 
 use tokio::time::sleep;
 
@@ -9,8 +9,8 @@ use super::side::Connection;
 use super::{MirrorError, MirrorRoot, Result};
 
 impl Mirror {
-    /// Returns the record of earlier copies, or a new one if there is room for copies. From then on, no other mirror copies to the same
-    /// place.
+    /// Returns the record of earlier copies, or creates one if the target is free. Also takes the
+    /// lock that keeps other mirrors from copying to the same path.
     pub(super) async fn prepare(
         &self,
         task: Task,
@@ -22,39 +22,45 @@ impl Mirror {
             self.lock(task, id, source, target, &record).await?;
             return Ok(record);
         }
+
         self.check_room(target).await?;
         let record = MirrorRecord::create(target, self).await?;
-        if let Err(trouble) = self.lock(task, id, source, target, &record).await {
-            if matches!(trouble, MirrorError::Fatal(_)) {
-                // Otherwise the next mirror would take what is there for copies.
+        if let Err(err) = self.lock(task, id, source, target, &record).await {
+            if matches!(err, MirrorError::Fatal(_)) {
+                // Otherwise, the next mirror would mistake the existing znodes for copies.
                 record.remove(target).await?;
             }
-            return Err(trouble);
+            return Err(err);
         }
         Ok(record)
     }
 
-    /// Checks that the target has no znodes where the copies will be, unless the user has said what to do with them.
+    /// Checks that the target has no znodes where the copies will go, unless the user has chosen
+    /// how to handle them.
     async fn check_room(&self, target: &Connection) -> Result<()> {
         if self.existing != Existing::Refuse {
             return Ok(());
         }
+
         let place = &self.place;
-        let top = target.head_at(place.target("")).await?;
+        let root = target.head_at(place.target("")).await?;
         let names = target.names(place.target("")).await?;
         let mut names = names.into_iter().map(|name| format!("/{name}"));
         let first = names.find(|relative| !place.is_left_out(relative));
-        let has_data = top.is_some_and(|head| head.stat.data_length > 0);
+        let has_data = root.is_some_and(|head| head.stat.data_length > 0);
         let first = first.or((!place.as_path.is_root() && has_data).then(String::new));
-        first.map_or(Ok(()), |relative| {
-            Err(MirrorError::Fatal(format!(
+
+        if let Some(relative) = first {
+            return Err(MirrorError::Fatal(format!(
                 "the target already has {}: choose another place with --as, or say with --existing whether to `merge` or to `replace` what is there",
                 place.target(&relative)
-            )))
-        })
+            )));
+        }
+        Ok(())
     }
 
-    /// Waits until no other mirror copies to the same place, and checks that this one does not copy its own copies.
+    /// Takes the lock, waiting for any other mirror that copies to the same path. Then checks that
+    /// this mirror would not copy its own copies.
     async fn lock(
         &self,
         task: Task,
@@ -63,11 +69,12 @@ impl Mirror {
         target: &Connection,
         record: &MirrorRecord,
     ) -> Result<()> {
-        let is_running = matches!(self.from, MirrorSource::Servers(_));
-        let landmark = if is_running { landmark(source, &self.place).await? } else { None };
+        let is_live_source = matches!(self.from, MirrorSource::Servers(_));
+        let landmark = if is_live_source { landmark(source, &self.place).await? } else { None };
         let own = Running { id, source: landmark };
+
         let since_ms = self.clock.now_ms();
-        let mut has_told = false;
+        let mut has_reported = false;
         while !record.lock(target, &own).await? {
             let place = &self.place.as_path;
             if task == Task::Copy && self.clock.now_ms() - since_ms > WAIT_MS_MAX {
@@ -75,14 +82,16 @@ impl Mirror {
                     "another mirror copies to {place} of the target: stop it first"
                 )));
             }
-            if !has_told {
+            if !has_reported {
                 (self.tell)(&format!("waiting for another mirror that copies to {place} to end"));
-                has_told = true;
+                has_reported = true;
             }
-            // Until the next look.
             sleep(RETRY_INTERVAL).await;
         }
-        if !is_running {
+
+        // Look for a mirror that writes into the source: either this one, or one that copies in the
+        // opposite direction.
+        if !is_live_source {
             return Ok(());
         }
         for (as_path, running) in running(source).await? {
@@ -107,8 +116,8 @@ impl Mirror {
     }
 }
 
-/// Returns a znode that identifies the source: the top of the tree, or its oldest child if that is the root, which is the
-/// same everywhere.
+/// Returns a znode that identifies the source cluster. It is the root of the mirrored subtree, or
+/// its oldest child if that root is `/`, which looks the same in every cluster.
 async fn landmark(source: &Connection, place: &MirrorRoot) -> Result<Option<Landmark>> {
     let mut paths = vec![place.source("")];
     if place.path.is_root() {
@@ -116,6 +125,7 @@ async fn landmark(source: &Connection, place: &MirrorRoot) -> Result<Option<Land
         let relatives = names.into_iter().map(|name| format!("/{name}"));
         paths = relatives.filter(|relative| !place.is_left_out(relative)).take(1_000).collect();
     }
+
     let found = paths.iter().cloned().zip(source.heads(paths.clone()).await?);
     let landmarks = found.filter_map(|(path, found)| {
         let stat = found.ok()??.stat;
@@ -124,6 +134,7 @@ async fn landmark(source: &Connection, place: &MirrorRoot) -> Result<Option<Land
     Ok(landmarks.min_by_key(|landmark| landmark.czxid))
 }
 
+/// Returns whether the cluster behind `connection` is the one that `landmark` identifies.
 async fn is_there(connection: &Connection, landmark: &Landmark) -> Result<bool> {
     let found = connection.head_at(landmark.path.clone()).await?.map(|head| head.stat);
     let found = found.map(|stat| (stat.czxid.0, stat.ctime_ms));

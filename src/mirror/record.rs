@@ -1,9 +1,10 @@
-//! What a mirror stores in the target: which znodes are copies, and that it is running.
+//! The record that a mirror keeps in the target: which znodes are copies, and whether a mirror is
+//! running.
 //!
 //! ```text
-//! /zookeeper/roost-mirror/<name>            JSON for people: where the copies come from; the name is the escaped path of the copies
-//! /zookeeper/roost-mirror/<name>/running    ephemeral while a mirror writes there; JSON, see [`Running`]
-//! /zookeeper/roost-mirror/<name>/<bucket>   see `known`
+//! /zookeeper/roost-mirror/<name>            informational JSON; <name> is the escaped target path
+//! /zookeeper/roost-mirror/<name>/running    ephemeral lock of the running mirror; see `Running`
+//! /zookeeper/roost-mirror/<name>/<bucket>   hashes of the copied paths; see `known`
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -19,7 +20,7 @@ use crate::types::{Acl, AclId, Code, Data, Perms, ZnodePath};
 const RECORDS: &str = "/zookeeper/roost-mirror";
 const RUNNING: &str = "running";
 
-/// A znode that identifies the source's cluster.
+/// A znode that identifies the source cluster by its path and creation stamp.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Landmark {
     pub(super) path: String,
@@ -27,32 +28,35 @@ pub(super) struct Landmark {
     pub(super) ctime_ms: u64,
 }
 
+/// The contents of the lock znode, which describe the mirror that holds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Running {
-    /// A random number that tells this mirror from others.
+    /// A random id that distinguishes this mirror from others.
     pub(super) id: u64,
     pub(super) source: Option<Landmark>,
 }
 
+/// The in-memory view of a mirror's record in the target.
 pub(super) struct MirrorRecord {
     path: String,
     acl: Vec<Acl>,
     pub(super) known: Copies,
-    /// Buckets that have a znode.
+    /// For each bucket, whether its znode exists.
     stored: Vec<bool>,
 }
 
-/// Returns the name of the record for copies at this path.
+/// Returns the name of the record for the target path `as_path`.
 fn name(as_path: &ZnodePath) -> String {
     as_path.as_str().replace('%', "%25").replace('/', "%2F")
 }
 
+/// The inverse of `record_name`.
 fn path_of(name: &str) -> Option<ZnodePath> {
     ZnodePath::parse(&name.replace("%2F", "/").replace("%25", "%")).ok()
 }
 
 impl MirrorRecord {
-    /// Loads the record of earlier copies to the same place, if there is one.
+    /// Loads the record of earlier copies to the same target path, if there is one.
     pub(super) async fn load(target: &Connection, mirror: &Mirror) -> Result<Option<MirrorRecord>> {
         let mut record = MirrorRecord::new(mirror);
         let names = match target.children(vec![record.path.clone()], false).await?.pop() {
@@ -60,20 +64,21 @@ impl MirrorRecord {
             Some(Err(code)) => return Err(record.refused(code)),
             _ => return Ok(None),
         };
+
         let buckets: Vec<usize> = names.iter().filter_map(|name| name.parse().ok()).collect();
-        let paths = buckets.iter().map(|at| record.bucket(*at)).collect();
-        for (at, found) in buckets.into_iter().zip(target.data(paths, false).await?) {
+        let paths = buckets.iter().map(|index| record.bucket(*index)).collect();
+        for (index, found) in buckets.into_iter().zip(target.data(paths, false).await?) {
             match found {
                 Ok(Some(bytes)) => {
-                    let loaded = record.known.load(at, bytes.as_deref().unwrap_or_default());
-                    let path = record.bucket(at);
-                    loaded.map_err(|why| {
+                    let loaded = record.known.load(index, bytes.as_deref().unwrap_or_default());
+                    let path = record.bucket(index);
+                    loaded.map_err(|message| {
                         MirrorError::Fatal(format!(
-                            "{path} of the target: {why}: delete {} there to begin again",
+                            "{path} of the target: {message}: delete {} there to begin again",
                             record.path
                         ))
                     })?;
-                    record.stored[at] = true;
+                    record.stored[index] = true;
                 }
                 Err(code) => return Err(record.refused(code)),
                 Ok(None) => {}
@@ -82,11 +87,12 @@ impl MirrorRecord {
         Ok(Some(record))
     }
 
-    /// Returns an empty record, which is not stored yet.
+    /// Returns an empty record that has not been stored yet.
     pub(super) fn new(mirror: &Mirror) -> MirrorRecord {
-        // With credentials, nobody else may change what the mirror will delete.
-        let own = Acl { perms: Perms::ALL, id: AclId::new("auth", "") };
-        let acl = if mirror.to.credentials.is_empty() { open() } else { own };
+        // If the mirror has credentials, protect the record, because it decides what the mirror
+        // deletes.
+        let creator_only = Acl { perms: Perms::ALL, id: AclId::new("auth", "") };
+        let acl = if mirror.to.credentials.is_empty() { open() } else { creator_only };
         MirrorRecord {
             path: format!("{RECORDS}/{}", name(&mirror.place.as_path)),
             acl: vec![acl],
@@ -95,84 +101,91 @@ impl MirrorRecord {
         }
     }
 
-    /// Creates a record, before the first copy.
+    /// Creates the record in the target, before the first copy.
     pub(super) async fn create(target: &Connection, mirror: &Mirror) -> Result<MirrorRecord> {
         let (record, place) = (MirrorRecord::new(mirror), &mirror.place);
         let from = match &mirror.from {
             MirrorSource::Servers(side) => side.addresses.join(","),
             MirrorSource::Files(_) => "files".to_owned(),
         };
-        let about =
+        let description =
             json!({"from": from, "path": place.path.as_str(), "as": place.as_path.as_str()});
-        let about = Data::new(about.to_string().as_bytes());
-        let top = create(RECORDS.to_owned(), None, vec![open()], 0);
-        let own = create(record.path.clone(), Some(about), record.acl.clone(), 0);
-        for answer in target.ask_all(vec![top, own]).await? {
-            record.check(answer, Code::NodeExists)?;
+        let description = Data::new(description.to_string().as_bytes());
+
+        let create_parent = create(RECORDS.to_owned(), None, vec![open()], 0);
+        let create_record = create(record.path.clone(), Some(description), record.acl.clone(), 0);
+        for response in target.ask_all(vec![create_parent, create_record]).await? {
+            record.check(response, Code::NodeExists)?;
         }
         Ok(record)
     }
 
-    fn bucket(&self, at: usize) -> String {
-        format!("{}/{at}", self.path)
+    fn bucket(&self, index: usize) -> String {
+        format!("{}/{index}", self.path)
     }
 
     fn refused(&self, code: i32) -> MirrorError {
-        let (path, why) = (&self.path, reason(code));
+        let (path, message) = (&self.path, reason(code));
         MirrorError::Fatal(format!(
-            "the target does not let the mirror keep its record at {path}: {why}: {ASK_TARGET}"
+            "the target does not let the mirror keep its record at {path}: {message}: {ASK_TARGET}"
         ))
     }
 
-    fn check<T>(&self, answer: Result<T, i32>, accepted: Code) -> Result<()> {
-        match answer {
+    /// Fails if `response` is an error other than `accepted`.
+    fn check<T>(&self, response: Result<T, i32>, accepted: Code) -> Result<()> {
+        match response {
             Err(code) if code != accepted.number() => Err(self.refused(code)),
             _ => Ok(()),
         }
     }
 
+    /// Writes all changed buckets to the target.
     pub(super) async fn store(&mut self, target: &Connection) -> Result<()> {
         loop {
             let changed = self.known.changed();
             if changed.is_empty() {
                 return Ok(());
             }
-            let requests = changed.iter().map(|(at, bytes)| {
-                let (path, data) = (self.bucket(*at), Some(Data::new(bytes)));
-                if self.stored[*at] {
+
+            let requests = changed.iter().map(|(index, bytes)| {
+                let (path, data) = (self.bucket(*index), Some(Data::new(bytes)));
+                if self.stored[*index] {
                     Request::Write(WriteOp::SetData(SetData { path, data, version: -1 }))
                 } else {
                     create(path, data, self.acl.clone(), 0)
                 }
             });
-            let answers = target.ask_all(requests.collect()).await;
-            if answers.is_err() {
-                self.known.not_stored(changed.iter().map(|(at, _)| *at));
+            let responses = target.ask_all(requests.collect()).await;
+            if responses.is_err() {
+                self.known.not_stored(changed.iter().map(|(index, _)| *index));
             }
-            for ((at, _), answer) in changed.into_iter().zip(answers?) {
-                self.stored[at] = true;
-                if answer.as_ref().err() == Some(&Code::NodeExists.number()) {
-                    // After a lost connection, it is unknown which of them exist. The next round changes this one.
-                    self.known.not_stored([at]);
+
+            for ((index, _), response) in changed.into_iter().zip(responses?) {
+                self.stored[index] = true;
+                if response.as_ref().err() == Some(&Code::NodeExists.number()) {
+                    // After a lost connection, it is unknown which bucket znodes exist. This one
+                    // does, so the next round overwrites it.
+                    self.known.not_stored([index]);
                 }
-                self.check(answer, Code::NodeExists)?;
+                self.check(response, Code::NodeExists)?;
             }
         }
     }
 
-    /// Notes that this mirror is running. Returns whether no other one is.
+    /// Tries to take the lock. Returns `false` if another mirror holds it.
     pub(super) async fn lock(&self, target: &Connection, running: &Running) -> Result<bool> {
         let path = format!("{}/{RUNNING}", self.path);
-        let about =
+        let contents =
             serde_json::to_vec(running).map_err(|err| MirrorError::Fatal(err.to_string()))?;
-        let answer =
-            target.ask(create(path.clone(), Some(Data::new(&about)), vec![open()], 1)).await?;
-        if answer.is_ok() {
+        let response =
+            target.ask(create(path.clone(), Some(Data::new(&contents)), vec![open()], 1)).await?;
+        if response.is_ok() {
             return Ok(true);
         }
-        self.check(answer, Code::NodeExists)?;
-        // It is this mirror's own after a lost connection.
-        Ok(running_at(target, path).await?.is_some_and(|other| other.id == running.id))
+
+        self.check(response, Code::NodeExists)?;
+        // The lock may still be this mirror's own, from before a lost connection.
+        Ok(running_at(target, path).await?.is_some_and(|holder| holder.id == running.id))
     }
 
     pub(super) async fn is_locked(&self, target: &Connection) -> Result<bool> {
@@ -184,23 +197,25 @@ impl MirrorRecord {
         let paths = names.into_iter().map(|name| format!("{}/{name}", self.path));
         let paths = paths.chain([self.path.clone()]);
         let delete = |path| Request::Write(WriteOp::Delete(PathVersion { path, version: -1 }));
-        for answer in target.ask_all(paths.map(delete).collect()).await? {
-            self.check(answer, Code::NoNode)?;
+        for response in target.ask_all(paths.map(delete).collect()).await? {
+            self.check(response, Code::NoNode)?;
         }
-        // Unless there are other records.
+
+        // Also delete the parent. This fails harmlessly if there are other records.
         target.ask(delete(RECORDS.to_owned())).await?.map(drop).or(Ok(()))
     }
 }
 
-/// Returns the running mirrors of a cluster, each with the path that it writes to.
+/// Returns the mirrors that are writing to the cluster behind `connection`, each with its target
+/// path.
 pub(super) async fn running(connection: &Connection) -> Result<Vec<(ZnodePath, Running)>> {
-    let mut all = Vec::new();
-    // What cannot be seen cannot be checked.
+    let mut mirrors = Vec::new();
+    // Records that this client may not read are skipped.
     for name in connection.names(RECORDS.to_owned()).await? {
         let found = running_at(connection, format!("{RECORDS}/{name}/{RUNNING}")).await?;
-        all.extend(path_of(&name).zip(found));
+        mirrors.extend(path_of(&name).zip(found));
     }
-    Ok(all)
+    Ok(mirrors)
 }
 
 async fn running_at(connection: &Connection, path: String) -> Result<Option<Running>> {
@@ -219,7 +234,7 @@ mod tests {
     use crate::types::ZnodePath;
 
     #[test]
-    fn the_name_of_a_record_tells_the_path() {
+    fn record_name_round_trips() {
         for path in ["/", "/a/b", "/a%2Fb/%25"] {
             let path = ZnodePath::parse(path).unwrap();
             let name = name(&path);

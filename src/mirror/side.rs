@@ -1,4 +1,4 @@
-//! One side of a mirror: the servers of a cluster, and how to open a session there, or the files of a stopped server.
+//! One side of a mirror: either a running cluster, or the files of a stopped server.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -15,44 +15,46 @@ use crate::tls::{Connector, Duplex, TlsFiles};
 use crate::types::Data;
 use crate::zk_client::{self, SharedConnection};
 
-/// The session timeout that a mirror asks for. After a crash, the next mirror waits so long for the lock of the old one.
+/// The session timeout that a mirror requests. After a crash, the next mirror has to wait this long
+/// for the lock.
 const SESSION_TIMEOUT_MS: i32 = 10_000;
-/// How long one server may take for the connection and the handshake.
+/// The timeout for connecting to one server and completing the handshake.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The message about a server that does not answer, for example because it uses another protocol.
+/// The error message for a server that does not respond, for example because it speaks another
+/// protocol.
 const SILENT: &str =
     "no answer in time: check that this is the port for ZooKeeper clients (`zk.listen` of roost)";
-/// Largest answer to the question for the version, in bytes.
+/// The maximum size of the response to `srvr`.
 const GREETING_BYTES_MAX: u64 = 64 << 10;
 
-/// A cluster, and how a mirror connects to it.
+/// The connection settings for one of a mirror's clusters.
 #[derive(Clone, Debug)]
 pub struct Side {
-    /// `source` or `target`, for messages.
+    /// `source` or `target`, for use in messages.
     pub role: &'static str,
-    /// `HOST:PORT` of its servers.
+    /// The `HOST:PORT` of each server.
     pub addresses: Vec<String>,
-    /// `NAME:PASSWORD` for access control lists.
+    /// The `NAME:PASSWORD` pairs for digest authentication.
     pub credentials: Vec<String>,
-    /// How to use TLS, if the servers require it.
+    /// The TLS files, if the servers require TLS.
     pub tls: Option<TlsFiles>,
 }
 
-/// The version of ZooKeeper that a server has, or with which it is compatible.
+/// The ZooKeeper version that a server runs or is compatible with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Version(u32, u32, u32);
 
 impl Version {
-    /// Containers, and znodes with a TTL.
+    /// The first version with container and TTL znodes.
     pub(super) const CONTAINERS: Version = Version(3, 5, 3);
-    /// Watches that stay and include all znodes below a path.
+    /// The first version with persistent recursive watches.
     pub(super) const RECURSIVE_WATCHES: Version = Version(3, 6, 0);
-    /// Requests that read many znodes.
+    /// The first version with multi-read requests.
     pub(super) const MULTI_READ: Version = Version(3, 6, 0);
-    /// What is assumed of a server that does not tell.
+    /// The version assumed for a server that does not report one.
     const RECENT: Version = Version(3, 9, 0);
 
-    /// Reads the first line of the answer to `srvr`.
+    /// Parses the first line of the response to `srvr`.
     fn parse(text: &str) -> Option<Version> {
         let rest = text.lines().next()?.strip_prefix("Zookeeper version: ")?;
         let digits = rest.split(|c: char| !c.is_ascii_digit() && c != '.').next()?;
@@ -62,19 +64,20 @@ impl Version {
     }
 }
 
-/// A session on one side, which survives the loss of a connection.
+/// The session on one side, which is resumed after a lost connection. `None` if there is none yet.
 pub(super) type Session = Option<ConnectResponse>;
 
 impl Side {
-    /// Connects to the first server that answers, with the same session if it still exists. The connection shows a state that is at
-    /// least as new as what any other has shown. Error: what is wrong with each server.
+    /// Connects to the first server that responds, resuming `session` if it is still alive. The
+    /// connection reflects at least everything that earlier connections have seen. An error lists
+    /// the problem with each server.
     pub(super) async fn open(&self, session: &mut Session) -> Result<Connection> {
         let mut reasons = Vec::new();
         for address in &self.addresses {
-            let opening = timeout(PATIENCE, self.open_at(address, session)).await;
-            match opening.unwrap_or_else(|_| Err(MirrorError::Lost(SILENT.to_owned()))) {
-                Err(MirrorError::Lost(why)) => reasons.push(format!("{address}: {why}")),
-                done => return done,
+            let attempt = timeout(PATIENCE, self.open_at(address, session)).await;
+            match attempt.unwrap_or_else(|_| Err(MirrorError::Lost(SILENT.to_owned()))) {
+                Err(MirrorError::Lost(message)) => reasons.push(format!("{address}: {message}")),
+                result => return result,
             }
         }
         Err(MirrorError::Lost(format!("the {} does not answer: {}", self.role, reasons.join("; "))))
@@ -83,61 +86,69 @@ impl Side {
     async fn connect(&self, address: &str) -> Result<Box<dyn Duplex>> {
         let socket = TcpStream::connect(address).await;
         let socket = socket.map_err(|err| MirrorError::Lost(err.to_string()))?;
-        // Without it everything works, only slower.
+        // This only affects speed, so ignore errors.
         let _ = socket.set_nodelay(true);
+
         let Some(files) = &self.tls else { return Ok(Box::new(socket)) };
         let connector = Connector::new(files).map_err(MirrorError::Lost)?;
         connector.connect(socket, address).await.map_err(MirrorError::Lost)
     }
 
     async fn open_at(&self, address: &str, session: &mut Session) -> Result<Connection> {
-        let greeting = self.greeting(address).await?;
-        // Without a login, only a cluster of roost may refuse to tell.
-        let first = greeting.lines().next().unwrap_or_default();
-        let is_roost = first.contains("roost") || first.contains("requires a login");
+        let server_info = self.greeting(address).await?;
+        // Only roost responds to `srvr` by demanding authentication.
+        let first_line = server_info.lines().next().unwrap_or_default();
+        let is_roost = first_line.contains("roost") || first_line.contains("requires a login");
+
         let hello = match session {
             Some(session) => session.again(0),
             None => ConnectRequest::new(SESSION_TIMEOUT_MS),
         };
         let opened = zk_client::Connection::open(self.connect(address).await?, &hello).await;
         let mut connection = opened.map_err(not_opened)?;
-        // After the end of a session, the next attempt opens a new one.
+        // If the session has expired, forget it so that the next attempt opens a new one.
         *session = Some(connection.session.clone()).filter(|session| !session.is_expired());
         if session.is_none() {
             return Err(MirrorError::Lost("the session has expired".to_owned()));
         }
+
         for credentials in &self.credentials {
             let (scheme, auth) = ("digest".to_owned(), Some(Data::new(credentials.as_bytes())));
             let auth = Request::Auth(Auth { kind: 0, scheme, auth });
-            let (_, answer) = connection.ask(&auth).await.map_err(not_opened)?;
-            if answer.is_err() {
-                let why = format!("{} {address}: the server refuses the credentials", self.role);
-                return Err(MirrorError::Fatal(why));
+            let (_, response) = connection.ask(&auth).await.map_err(not_opened)?;
+            if response.is_err() {
+                let message =
+                    format!("{} {address}: the server refuses the credentials", self.role);
+                return Err(MirrorError::Fatal(message));
             }
         }
+
         let connection = Connection {
             name: format!("the {} {address}", self.role),
-            version: Version::parse(&greeting).unwrap_or(Version::RECENT),
+            version: Version::parse(&server_info).unwrap_or(Version::RECENT),
             is_roost,
             responder: Responder::Server(SharedConnection::new(connection, true)),
         };
-        // It may be behind the server that was used before.
+
+        // This server may be behind the one that was used before.
         let synced = connection.ask(Request::Sync("/".to_owned())).await?;
         synced.map_err(|code| MirrorError::Lost(reason(code)))?;
         Ok(connection)
     }
 
-    /// Returns what a server says about itself. That may be nothing, because this can be disabled.
+    /// Returns the server's response to `srvr`, which may be empty because the command can be
+    /// disabled.
     async fn greeting(&self, address: &str) -> Result<String> {
         let mut stream = self.connect(address).await?;
         let mut text = Vec::new();
-        let asking = async {
+        let exchange = async {
             stream.write_all(b"srvr").await?;
             stream.flush().await?;
             stream.take(GREETING_BYTES_MAX).read_to_end(&mut text).await
         };
-        // Some servers end a connection with TLS in a way that counts as an error.
-        let _ = asking.await;
+
+        // Some servers close a TLS connection without `close_notify`, which shows up as an error.
+        let _ = exchange.await;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 }
@@ -150,17 +161,18 @@ fn not_opened(error: io::Error) -> MirrorError {
     })
 }
 
-/// The reply to a request, or the number of the error.
+/// The response to a request, or its error code.
 pub(super) type ZkResult = Result<Response, i32>;
 
-/// What replies to the requests of a mirror.
+/// The backend that serves a mirror's requests.
 pub(super) enum Responder {
     Server(SharedConnection),
     Files(Arc<Contents>),
 }
 
+/// A connection to one side of the mirror.
 pub(super) struct Connection {
-    /// The server, for messages.
+    /// Describes the server in messages.
     name: String,
     pub(super) version: Version,
     pub(super) is_roost: bool,
@@ -168,18 +180,20 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Returns what replies to reads as the server did that has written these files.
+    /// Returns a connection that serves reads from `contents`, as the server that wrote the files
+    /// would have.
     pub(super) fn to_files(contents: Arc<Contents>) -> Connection {
         let (name, responder) = ("the files".to_owned(), Responder::Files(contents));
         Connection { name, version: Version(3, 4, 0), is_roost: false, responder }
     }
 
-    /// Sends requests in this order without waiting for replies in between, and returns the replies.
+    /// Pipelines `requests` in order and returns their responses.
     pub(super) async fn ask_all(&self, requests: Vec<Request>) -> Result<Vec<ZkResult>> {
         match &self.responder {
             Responder::Server(shared) => {
-                let answers = shared.ask_all(requests).await.map_err(|why| self.lost(&why))?;
-                Ok(answers.into_iter().map(|(_, answer)| answer).collect())
+                let replies =
+                    shared.ask_all(requests).await.map_err(|message| self.lost(&message))?;
+                Ok(replies.into_iter().map(|(_, response)| response).collect())
             }
             Responder::Files(contents) => {
                 Ok(requests.iter().map(|request| contents.answer(request)).collect())
@@ -188,18 +202,18 @@ impl Connection {
     }
 
     pub(super) async fn ask(&self, request: Request) -> Result<ZkResult> {
-        let answer = self.ask_all(vec![request]).await?.pop();
-        Ok(answer.expect("each request has a reply"))
+        let response = self.ask_all(vec![request]).await?.pop();
+        Ok(response.expect("each request has a reply"))
     }
 
-    /// Ends the session, and with it the ephemeral znodes that belong to it.
+    /// Closes the session, which deletes its ephemeral znodes.
     pub(super) async fn close(self) {
-        // Whether it works or not, the session ends.
+        // If this fails, the session expires by itself.
         let _ = timeout(Duration::from_secs(2), self.ask(Request::CloseSession)).await;
     }
 
-    pub(super) fn lost(&self, why: &str) -> MirrorError {
-        MirrorError::Lost(format!("{}: {why}", self.name))
+    pub(super) fn lost(&self, message: &str) -> MirrorError {
+        MirrorError::Lost(format!("{}: {message}", self.name))
     }
 }
 
@@ -208,7 +222,7 @@ mod tests {
     use super::Version;
 
     #[test]
-    fn the_version_of_a_server_is_read_from_its_greeting() {
+    fn version_is_parsed_from_the_srvr_response() {
         let parse = |text: &str| Version::parse(&format!("Zookeeper version: {text}\nMode: x\n"));
         assert_eq!(parse("3.4.14-4c25, built on 03/06/2019"), Some(Version(3, 4, 14)));
         assert_eq!(parse("3.8.0--1, built on 2024"), Some(Version(3, 8, 0)));

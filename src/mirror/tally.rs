@@ -1,41 +1,41 @@
-//! What a mirror has done, and what it could not do.
+//! A mirror's results and progress.
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 
 use serde::Serialize;
 
-/// Problems and differences that are kept with their paths. Further ones are only counted.
+/// The maximum number of differences that are kept with their paths. Any more are only counted.
 const EXAMPLES_MAX: usize = 1_000;
 
-/// A difference between both trees, or a reason why there is one.
+/// A difference between source and target, or the reason for one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Difference {
-    /// The path in the source; for znodes that only the target has, the path there.
+    /// The path in the source, or in the target for a znode that only exists there.
     pub path: String,
-    /// What differs, or why it was not copied.
+    /// What differs, or why the znode was not copied.
     pub what: String,
-    /// The path below the top of the tree.
+    /// The path relative to the root of the mirrored subtree.
     #[serde(skip)]
     pub(super) relative: String,
 }
 
-/// What was done.
+/// The results of a mirror run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
-    /// Znodes of the source.
+    /// The number of znodes in the source.
     pub znodes: u64,
-    /// Znodes created in the target.
+    /// The number of znodes created in the target.
     pub created: u64,
-    /// Znodes changed in the target.
+    /// The number of znodes changed in the target.
     pub changed: u64,
-    /// Znodes deleted from the target.
+    /// The number of znodes deleted from the target.
     pub deleted: u64,
-    /// Ephemeral znodes that were not copied, because nobody would delete the copies.
+    /// The number of ephemeral znodes that were skipped, because nothing would delete their copies.
     pub ephemerals_left_out: u64,
-    /// How many differences are left.
+    /// The number of remaining differences.
     pub differences: u64,
-    /// The first of them.
+    /// The first of the remaining differences.
     pub examples: Vec<Difference>,
 }
 
@@ -52,7 +52,7 @@ impl Summary {
 }
 
 impl fmt::Display for Summary {
-    /// Says it in one sentence.
+    /// Formats the counts as one sentence.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Summary { znodes, created, changed, deleted, ephemerals_left_out, .. } = self;
         write!(f, "{znodes} znodes: {created} created, {changed} changed, {deleted} deleted")?;
@@ -66,13 +66,14 @@ impl fmt::Display for Summary {
     }
 }
 
-/// How far a mirror is. Other tasks can read it at any time.
+/// A mirror's live progress, which other tasks can read at any time.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// Znodes that were compared in this pass.
+    /// The number of znodes compared in the current pass.
     pub znodes: AtomicU64,
-    /// Changes of the source that are known and not copied yet.
+    /// The number of known changes that have not been copied yet.
     pub pending: AtomicU64,
-    /// When the source last had no change that was not copied, in ms of the mirror's clock; 0 if never.
+    /// When the target was last known to be up to date, in ms on the mirror's clock. 0 if it never
+    /// was.
     pub current_ms: AtomicU64,
 }

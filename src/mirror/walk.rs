@@ -1,7 +1,7 @@
-//! Visits znodes of the source, compares them with their copies, and corrects the copies.
+//! Walks the source's znodes, compares them with their copies, and corrects the copies.
 //!
-//! Requests go out in large groups without waiting for replies in between. The order of the requests on one connection guarantees that
-//! a parent is created before its children.
+//! Requests are pipelined in large batches. A connection executes its requests in order, which
+//! guarantees that a parent is created before its children.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -17,34 +17,38 @@ use super::{ASK_SOURCE, ASK_TARGET, Mirror, MirrorRoot, Result, reason};
 use crate::jute::{Request, SetAcl, SetData, WriteOp};
 use crate::types::{Code, CreateMode, Data};
 
-/// Znodes that are compared at the same time.
+/// The maximum number of znodes compared in one batch.
 const AT_ONCE_MAX: usize = 1_000;
-/// Data that are compared at the same time, in bytes, on each side. A larger znode is compared alone.
+/// The maximum amount of data read from each side at a time. A larger znode is compared on its own.
 const DATA_BYTES_MAX: u64 = 8 << 20;
-/// Largest request that every server accepts, in bytes. A server closes the connection when it receives more than it accepts.
+/// The largest request that every server accepts. A server closes the connection if it receives a
+/// request above its limit.
 const SAFE_BYTES_MAX: usize = 1_000_000;
-/// After so many groups the mirror stores what it has copied, so that one that is interrupted knows most of it.
+/// The record is stored after this many batches, so that an interrupted mirror still knows most of
+/// its copies.
 const GROUPS_PER_STORE: usize = 100;
-/// New copies of one group that are noted before they are written. More are noted after it.
+/// If a batch creates at most this many copies, they are recorded before they are written. Larger
+/// batches are recorded afterwards.
 const NOTED_FIRST_MAX: usize = 100;
-/// How often a znode is visited again because it has changed meanwhile.
+/// How many times a znode is revisited because it changed concurrently.
 const ATTEMPTS_MAX: u8 = 5;
 
-/// Which znodes below a visited one are visited, too.
+/// How far a visit descends below its znode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Depth {
-    /// None.
+    /// Only the znode itself.
     Itself,
-    /// Children that are not known yet, with all that is below them.
+    /// Also the children that have not been copied yet, with their subtrees.
     New,
-    /// All.
+    /// The entire subtree.
     All,
 }
 
+/// A znode that has to be compared.
 #[derive(Clone, Debug)]
 pub(super) struct Visit {
     pub(super) relative: String,
-    /// Whether the target may have it.
+    /// Whether the znode may already exist in the target.
     pub(super) may_exist: bool,
     pub(super) depth: Depth,
     pub(super) attempt: u8,
@@ -60,11 +64,12 @@ impl Visit {
     }
 }
 
+/// The state of one traversal.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
-    /// Znodes to visit, the next ones at the end.
+    /// The stack of znodes that remain to be visited.
     pub(super) open: Vec<Visit>,
-    /// Znodes whose sequence counters are compared at the end.
+    /// The znodes whose sequence counters are compared at the end.
     parents: BTreeSet<String>,
     groups: usize,
 }
@@ -75,37 +80,38 @@ impl Pass {
     }
 }
 
-/// What a mirror learns about the target, for as long as it runs.
+/// What a mirror has learned about the target. It is kept across reconnects.
 #[derive(Debug, Default)]
 pub(super) struct Learned {
-    /// Whether the first complete pass is done, so that the target has only copies.
+    /// Whether the first full pass has completed, so that the target contains only copies.
     pub(super) is_copied: bool,
-    /// Schemes of access control lists that the target refuses.
+    /// The ACL schemes that the target rejects.
     pub(super) unknown_schemes: Vec<String>,
-    /// Whether it refuses containers and TTLs.
+    /// Whether the target rejects container and TTL znodes.
     pub(super) has_only_plain: bool,
-    /// Paths of data that it does not accept, because they are too large.
+    /// The paths whose data is too large for the target.
     pub(super) too_large: BTreeSet<String>,
 }
 
-/// What a walk does where both sides differ.
+/// Options that control how a walk handles differences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct WalkRule {
-    /// Only reports it.
+    /// Only report differences, without correcting them.
     pub(super) only_compares: bool,
-    /// Copies ephemeral znodes.
+    /// Copy ephemeral znodes too.
     pub(super) with_ephemerals: bool,
-    /// Deletes, or reports, also what is no copy.
+    /// Also delete, or report, target znodes that are not copies.
     pub(super) replaces: bool,
-    /// Visits everything. Then most copies cannot be gone, unless this is another source.
+    /// The walk covers the whole tree. If most copies then appear to be gone, the source is
+    /// probably the wrong cluster.
     pub(super) is_complete: bool,
-    /// Asks the source for an event when something visited changes.
+    /// Set a one-shot watch on every visited znode in the source.
     pub(super) watches: bool,
-    /// Both sides are roost, so services are copied as they are stored.
+    /// Both sides are roost, so services are copied in their stored form.
     pub(super) is_between_roosts: bool,
 }
 
-/// The work of a mirror over one connection to each side.
+/// A mirror's comparison and copy logic, over one connection to each side.
 pub(super) struct Walk<'a> {
     pub(super) mirror: &'a Mirror,
     pub(super) place: &'a MirrorRoot,
@@ -115,13 +121,13 @@ pub(super) struct Walk<'a> {
     pub(super) learned: &'a mut Learned,
     pub(super) rule: WalkRule,
     pub(super) summary: Summary,
-    /// Copies that this pass over the whole tree has deleted.
+    /// The number of copies that the current full pass has deleted.
     pub(super) deleted: u64,
-    /// Services that were visited, if both sides are roost.
+    /// The services visited so far, if both sides are roost.
     pub(super) services: BTreeSet<String>,
 }
 
-/// A znode of the source, and what the target has in its place.
+/// A znode in the source, and its counterpart in the target if there is one.
 pub(super) struct Pair {
     pub(super) visit: Visit,
     pub(super) source: Head,
@@ -129,7 +135,7 @@ pub(super) struct Pair {
 }
 
 impl<'a> Walk<'a> {
-    /// Returns the work between these sides, the source and the target.
+    /// Creates a walk from `source` to `target`.
     pub(super) fn new(
         mirror: &'a Mirror,
         (source, target): (&'a Connection, &'a Connection),
@@ -151,7 +157,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Visits these znodes, which are ordered by their paths, then compares the sequence counters, also of these parents.
+    /// Visits `starts`, which must be sorted by path. Then compares the sequence counters of the
+    /// visited znodes and of `parents`.
     pub(super) async fn run(
         &mut self,
         starts: Vec<Visit>,
@@ -167,10 +174,11 @@ impl<'a> Walk<'a> {
         self.complete(pass).await
     }
 
-    /// Visits the next group of a pass. Between two groups, the mirror can do something else.
+    /// Visits the next batch of `pass`. The mirror can do other work between batches.
     pub(super) async fn advance(&mut self, pass: &mut Pass) -> Result<()> {
-        let group = pass.open.split_off(pass.open.len().saturating_sub(AT_ONCE_MAX));
-        pass.open.extend(self.visit(group, &mut pass.parents).await?);
+        let batch = pass.open.split_off(pass.open.len().saturating_sub(AT_ONCE_MAX));
+        pass.open.extend(self.visit(batch, &mut pass.parents).await?);
+
         pass.groups += 1;
         if pass.groups.is_multiple_of(GROUPS_PER_STORE) && !self.rule.only_compares {
             self.record.store(self.target).await?;
@@ -178,80 +186,93 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Ends a pass that has visited everything.
+    /// Finishes a pass that has no visits left.
     pub(super) async fn complete(&mut self, pass: Pass) -> Result<()> {
         self.align_counters(pass.parents).await?;
         if self.rule.only_compares { Ok(()) } else { self.record.store(self.target).await }
     }
 
+    /// Reconciles one batch of znodes, and returns the visits that follow from it.
     async fn visit(
         &mut self,
-        group: Vec<Visit>,
+        batch: Vec<Visit>,
         parents: &mut BTreeSet<String>,
     ) -> Result<Vec<Visit>> {
-        let group = self.without_shown(group).await?;
-        let in_source = group.iter().map(|visit| self.place.source(&visit.relative)).collect();
-        let in_target =
-            group.iter().map(|it| it.may_exist.then(|| self.place.target(&it.relative))).collect();
+        let batch = self.without_shown(batch).await?;
+        let in_source = batch.iter().map(|visit| self.place.source(&visit.relative)).collect();
+        let in_target = batch
+            .iter()
+            .map(|visit| visit.may_exist.then(|| self.place.target(&visit.relative)))
+            .collect();
         let (sources, targets) = tokio::try_join!(
             self.source.heads(in_source),
             some_of(in_target, async |paths| self.target.heads(paths).await)
         )?;
+
         let (mut pairs, mut gone) = (Vec::new(), Vec::new());
-        for ((visit, source), target) in group.into_iter().zip(sources).zip(targets) {
+        for ((visit, source), target) in batch.into_iter().zip(sources).zip(targets) {
             match (source, target) {
                 (Ok(None), _) => gone.push(visit.relative),
                 (Err(code), _) => self.unreadable(&visit.relative, code),
                 (Ok(Some(_)), Err(code)) => {
-                    let why =
+                    let message =
                         format!("the target refuses to show it: {}: {ASK_TARGET}", reason(code));
-                    self.differs(&visit.relative, why);
+                    self.differs(&visit.relative, message);
                 }
                 (Ok(Some(source)), Ok(target)) => pairs.push(Pair { visit, source, target }),
             }
         }
+
         self.mirror.progress.znodes.fetch_add(pairs.len() as u64, Ordering::Relaxed);
         self.summary.znodes += pairs.len() as u64;
+
+        // Compare the data in chunks, to bound memory use.
         let mut next = Vec::new();
-        let (mut settled, mut piece, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut settled, mut chunk, mut bytes) = (Vec::new(), Vec::new(), 0);
         for pair in pairs {
-            let more = u64::from(pair.source.stat.data_length);
-            if bytes + more > DATA_BYTES_MAX && !piece.is_empty() {
-                settled.extend(self.settle(std::mem::take(&mut piece), &mut next).await?);
+            let data_length = u64::from(pair.source.stat.data_length);
+            if bytes + data_length > DATA_BYTES_MAX && !chunk.is_empty() {
+                settled.extend(self.settle(std::mem::take(&mut chunk), &mut next).await?);
                 bytes = 0;
             }
-            bytes += more;
-            piece.push(pair);
+            bytes += data_length;
+            chunk.push(pair);
         }
-        settled.extend(self.settle(piece, &mut next).await?);
+        settled.extend(self.settle(chunk, &mut next).await?);
+
         gone.extend(self.descend(settled, &mut next, parents).await?);
         self.remove(gone).await?;
         Ok(next)
     }
 
-    pub(super) fn differs(&mut self, relative: &str, what: String) {
-        self.summary.add(relative, self.place.source(relative), what);
+    /// Records a difference that remains at `relative`.
+    pub(super) fn differs(&mut self, relative: &str, message: String) {
+        self.summary.add(relative, self.place.source(relative), message);
     }
 
     fn unreadable(&mut self, relative: &str, code: i32) {
-        let why = format!("the source refuses to show it: {}: {ASK_SOURCE}", reason(code));
-        self.differs(relative, why);
+        let message = format!("the source refuses to show it: {}: {ASK_SOURCE}", reason(code));
+        self.differs(relative, message);
     }
 
-    /// Compares data and rules of a few znodes, and corrects them. Returns the znodes whose children can be visited.
+    /// Compares the data and ACLs of `pairs` and corrects the target. Returns the pairs whose
+    /// children can be visited, and adds any retries to `next`.
     async fn settle(&mut self, pairs: Vec<Pair>, next: &mut Vec<Visit>) -> Result<Vec<Pair>> {
         let pairs: Vec<Pair> = pairs.into_iter().filter(|pair| self.is_copied(pair)).collect();
+
+        // Only read a copy's data if it has the same length as the original's.
         let paths = pairs.iter().map(|pair| self.place.source(&pair.visit.relative)).collect();
         let comparable = pairs.iter().map(|pair| {
             let length = pair.target.as_ref().map(|target| target.stat.data_length);
-            let is_as_long = length == Some(pair.source.stat.data_length);
-            is_as_long.then(|| self.place.target(&pair.visit.relative))
+            let is_same_length = length == Some(pair.source.stat.data_length);
+            is_same_length.then(|| self.place.target(&pair.visit.relative))
         });
         let (originals, copies) = tokio::try_join!(
             self.source.data(paths, self.rule.watches),
             some_of(comparable.collect(), async |paths| self.target.data(paths, false).await)
         )?;
-        let (mut wanted, mut settled) = (Vec::new(), Vec::new());
+
+        let (mut planned, mut settled) = (Vec::new(), Vec::new());
         for ((pair, original), copy) in pairs.into_iter().zip(originals).zip(copies) {
             let original = match original {
                 Ok(Some(original)) => original,
@@ -260,8 +281,8 @@ impl<'a> Walk<'a> {
                     continue;
                 }
                 Ok(None) => {
-                    let why = "the source says that it exists, but does not show it".to_owned();
-                    self.differs(&pair.visit.relative, why);
+                    let message = "the source says that it exists, but does not show it".to_owned();
+                    self.differs(&pair.visit.relative, message);
                     continue;
                 }
                 Err(code) => {
@@ -269,18 +290,22 @@ impl<'a> Walk<'a> {
                     continue;
                 }
             };
+
             let is_equal = matches!(copy, Ok(Some(copy)) if copy == original);
             let requests = self.requests(&pair, original, is_equal);
-            wanted.push((pair, requests));
+            planned.push((pair, requests));
         }
+
         if self.rule.only_compares {
-            return Ok(wanted.into_iter().map(|(pair, _)| pair).collect());
+            return Ok(planned.into_iter().map(|(pair, _)| pair).collect());
         }
-        // If the mirror stops here, the next one must know which copies to delete. While it copies very much, it stores only now and
-        // then which they are.
-        let created = wanted.iter().filter(|(pair, _)| pair.target.is_none()).count();
+
+        // Record new copies before writing them, so that if the mirror stops here, the next one
+        // knows what to delete. During a bulk copy, persistent znodes are only recorded
+        // periodically.
+        let created = planned.iter().filter(|(pair, _)| pair.target.is_none()).count();
         let mut has_new = false;
-        for (pair, _) in &wanted {
+        for (pair, _) in &planned {
             let is_ephemeral = pair.source.kind == ZnodeKind::Ephemeral;
             if is_ephemeral || pair.target.is_none() && created <= NOTED_FIRST_MAX {
                 self.record.known.insert(&pair.visit.relative, is_ephemeral);
@@ -290,29 +315,35 @@ impl<'a> Walk<'a> {
         if has_new {
             self.record.store(self.target).await?;
         }
-        if wanted.iter().any(|(pair, _)| pair.visit.relative.is_empty() && pair.target.is_none()) {
+
+        if planned.iter().any(|(pair, _)| pair.visit.relative.is_empty() && pair.target.is_none()) {
             self.create_above().await?;
         }
-        let is_alone = |requests: &[Request]| requests.iter().any(|it| size(it) > SAFE_BYTES_MAX);
-        let together = wanted.iter().filter(|(_, requests)| !is_alone(requests));
-        let together = together.flat_map(|(_, requests)| requests.iter().cloned()).collect();
-        let mut answers = write(self.target, together).await?.into_iter();
-        for (pair, requests) in wanted {
+
+        // Batch all writes except oversized ones, which may make the target close the connection.
+        let is_oversized =
+            |requests: &[Request]| requests.iter().any(|request| size(request) > SAFE_BYTES_MAX);
+        let batched = planned.iter().filter(|(_, requests)| !is_oversized(requests));
+        let batched = batched.flat_map(|(_, requests)| requests.iter().cloned()).collect();
+        let mut results = write(self.target, batched).await?.into_iter();
+
+        for (pair, requests) in planned {
             let is_changed = !requests.is_empty();
-            let done = if is_alone(&requests) {
+            let result = if is_oversized(&requests) {
                 self.send_large(&pair.visit.relative, requests).await?
             } else {
-                answers.by_ref().take(requests.len()).fold(Ok(()), Result::and)
+                results.by_ref().take(requests.len()).fold(Ok(()), Result::and)
             };
-            if let Err(code) = done {
+            if let Err(code) = result {
                 match self.refused(&pair, code) {
-                    Some(again) => next.push(again),
-                    // Its children can be copied nevertheless.
+                    Some(retry) => next.push(retry),
+                    // The copy exists, so its children can still be copied.
                     None if pair.target.is_some() => settled.push(pair),
                     None => {}
                 }
                 continue;
             }
+
             if is_changed && pair.target.is_some() {
                 self.summary.changed += 1;
             } else if is_changed {
@@ -325,42 +356,49 @@ impl<'a> Walk<'a> {
         Ok(settled)
     }
 
-    /// Creates the missing znodes above the top of the copy, also if they were deleted since the first copy.
+    /// Creates any missing ancestors of the target root, including those deleted since the first
+    /// copy.
     async fn create_above(&self) -> Result<()> {
-        let mut above: Vec<&str> = self.place.as_path.self_and_ancestors().skip(1).collect();
-        above.reverse();
-        let above = above.into_iter().filter(|path| *path != "/");
-        let above =
-            above.map(|path| create(path.to_owned(), None, vec![open()], ZnodeKind::Persistent));
-        // Most of them exist. If one cannot be created, the copy of the top fails and says why.
-        self.target.ask_all(above.collect()).await.map(drop)
+        let mut ancestors: Vec<&str> = self.place.as_path.self_and_ancestors().skip(1).collect();
+        ancestors.reverse();
+        let ancestors = ancestors.into_iter().filter(|path| *path != "/");
+        let ancestors = ancestors
+            .map(|path| create(path.to_owned(), None, vec![open()], ZnodeKind::Persistent));
+
+        // Ignore the results. Most ancestors already exist, and if one cannot be created, creating
+        // the root reports the error.
+        self.target.ask_all(ancestors.collect()).await.map(drop)
     }
 
-    /// Returns whether a mirror copies this znode, and counts it if not.
+    /// Returns whether `pair` should be copied. If not, records why.
     fn is_copied(&mut self, pair: &Pair) -> bool {
         let relative = &pair.visit.relative;
         if pair.target.as_ref().is_some_and(|target| target.kind == ZnodeKind::Ephemeral) {
-            // Somebody has registered there, and the copy is gone.
+            // A provider has registered at this path, replacing the copy.
             self.record.known.remove(relative);
             return false;
         }
-        let is_left_out = pair.source.kind == ZnodeKind::Ephemeral
+
+        let is_skipped = pair.source.kind == ZnodeKind::Ephemeral
             && !self.rule.with_ephemerals
             && pair.target.is_none();
-        self.summary.ephemerals_left_out += u64::from(is_left_out);
+        self.summary.ephemerals_left_out += u64::from(is_skipped);
+
         if self.learned.too_large.contains(relative) {
-            let why = "the target does not accept so much data: raise `zk.frame_bytes_max` (roost) or `jute.maxbuffer` (ZooKeeper)";
-            self.differs(relative, why.to_owned());
+            let message = "the target does not accept so much data: raise `zk.frame_bytes_max` (roost) or `jute.maxbuffer` (ZooKeeper)";
+            self.differs(relative, message.to_owned());
             return false;
         }
-        !is_left_out
+        !is_skipped
     }
 
-    /// Returns the requests that make a copy equal to the original, and notes what will stay different.
+    /// Returns the requests that make the copy match the original, and records any differences that
+    /// will remain.
     fn requests(&mut self, pair: &Pair, original: Option<Data>, is_equal: bool) -> Vec<Request> {
         let Pair { visit, source, target } = pair;
         let wanted = rules(&source.acl, &self.learned.unknown_schemes);
         self.note_rules(&visit.relative, &wanted);
+
         let path = self.place.target(&visit.relative);
         let Some(target) = target else {
             if self.rule.only_compares {
@@ -373,15 +411,17 @@ impl<'a> Walk<'a> {
             };
             return vec![create(path, original, wanted.acl, kind)];
         };
+
         let mut requests = Vec::new();
         if !has_rules(&target.acl, &wanted) {
             if self.rule.only_compares {
                 self.differs(&visit.relative, "the access control lists differ".to_owned());
             }
-            // First, so that nobody reads new data who must not.
+            // Set the ACL first, so that the new data is never readable under the old ACL.
             let (path, acl) = (path.clone(), wanted.acl);
             requests.push(Request::SetAcl(SetAcl { path, acl, version: -1 }));
         }
+
         if !is_equal {
             if self.rule.only_compares {
                 self.differs(&visit.relative, "the data differ".to_owned());
@@ -393,52 +433,61 @@ impl<'a> Walk<'a> {
         requests
     }
 
-    /// Returns how long a copy lives. Servers show containers and znodes with a TTL as persistent ones.
-    fn kind(&self, shown: ZnodeKind, relative: &str) -> ZnodeKind {
-        let lifetimes = self.mirror.lifetimes.as_ref().filter(|_| shown == ZnodeKind::Persistent);
+    /// Returns the kind of znode to create for a copy. Servers report container and TTL znodes as
+    /// persistent, so this consults the mirror's `lifetimes`.
+    fn kind(&self, reported: ZnodeKind, relative: &str) -> ZnodeKind {
+        let lifetimes =
+            self.mirror.lifetimes.as_ref().filter(|_| reported == ZnodeKind::Persistent);
         match lifetimes.and_then(|lifetimes| lifetimes(&self.place.source(relative))) {
             Some(CreateMode::Container) => ZnodeKind::Container,
             Some(CreateMode::Ttl(ttl_ms)) => ZnodeKind::Ttl(ttl_ms),
-            _ => shown,
+            _ => reported,
         }
     }
 
+    /// Reports ACL entries that cannot be copied.
     fn note_rules(&mut self, relative: &str, wanted: &TargetAcl) {
         if wanted.is_hidden {
-            let why = "the source hides passwords in its access control list, which therefore lacks these rules in the target: set ROOST_FROM_AUTH to a user who may administer it";
-            self.differs(relative, why.to_owned());
+            let message = "the source hides passwords in its access control list, which therefore lacks these rules in the target: set ROOST_FROM_AUTH to a user who may administer it";
+            self.differs(relative, message.to_owned());
         }
         if let Some(scheme) = &wanted.unknown_scheme {
-            let why = format!(
+            let message = format!(
                 "the target does not know the scheme {scheme} of its access control list, which therefore lacks these rules there"
             );
-            self.differs(relative, why);
+            self.differs(relative, message);
         }
     }
 
-    /// Sends data alone that the target may not accept, and remembers the path if the connection is lost. Returns as [`write`].
+    /// Sends `requests`, which may be too large for the target, outside of any batch. If the
+    /// connection is lost, the path is remembered as too large. Returns the first error code, if
+    /// any.
     async fn send_large(
         &mut self,
         relative: &str,
         requests: Vec<Request>,
     ) -> Result<Result<(), i32>> {
-        let answers = self.target.ask_all(requests).await;
-        if answers.is_err() {
+        let responses = self.target.ask_all(requests).await;
+        if responses.is_err() {
             self.learned.too_large.insert(relative.to_owned());
         }
-        Ok(answers?.into_iter().try_for_each(|answer| answer.map(drop)))
+        Ok(responses?.into_iter().try_for_each(|response| response.map(drop)))
     }
 
-    /// Decides what follows from a refused change: a visit, or a difference that stays.
+    /// Handles a rejected write. Returns a visit to retry, or records a permanent difference and
+    /// returns `None`.
     fn refused(&mut self, pair: &Pair, code: i32) -> Option<Visit> {
-        let (relative, again) = (&pair.visit.relative, pair.visit.again());
+        let (relative, retry) = (&pair.visit.relative, pair.visit.again());
         if pair.target.is_none() {
-            // A later znode at that path is not a copy.
+            // The copy was not created, so a znode that appears at this path later is not a copy.
             self.record.known.remove(relative);
         }
-        let is = |expected: Code| code == expected.number();
-        let is_last = pair.visit.attempt >= ATTEMPTS_MAX;
-        if is(Code::InvalidAcl) {
+
+        let failed_with = |expected: Code| code == expected.number();
+        let is_last_attempt = pair.visit.attempt >= ATTEMPTS_MAX;
+
+        // Retry without the ACL schemes that the target may not support.
+        if failed_with(Code::InvalidAcl) {
             let known = &self.learned.unknown_schemes;
             let is_new = |scheme: &&String| {
                 !["world", "digest", "ip"].contains(&scheme.as_str()) && !known.contains(scheme)
@@ -447,33 +496,40 @@ impl<'a> Walk<'a> {
             let new: Vec<String> = schemes.filter(is_new).cloned().collect();
             if !new.is_empty() {
                 self.learned.unknown_schemes.extend(new);
-                return Some(again);
+                return Some(retry);
             }
         }
-        if is(Code::Unimplemented) && !is_last {
+
+        if failed_with(Code::Unimplemented) && !is_last_attempt {
             let is_new = !std::mem::replace(&mut self.learned.has_only_plain, true);
             if is_new {
-                let why = "the target has no containers and TTLs, so this and similar znodes stay there until they are deleted: ZooKeeper needs `extendedTypesEnabled=true`";
-                self.differs(relative, why.to_owned());
+                let message = "the target has no containers and TTLs, so this and similar znodes stay there until they are deleted: ZooKeeper needs `extendedTypesEnabled=true`";
+                self.differs(relative, message.to_owned());
             }
-            return Some(again);
+            return Some(retry);
         }
-        if is(Code::NoNode)
-            && !is_last
+
+        if failed_with(Code::NoNode)
+            && !is_last_attempt
             && pair.target.is_none()
-            && let Some(above) = parent(relative)
+            && let Some(parent_path) = parent(relative)
         {
-            // Its parent was deleted in the target.
-            return Some(Visit { relative: above.to_owned(), depth: Depth::All, ..again });
+            // The parent was deleted in the target, so copy its subtree again.
+            return Some(Visit { relative: parent_path.to_owned(), depth: Depth::All, ..retry });
         }
-        if (is(Code::NodeExists) || is(Code::BadVersion) || is(Code::NoNode)) && !is_last {
-            return Some(again);
+        if (failed_with(Code::NodeExists)
+            || failed_with(Code::BadVersion)
+            || failed_with(Code::NoNode))
+            && !is_last_attempt
+        {
+            return Some(retry);
         }
-        let mut why = format!("the target refuses it: {}", reason(code));
-        if is(Code::NoAuth) {
-            why += &format!(": {ASK_TARGET}");
+
+        let mut message = format!("the target refuses it: {}", reason(code));
+        if failed_with(Code::NoAuth) {
+            message += &format!(": {ASK_TARGET}");
         }
-        self.differs(relative, why);
+        self.differs(relative, message);
         None
     }
 }

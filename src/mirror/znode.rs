@@ -1,29 +1,31 @@
-//! What a mirror knows of a znode, and when two znodes are equal.
+//! The znode metadata that a mirror compares and copies.
 
 use crate::jute::{Create, CreateTtl, Request, WriteOp};
 use crate::types::{Acl, Data, Perms, Stat};
 
-/// How long a znode lives.
+/// The kind of a znode, which determines its lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ZnodeKind {
-    /// Until it is deleted.
+    /// Lives until it is deleted.
     Persistent,
-    /// Until a session ends.
+    /// Lives until its session ends.
     Ephemeral,
-    /// Until its last child is deleted.
+    /// Lives until its last child is deleted.
     Container,
-    /// Until nothing has changed for so many milliseconds.
+    /// Lives until it has been unchanged for this many milliseconds.
     Ttl(u64),
 }
 
-/// What ZooKeeper stores as the owner of a container. Source of this and the following: ZooKeeper `EphemeralType`.
+/// The owner value that ZooKeeper stores for a container. See `EphemeralType` in ZooKeeper for
+/// these constants.
 const CONTAINER: u64 = 0x8000_0000_0000_0000;
-/// What it stores as the owner of a znode with a TTL, besides the TTL itself.
+/// The high bits of the owner value of a TTL znode. The low bits hold the TTL.
 const TTL: u64 = 0xff00_0000_0000_0000;
 const TTL_BITS: u64 = 0xff_ffff_ffff;
 
 impl ZnodeKind {
-    /// Reads the owner in a stat or a file. In stats, servers since 3.6 show only sessions.
+    /// Decodes the owner field of a stat or a data file. Since 3.6, servers only report sessions in
+    /// stats.
     pub(super) fn of_owner(owner: u64) -> ZnodeKind {
         match owner {
             0 => ZnodeKind::Persistent,
@@ -33,7 +35,8 @@ impl ZnodeKind {
         }
     }
 
-    /// Returns what is stored as the owner if that is no session.
+    /// Returns the owner value that encodes this kind. Ephemeral znodes store their session
+    /// instead.
     pub(super) fn owner(self) -> u64 {
         match self {
             ZnodeKind::Persistent | ZnodeKind::Ephemeral => 0,
@@ -43,7 +46,7 @@ impl ZnodeKind {
     }
 }
 
-/// A znode without its data.
+/// A znode's metadata: everything except its data and children.
 #[derive(Clone, Debug)]
 pub(super) struct Head {
     pub(super) acl: Vec<Acl>,
@@ -51,38 +54,43 @@ pub(super) struct Head {
     pub(super) stat: Stat,
 }
 
-/// Returns how many children a znode has ever had, which is the next sequence number. `cversion` counts deletions, too.
+/// Returns how many children a znode has ever had, which is its next sequence number. `cversion`
+/// counts both creations and deletions.
 pub(super) fn counter(stat: &Stat) -> u32 {
     (stat.cversion as u32).wrapping_add(stat.num_children) / 2
 }
 
-/// Returns the rule that everybody may do everything, which means the same as no rule.
+/// Returns the ACL entry that allows everyone everything, which is equivalent to having no ACL.
 pub(super) fn open() -> Acl {
     Acl::everyone(Perms::ALL)
 }
 
-/// An access control list as the target can store it.
+/// An ACL, reduced to the entries that can be stored in the target.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct TargetAcl {
     pub(super) acl: Vec<Acl>,
-    /// Whether the source hides the password of a rule, because the mirror may not administer the znode.
+    /// Whether the source masked the password hash of an entry, because the mirror lacks admin
+    /// permission on the znode.
     pub(super) is_hidden: bool,
-    /// A scheme that the target does not know.
+    /// The scheme of an entry that was dropped because the target does not support it.
     pub(super) unknown_scheme: Option<String>,
 }
 
-/// Returns the rules that can be copied. Since each rule permits something, nobody gains a permission.
+/// Returns the entries of `acl` that can be copied. Entries only grant permissions, so dropping
+/// some never gives anyone more access.
 pub(super) fn rules(acl: &[Acl], unknown_schemes: &[String]) -> TargetAcl {
     let is_hidden = |acl: &&Acl| acl.id.scheme == "digest" && acl.id.id.ends_with(":x");
     let is_unknown = |acl: &&Acl| unknown_schemes.contains(&acl.id.scheme);
     let mut kept: Vec<Acl> =
         acl.iter().filter(|acl| !is_hidden(acl) && !is_unknown(acl)).cloned().collect();
+
     if acl.is_empty() {
         kept.push(open());
     } else if kept.is_empty() {
-        // An empty list would mean that everybody may do everything.
+        // An empty ACL would allow everyone everything.
         kept.push(Acl::everyone(Perms(0)));
     }
+
     kept.sort_unstable();
     kept.dedup();
     TargetAcl {
@@ -92,11 +100,13 @@ pub(super) fn rules(acl: &[Acl], unknown_schemes: &[String]) -> TargetAcl {
     }
 }
 
+/// Returns whether `acl` is equivalent to `wanted`.
 pub(super) fn has_rules(acl: &[Acl], wanted: &TargetAcl) -> bool {
     rules(acl, &[]).acl == wanted.acl
 }
 
-/// Returns the request that creates a znode. An ephemeral one is copied as a persistent one, which the mirror deletes.
+/// Builds the request that creates a copy. An ephemeral znode is copied as a persistent one, which
+/// the mirror deletes later.
 pub(super) fn create(path: String, data: Option<Data>, acl: Vec<Acl>, kind: ZnodeKind) -> Request {
     let create = |flags| Create { path, data, acl, flags };
     Request::Write(match kind {
@@ -118,8 +128,9 @@ mod tests {
     }
 
     #[test]
-    fn the_counter_is_what_a_parent_has_ever_created() {
-        // Three created, one of them deleted; then the root, whose built-in child does not count.
+    fn counter_is_the_number_of_children_ever_created() {
+        // The first case has three children created and one deleted. The third is the root, whose
+        // built-in child does not count.
         for (cversion, num_children, count) in [(4, 2, 3), (0, 0, 0), (-1, 1, 0), (5, 5, 5)] {
             let stat = Stat { cversion, num_children, ..Stat::default() };
             assert_eq!(counter(&stat), count);
@@ -127,19 +138,20 @@ mod tests {
     }
 
     #[test]
-    fn rules_that_cannot_be_copied_give_nobody_a_permission() {
+    fn dropping_acl_entries_never_grants_access() {
         let bob = rule("digest", "bob:hash=");
         let all = [rule("sasl", "ann"), bob.clone(), rule("digest", "carl:x")];
         let kept = rules(&all, &["sasl".to_owned()]);
         assert_eq!((&kept.acl, kept.is_hidden), (&vec![bob], true));
         assert_eq!(kept.unknown_scheme.as_deref(), Some("sasl"));
+
         let none = rules(&all[2..], &[]);
         assert_eq!((none.acl[0].perms, none.acl.len()), (Perms(0), 1));
         assert!(has_rules(&[], &rules(&[open()], &[])));
     }
 
     #[test]
-    fn old_servers_tell_containers_and_ttls_by_the_owner() {
+    fn owner_encodes_containers_and_ttls() {
         assert_eq!(ZnodeKind::of_owner(0x8000_0000_0000_0000), ZnodeKind::Container);
         assert_eq!(ZnodeKind::of_owner(0xff00_0000_0000_2710), ZnodeKind::Ttl(10_000));
         assert_eq!(ZnodeKind::of_owner(0x0100_0000_0000_0001), ZnodeKind::Ephemeral);

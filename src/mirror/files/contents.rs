@@ -1,4 +1,4 @@
-//! A tree in memory, to which transactions of ZooKeeper are applied.
+//! An in-memory tree to which ZooKeeper transactions are applied.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::mirror::side::ZkResult;
 use crate::mirror::znode::ZnodeKind;
 use crate::types::{Acl, Code, Data, SessionId, Stat};
 
-/// The number of a transaction that failed.
+/// The type code of a failed transaction.
 const ERROR: i32 = -1;
 const CREATE_SESSION: i32 = -10;
 
@@ -16,13 +16,13 @@ const CREATE_SESSION: i32 = -10;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stored {
     pub(super) data: Option<Data>,
-    /// Empty for a znode that is open to everybody.
+    /// Empty for a znode that is open to everyone.
     pub(super) acl: Arc<[Acl]>,
-    /// Whether its list is not known yet, because it is not in the snapshot.
+    /// Whether the ACL is still unknown, because the snapshot does not contain it.
     pub(super) lacks_acl: bool,
-    /// A session, or the number that stands for a container or a TTL.
+    /// The owning session, or the value that encodes a container or a TTL.
     pub(super) owner: u64,
-    /// Children that it has ever had.
+    /// The number of children ever created.
     pub(super) created: i32,
     pub(super) children: BTreeSet<Box<str>>,
 }
@@ -35,14 +35,14 @@ pub(in crate::mirror) struct Contents {
     pub(super) zxid: u64,
 }
 
-/// Returns the path of the parent and the name. The root has neither.
+/// Splits `path` into its parent's path and its name. Returns `None` for the root.
 fn divide(path: &str) -> Option<(&str, &str)> {
     let (parent, name) = path.rsplit_once('/').filter(|(_, name)| !name.is_empty())?;
     Some((if parent.is_empty() { "/" } else { parent }, name))
 }
 
 impl Contents {
-    /// Returns the tree before the first transaction.
+    /// Returns an empty tree that contains only the root.
     pub(super) fn new() -> Contents {
         let mut contents = Contents::default();
         contents.znodes.insert("/".to_owned(), Stored::default());
@@ -53,13 +53,15 @@ impl Contents {
         self.znodes.len()
     }
 
-    /// Answers a request that reads a znode, as old servers did: their stats also tell containers and TTLs by the owner.
+    /// Serves a read request as an old server would: the owner in a stat also encodes containers
+    /// and TTLs.
     pub(in crate::mirror) fn answer(&self, request: &Request) -> ZkResult {
         let path = match request {
             Request::GetAcl(path) => path,
             Request::Read(ReadOp::GetData(read) | ReadOp::GetChildren(read)) => &read.path,
             _ => return Ok(Response::Empty),
         };
+
         let znode = self.znodes.get(path).ok_or(Code::NoNode.number())?;
         let num_children = znode.children.len() as u32;
         let stat = Stat {
@@ -69,6 +71,7 @@ impl Contents {
             ephemeral_owner: SessionId(znode.owner),
             ..Stat::default()
         };
+
         Ok(match request {
             Request::GetAcl(_) => Response::Acl(AclStat { acl: znode.acl.to_vec(), stat }),
             Request::Read(ReadOp::GetData(_)) => {
@@ -82,12 +85,12 @@ impl Contents {
         self.znodes.get(path).map(|znode| ZnodeKind::of_owner(znode.owner))
     }
 
-    /// Returns the znodes whose access control lists are in none of the files.
+    /// Returns the paths of the znodes whose ACL was not found in any file.
     pub(in crate::mirror) fn without_acl(&self) -> impl Iterator<Item = &str> {
         self.znodes.iter().filter(|(_, znode)| znode.lacks_acl).map(|(path, _)| path.as_str())
     }
 
-    /// Adds a znode as a snapshot has it.
+    /// Inserts a znode exactly as given, without counting it as a new child of its parent.
     pub(super) fn insert(&mut self, path: &str, znode: Stored) {
         let path = if path.is_empty() { "/" } else { path };
         if let Some((parent, name)) = divide(path)
@@ -101,17 +104,20 @@ impl Contents {
         self.znodes.insert(path.to_owned(), znode);
     }
 
-    /// Source of this and the following: ZooKeeper `DataTree`. `created` is the new count of the parent, or -1 for one more.
+    /// Applies a create transaction. `created` is the parent's new child counter, or -1 to
+    /// increment it. This and the following methods mirror ZooKeeper's `DataTree`.
     fn create(&mut self, path: &str, znode: Stored, created: i32) {
-        let Some((above, _)) = divide(path) else { return };
-        let Some(parent) = self.znodes.get_mut(above) else { return };
+        let Some((parent_path, _)) = divide(path) else { return };
+        let Some(parent) = self.znodes.get_mut(parent_path) else { return };
         let created = if created == -1 { parent.created.wrapping_add(1) } else { created };
         parent.created = parent.created.max(created);
+
         match self.znodes.get_mut(path) {
             None => self.insert(path, znode),
-            // The snapshot has the znode, but was begun before its list was known.
-            Some(present) if present.lacks_acl => {
-                (present.acl, present.lacks_acl) = (znode.acl, false);
+            // The snapshot contains the znode, but its ACL table was written before the znode was
+            // created.
+            Some(existing) if existing.lacks_acl => {
+                (existing.acl, existing.lacks_acl) = (znode.acl, false);
             }
             Some(_) => {}
         }
@@ -129,7 +135,8 @@ impl Contents {
         }
     }
 
-    /// Applies a transaction. Errors: it cannot be decoded; `UnknownOp` if a newer version has written it.
+    /// Applies a transaction. Fails if it cannot be decoded, or with `UnknownOp` if a newer version
+    /// wrote it.
     pub(super) fn apply(
         &mut self,
         session: u64,
@@ -145,7 +152,8 @@ impl Contents {
                     (reader.read()?, reader.read()?, reader.read()?);
                 let is_plain = matches!(kind, opcodes::CREATE | opcodes::CREATE2);
                 let is_ephemeral = is_plain && reader.read()?;
-                // Version 3.3 did not write how many children the parent has had.
+
+                // Version 3.3 did not write the parent's child counter.
                 let created = if reader.rest().is_empty() { -1 } else { reader.read()? };
                 let owner = match kind {
                     opcodes::CREATE_TTL => ZnodeKind::Ttl(reader.read()?).owner(),
@@ -153,6 +161,7 @@ impl Contents {
                     _ if is_ephemeral => session,
                     _ => 0,
                 };
+
                 let znode = Stored { data, acl: acl.into(), owner, ..Stored::default() };
                 self.create(&path, znode, created);
             }
@@ -187,6 +196,8 @@ impl Contents {
         for _ in 0..count {
             txns.push((reader.read::<i32>()?, reader.bytes()?.unwrap_or_default()));
         }
+
+        // A multi that contains a failed op had no effect.
         if txns.iter().any(|(kind, _)| *kind == ERROR) {
             return Ok(());
         }

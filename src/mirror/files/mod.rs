@@ -1,7 +1,8 @@
-//! Reads the tree from the files of a stopped ZooKeeper server, versions 3.3 to 3.9.
+//! Reads the tree from the data files of a stopped ZooKeeper server, versions 3.3 to 3.9.
 //!
-//! `snapshot.<zxid>` has the tree while transactions were applied to it, so it is complete only together with the log from that zxid
-//! on. `log.<zxid>` has transactions from that zxid on. To apply one twice changes nothing, which the format depends on.
+//! `snapshot.<zxid>` is a fuzzy snapshot, written while transactions were being applied, so it is
+//! only consistent together with the log from that zxid onwards. `log.<zxid>` holds the
+//! transactions starting at that zxid. The format relies on transactions being idempotent.
 
 mod contents;
 mod log;
@@ -18,7 +19,7 @@ use stream::Stream;
 
 use crate::types::ensure;
 
-/// A file whose name ends with a zxid.
+/// A snapshot or log file, whose name ends with a zxid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Numbered {
     zxid: u64,
@@ -34,105 +35,120 @@ impl Numbered {
     }
 }
 
-/// Returns whether a file is a snapshot of ZooKeeper, whatever its name.
+/// Returns whether the file at `path` is a ZooKeeper snapshot, judging by its contents.
 pub fn is_snapshot(path: &Path) -> bool {
     let magic = Stream::open(path).and_then(|mut stream| stream.int());
     magic.is_ok_and(|magic| magic.to_be_bytes() == *snapshot::MAGIC)
 }
 
-/// Reads the newest tree in these directories, or the one in a single snapshot. Returns also a sentence about it. Error: which file is
-/// damaged or missing.
-pub(super) fn read(places: &[PathBuf]) -> Result<(Contents, String), String> {
+/// Reads the newest tree from the directories in `paths`, or from a single snapshot file. Also
+/// returns a one-line description of what was read. An error names the file that is corrupt or
+/// missing.
+pub(super) fn read(paths: &[PathBuf]) -> Result<(Contents, String), String> {
     let is_renamed = |place: &&PathBuf| {
         place.is_file() && Numbered::of(place, "snapshot.").is_none() && is_snapshot(place)
     };
-    if let Some(renamed) = places.iter().find(is_renamed) {
+    if let Some(renamed) = paths.iter().find(is_renamed) {
         let path = renamed.display();
-        if places.len() > 1 {
-            // Only its name tells which transactions it lacks.
+        if paths.len() > 1 {
+            // Only the name says which transactions the snapshot is missing.
             return Err(format!(
                 "{path} is a snapshot, but its name does not say which transactions complete it: call it `snapshot.<zxid>` as ZooKeeper did, or name only this file"
             ));
         }
         let contents = snapshot::read(renamed)?;
-        let about = format!("read {} znodes from {path}", contents.len());
-        return Ok((contents, about));
+        let description = format!("read {} znodes from {path}", contents.len());
+        return Ok((contents, description));
     }
+
     let mut files = Vec::new();
-    for place in places {
+    for place in paths {
         files.extend(files_in(place)?);
     }
-    let all = |prefix: &str| {
+    let sorted_files = |prefix: &str| {
         let mut found: Vec<Numbered> =
             files.iter().filter_map(|path| Numbered::of(path, prefix)).collect();
         found.sort();
         found
     };
-    let (mut snapshots, logs) = (all("snapshot."), all("log."));
-    let names: Vec<String> = places.iter().map(|place| place.display().to_string()).collect();
+    let (mut snapshots, logs) = (sorted_files("snapshot."), sorted_files("log."));
+
+    let names: Vec<String> = paths.iter().map(|place| place.display().to_string()).collect();
     let names = names.join(", ");
     ensure!(
         !snapshots.is_empty() || !logs.is_empty(),
         "{names} has no snapshot.* and no log.* of ZooKeeper: use `dataDir` and `dataLogDir` of its configuration"
     );
     ensure!(
-        !logs.is_empty() || places.iter().all(|place| place.is_file()),
+        !logs.is_empty() || paths.iter().all(|place| place.is_file()),
         "{names} has no log.*, so the latest changes would be missing: add the directory `dataLogDir` of the configuration, or name a single snapshot to copy only that"
     );
-    // The newest may be incomplete, because the server was stopped while it wrote it. Then its log still goes back to the one before.
-    let (mut contents, mut from, mut skipped) = (Contents::new(), None, String::new());
+
+    // The newest snapshot may be incomplete if the server stopped while writing it. The log then
+    // still reaches back to the previous one.
+    let (mut contents, mut used_snapshot, mut skipped) = (Contents::new(), None, String::new());
     while let Some(snapshot) = snapshots.pop() {
         match snapshot::read(&snapshot.path) {
             Ok(found) => {
-                (contents, from) = (found, Some(snapshot));
+                (contents, used_snapshot) = (found, Some(snapshot));
                 break;
             }
-            Err(why) if snapshots.is_empty() => return Err(why),
-            Err(why) => skipped += &format!("; ignored a snapshot: {why}"),
+            Err(err) if snapshots.is_empty() => return Err(err),
+            Err(err) => skipped += &format!("; ignored a snapshot: {err}"),
         }
     }
-    // The first transaction of a server is the first one of epoch 0 or 1.
-    let is_whole = logs.first().is_some_and(|log| [1, 0x1_0000_0001].contains(&log.zxid));
+
+    // A server's first transaction is number 1 of epoch 0 or 1.
+    let is_log_complete = logs.first().is_some_and(|log| [1, 0x1_0000_0001].contains(&log.zxid));
     ensure!(
-        from.is_some() || is_whole,
+        used_snapshot.is_some() || is_log_complete,
         "{names} has no snapshot.*, and its oldest log does not begin with the first transaction: add the directory `dataDir` of the configuration"
     );
-    let first = from.as_ref().map_or(0, |snapshot| snapshot.zxid);
-    contents.zxid = first;
-    let begins = logs.iter().rposition(|log| log.zxid <= first).unwrap_or(0);
-    if let Some(log) = logs.get(begins)
-        && log.zxid > first + 1
-        && log.zxid >> 32 == first >> 32
+
+    // Find the log that contains the snapshot's zxid, and check that there is no gap within the
+    // epoch.
+    let snapshot_zxid = used_snapshot.as_ref().map_or(0, |snapshot| snapshot.zxid);
+    contents.zxid = snapshot_zxid;
+    let first_log = logs.iter().rposition(|log| log.zxid <= snapshot_zxid).unwrap_or(0);
+    if let Some(log) = logs.get(first_log)
+        && log.zxid > snapshot_zxid + 1
+        && log.zxid >> 32 == snapshot_zxid >> 32
     {
         return Err(format!(
             "the transactions {:#x} to {:#x} are missing, because {} is the oldest log: add the directory that has them",
-            first + 1,
+            snapshot_zxid + 1,
             log.zxid - 1,
             log.path.display()
         ));
     }
-    let used = &logs[begins..];
-    for (at, log) in used.iter().enumerate() {
-        let next = used.get(at + 1).map(|log| log.zxid);
+
+    let used = &logs[first_log..];
+    for (index, log) in used.iter().enumerate() {
+        let next = used.get(index + 1).map(|log| log.zxid);
         log::replay(&log.path, &mut contents, next)?;
     }
-    let about = format!(
+
+    let description = format!(
         "read {} znodes from {}, with all transactions up to {:#x}{skipped}",
         contents.len(),
-        from.map_or(names, |snapshot| snapshot.path.display().to_string()),
+        used_snapshot.map_or(names, |snapshot| snapshot.path.display().to_string()),
         contents.zxid
     );
-    Ok((contents, about))
+    Ok((contents, description))
 }
 
-/// Returns the files at a path: itself, or those in a directory or its `version-2`.
+/// Returns `path` itself if it is a file. Otherwise, lists its `version-2` subdirectory if there is
+/// one, or else the directory itself.
 fn files_in(place: &Path) -> Result<Vec<PathBuf>, String> {
     let unreadable = |path: &Path, err| format!("cannot read {}: {err}", path.display());
     if fs::metadata(place).map_err(|err| unreadable(place, err))?.is_file() {
         return Ok(vec![place.to_owned()]);
     }
+
     let nested = place.join("version-2");
     let dir = if nested.is_dir() { nested } else { place.to_owned() };
     let entries = fs::read_dir(&dir).map_err(|err| unreadable(&dir, err))?;
-    entries.map(|entry| entry.map(|it| it.path()).map_err(|err| unreadable(&dir, err))).collect()
+    entries
+        .map(|entry| entry.map(|dir_entry| dir_entry.path()).map_err(|err| unreadable(&dir, err)))
+        .collect()
 }
