@@ -1,5 +1,5 @@
-//! The addresses of the members. Clients and other nodes use them exactly as given, so each address is tested before it is
-//! accepted.
+//! Validation of member addresses. Clients and other nodes use the addresses exactly as given, so
+//! each one is verified before it is accepted.
 
 use std::net::IpAddr;
 
@@ -11,20 +11,21 @@ use crate::node::Node;
 use crate::probe::FoundNode;
 use crate::types::{ClusterId, Error, Member, NodeId, ensure, parse_address};
 
-/// New addresses of a member. `None` keeps an address.
+/// An update to a member's addresses. A field that is `None` is left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
-    /// The member.
+    /// The id of the member.
     pub node: NodeId,
-    /// `host:port` for the other nodes.
+    /// The `host:port` that other nodes connect to.
     pub peer_addr: Option<String>,
-    /// `host:port` for HTTP clients.
+    /// The `host:port` that HTTP clients connect to.
     pub http_addr: Option<String>,
-    /// `host:port` for clients of ZooKeeper's protocol; empty for none.
+    /// The `host:port` that ZooKeeper clients connect to. An empty string removes the address.
     pub zk_addr: Option<String>,
 }
 
 impl Addresses {
+    /// Returns `old` with this update applied.
     fn applied_to(&self, old: &Member) -> Member {
         let Addresses { node, peer_addr, http_addr, zk_addr } = self.clone();
         let zk_addr = zk_addr.or_else(|| old.zk_addr.clone()).filter(|addr| !addr.is_empty());
@@ -37,6 +38,7 @@ impl Addresses {
     }
 }
 
+/// One address of a member, with the name of the field that it came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Given {
     node: NodeId,
@@ -44,30 +46,35 @@ pub(crate) struct Given {
     addr: String,
 }
 
+/// Returns all addresses of `member`.
 pub(crate) fn of(member: &Member) -> Vec<Given> {
-    let given = |field, addr: &String| Given { node: member.node, field, addr: addr.clone() };
-    let zk = member.zk_addr.iter().map(|addr| given("zk_addr", addr));
-    let always = [given("peer_addr", &member.peer_addr), given("http_addr", &member.http_addr)];
-    always.into_iter().chain(zk).collect()
+    let address = |field, addr: &String| Given { node: member.node, field, addr: addr.clone() };
+    let zk = member.zk_addr.iter().map(|addr| address("zk_addr", addr));
+    let required =
+        [address("peer_addr", &member.peer_addr), address("http_addr", &member.http_addr)];
+    required.into_iter().chain(zk).collect()
 }
 
-/// Checks the form of addresses, and that each is used only once.
-pub(crate) fn check(given: &[Given], taken: &[Given]) -> Result<(), String> {
-    let known = |one: &Given| Some((parse_address(&one.addr)?, one.node));
-    let mut seen: Vec<_> = taken.iter().filter_map(known).collect();
-    for Given { node, field, addr } in given {
-        let at = format!("node {node}: {field} is {addr:?}");
+/// Checks that each of `addresses` is a well-formed, routable `host:port`, and that it neither
+/// repeats nor appears in `taken`.
+pub(crate) fn check(addresses: &[Given], taken: &[Given]) -> Result<(), String> {
+    let parse = |address: &Given| Some((parse_address(&address.addr)?, address.node));
+    let mut seen: Vec<_> = taken.iter().filter_map(parse).collect();
+
+    for Given { node, field, addr } in addresses {
+        let context = format!("node {node}: {field} is {addr:?}");
         let Some((host, Some(port @ 1..))) = parse_address(addr) else {
-            return Err(format!("{at}: expected host:port"));
+            return Err(format!("{context}: expected host:port"));
         };
         ensure!(
             host != "*" && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()),
-            "{at}, which other machines cannot reach: give the host name or address of its machine"
+            "{context}, which other machines cannot reach: give the host name or address of its machine"
         );
+
         let parsed = (host, Some(port));
         if let Some((_, owner)) = seen.iter().find(|(known, _)| *known == parsed) {
             return Err(format!(
-                "{at}, which node {owner} already uses as another address: give each address once"
+                "{context}, which node {owner} already uses as another address: give each address once"
             ));
         }
         seen.push((parsed, *node));
@@ -75,106 +82,127 @@ pub(crate) fn check(given: &[Given], taken: &[Given]) -> Result<(), String> {
     Ok(())
 }
 
-/// Connects to the addresses for clients, and checks that the right nodes answer: members of this cluster, or nodes without one.
+/// Connects to each client-facing address and checks that the expected node responds, either as a
+/// member of `cluster` or without any cluster.
 pub(super) async fn visit(
     node: &Node,
     cluster: Option<ClusterId>,
-    given: &[Given],
+    addresses: &[Given],
 ) -> Result<(), String> {
     let Some(servers) = &node.inner.cluster.servers else { return Ok(()) };
-    let visits = given.iter().filter_map(|one| {
-        let asking = match one.field {
-            "http_addr" => servers.http(&one.addr),
-            "zk_addr" => servers.zk(&one.addr),
-            // The invitation has already proved who answers there.
+
+    let probes = addresses.iter().filter_map(|address| {
+        let probe = match address.field {
+            "http_addr" => servers.http(&address.addr),
+            "zk_addr" => servers.zk(&address.addr),
+            // The invitation has already verified the peer address.
             _ => return None,
         };
-        let Given { node: id, field, addr } = one;
+
+        let Given { node: id, field, addr } = address;
         Some(async move {
-            let at = format!("node {id}: {field} is {addr:?}");
-            match asking.await.map_err(|why| format!("{at}: {why}"))? {
+            let context = format!("node {id}: {field} is {addr:?}");
+            match probe.await.map_err(|reason| format!("{context}: {reason}"))? {
                 FoundNode { node: Some(other), .. } if other != *id => {
-                    Err(format!("{at}, but node {other} answers there: correct the address"))
+                    Err(format!("{context}, but node {other} answers there: correct the address"))
                 }
                 FoundNode { cluster: Some(other), .. } if Some(other) != cluster => Err(format!(
-                    "{at}, but a node of cluster {other:032x} answers there: correct the address"
+                    "{context}, but a node of cluster {other:032x} answers there: correct the address"
                 )),
                 _ => Ok(()),
             }
         })
     });
-    join_all(visits).await.into_iter().collect()
+    join_all(probes).await.into_iter().collect()
 }
 
-/// Checks the addresses of a node that has proved itself at its address for other nodes, before it becomes a member. They may be those of
-/// a member that is down, because its successor on the same machine is added before it is removed. In an open cluster, anyone can
-/// name them, so only those on the node's machine are tested.
+/// Checks the addresses of a joining node whose peer address has already been verified.
+///
+/// The addresses may duplicate those of a member that is down, because a replacement on the same
+/// machine is added before the old member is removed. In an open cluster anyone can supply
+/// addresses, so only those on the new node's own machine are probed.
 pub(super) async fn check_new(node: &Node, member: &Member) -> Result<(), String> {
-    let mut given = of(member);
-    check(&given, &[])?;
+    let mut addresses = of(member);
+    check(&addresses, &[])?;
+
     if !node.local().access().are_logins_required() {
-        let (home, peers) = (host_of(&member.peer_addr), &node.inner.peers);
-        let checks =
-            given.iter().map(async |one| peers.is_same_host(&home, &host_of(&one.addr)).await);
-        let mut is_home = join_all(checks).await.into_iter();
-        given.retain(|_| is_home.next() == Some(true));
+        let (peer_host, peers) = (host_of(&member.peer_addr), &node.inner.peers);
+        let checks = addresses
+            .iter()
+            .map(async |address| peers.is_same_host(&peer_host, &host_of(&address.addr)).await);
+        let mut on_same_host = join_all(checks).await.into_iter();
+        addresses.retain(|_| on_same_host.next() == Some(true));
     }
-    visit(node, node.cluster_id(), &given).await
+
+    visit(node, node.cluster_id(), &addresses).await
 }
 
 fn host_of(addr: &str) -> String {
     parse_address(addr).map_or_else(String::new, |(host, _)| host)
 }
 
-/// Returns the new addresses to which this node may connect. In an open cluster, anyone can send such a request, so these are only the
-/// machines of the member: where the other nodes call it, and from where it calls them. Other addresses for clients are not
-/// tested. Error: the new address for other nodes is elsewhere.
-async fn reachable(node: &Node, before: &[Given], given: Vec<Given>) -> Result<Vec<Given>, String> {
+/// Filters `addresses` down to those that this node may connect to.
+///
+/// In an open cluster anyone can send this request, so only the member's own machines qualify: the
+/// host of its current peer address, and the host that it connects from. Client-facing addresses on
+/// other hosts are accepted without a probe. Fails if the new peer address is on another host.
+async fn reachable(
+    node: &Node,
+    current: &[Given],
+    addresses: Vec<Given>,
+) -> Result<Vec<Given>, String> {
     if node.local().access().are_logins_required() {
-        return Ok(given);
+        return Ok(addresses);
     }
-    let mut reachable = Vec::new();
-    for one in given {
-        let host = host_of(&one.addr);
-        let mut called = before.iter().filter(|known| known.field == "peer_addr");
-        let is_known = called.any(|known| host_of(&known.addr) == host);
-        if is_known || node.inner.peers.is_home(one.node, &host).await {
-            reachable.push(one);
-        } else if one.field == "peer_addr" {
-            let Given { node, addr, .. } = one;
+
+    let mut probeable = Vec::new();
+    for address in addresses {
+        let host = host_of(&address.addr);
+        let mut peer_addrs = current.iter().filter(|known| known.field == "peer_addr");
+        let is_known = peer_addrs.any(|known| host_of(&known.addr) == host);
+        if is_known || node.inner.peers.is_home(address.node, &host).await {
+            probeable.push(address);
+        } else if address.field == "peer_addr" {
+            let Given { node, addr, .. } = address;
             return Err(format!(
                 "node {node}: peer_addr is {addr:?}, but the node has not connected from there: start it on that machine first, then \
                  repeat the request"
             ));
         }
     }
-    Ok(reachable)
+    Ok(probeable)
 }
 
-/// Executes a change of addresses on the leader. Unchanged addresses are not checked, because they may be changed next.
-pub(crate) async fn change(node: &Node, wanted: &Addresses) -> Result<(), Error> {
-    let id = wanted.node;
+/// Changes a member's addresses. Runs on the leader. Addresses that stay the same are not verified,
+/// because they may be about to change too.
+pub(crate) async fn change(node: &Node, update: &Addresses) -> Result<(), Error> {
+    let id = update.node;
     let old = node.inner.consensus.member(id);
     let old = old.ok_or_else(|| {
         Error::Refused(format!(
             "node {id} is not a member of this cluster: `roost status` lists the members"
         ))
     })?;
-    let member = wanted.applied_to(&old);
-    let before = of(&old);
-    let (kept, given): (Vec<_>, Vec<_>) =
-        of(&member).into_iter().partition(|one| before.contains(one));
+
+    let member = update.applied_to(&old);
+    let current = of(&old);
+    let (unchanged, changed): (Vec<_>, Vec<_>) =
+        of(&member).into_iter().partition(|address| current.contains(address));
     if member == old {
         return Ok(());
     }
-    check(&given, &kept).map_err(Error::Refused)?;
-    let given = reachable(node, &before, given).await.map_err(Error::Refused)?;
+
+    check(&changed, &unchanged).map_err(Error::Refused)?;
+    let changed = reachable(node, &current, changed).await.map_err(Error::Refused)?;
+
     let cluster = node.cluster_id().ok_or(Error::NoLeader)?;
     if member.peer_addr != old.peer_addr {
-        // A member confirms an invitation without any change.
+        // An existing member confirms an invitation without changing anything, so this only
+        // verifies the new address.
         invite(&node.inner.peers, cluster, &member).await?;
     }
-    visit(node, Some(cluster), &given).await.map_err(Error::Refused)?;
+    visit(node, Some(cluster), &changed).await.map_err(Error::Refused)?;
+
     node.inner.consensus.set_addresses(member).await
 }
 
@@ -188,10 +216,11 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_a_host_that_others_reach_a_port_and_one_owner() {
+    fn addresses_must_be_routable_and_unique() {
         let taken = of(&member(1, "h1:7", "h1:8", "h1:9"));
         assert_eq!(check(&of(&member(4, "h4:7", "h4:8", "[::1]:9")), &taken), Ok(()));
-        for (peer, http, zk, why) in [
+
+        for (peer, http, zk, expected) in [
             (
                 "0.0.0.0:7",
                 "h4:8",
@@ -207,21 +236,24 @@ mod tests {
             ("h4:7", "H1:8", "", "which node 1 already uses"),
             ("h4:7", "h4:8", "h1:7", "which node 1 already uses"),
         ] {
-            let refused = check(&of(&member(4, peer, http, zk)), &taken).unwrap_err();
-            assert!(refused.starts_with("node 4: ") && refused.contains(why), "{refused}");
+            let message = check(&of(&member(4, peer, http, zk)), &taken).unwrap_err();
+            assert!(message.starts_with("node 4: ") && message.contains(expected), "{message}");
         }
+
         let both = [member(1, "h:1", "h:2", ""), member(2, "h:3", "h:2", "")];
         let both: Vec<Given> = both.iter().flat_map(of).collect();
         assert!(check(&both, &[]).unwrap_err().contains("which node 1 already uses"));
     }
 
     #[test]
-    fn what_is_not_given_stays_and_an_empty_address_takes_one_away() {
+    fn omitted_address_is_kept_and_empty_address_is_removed() {
         let old = member(4, "a:1", "a:2", "a:3");
         let same = Addresses { node: 4, ..Addresses::default() };
         assert_eq!(same.applied_to(&old), old);
+
         let moved = Addresses { http_addr: Some("b:2".into()), ..same.clone() };
         assert_eq!(moved.applied_to(&old), member(4, "a:1", "b:2", "a:3"));
+
         let closed = Addresses { zk_addr: Some(String::new()), ..same };
         assert_eq!(closed.applied_to(&old), member(4, "a:1", "a:2", ""));
     }

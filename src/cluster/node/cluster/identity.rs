@@ -1,10 +1,11 @@
-//! The identity of this node in its store.
+//! The identity record that a node keeps in its data directory.
 //!
-//! A node whose disk was wiped has no identity and belongs to no cluster, whatever the Raft messages of other members say. So it can never
-//! vote again under its old id.
+//! A node whose disk was wiped has no identity and belongs to no cluster, regardless of the Raft
+//! messages that other members send it. It can therefore never vote under its old id again.
 //!
-//! Each start adds a random mark to the data directory before anything else happens. So two processes with copies of one
-//! directory have different marks, whichever starts first, and a process knows all starts that its directory descends from.
+//! Every start appends a random mark to the record before doing anything else. Two processes that
+//! run on copies of one directory thus have different marks, whichever starts first, and each
+//! process knows the starts that its directory descends from.
 
 use std::collections::BTreeMap;
 
@@ -13,25 +14,28 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 use crate::types::{ClusterId, NodeId, ensure};
 
-/// The largest record, bytes. It remembers removed members too, so this is enough for 100,000 of them.
+/// The maximum size of the record, in bytes. The record retains removed members too, and this
+/// leaves space for 100,000 of them.
 const BYTES_MAX: usize = 16 << 20;
 
-/// The stored record. `cluster_id` is 0 if there is no cluster yet.
+/// A node's stored identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     /// The node that owns the data directory.
     pub node: NodeId,
-    /// The cluster that it belongs to.
+    /// The cluster that the node belongs to, or 0 if it has none yet.
     pub cluster_id: ClusterId,
-    /// The starts of this node, including this one.
+    /// The starts of this node, including the current one.
     pub(crate) starts: Starts,
-    /// The latest accepted start of each other member, and where that process was. No earlier process may take part any more.
+    /// The latest accepted start of each other member, and the location of that process. Earlier
+    /// processes may no longer participate.
     pub(super) members: BTreeMap<NodeId, (Start, String)>,
-    /// Why no process may use this data directory any more. What it lacks is not always visible later.
+    /// If set, the reason why this data directory must never be used again. It is stored because
+    /// the evidence may not be available at a later start.
     pub(super) retired: Option<String>,
 }
 
-/// The record of versions before 0.4.0.
+/// The identity record as written by versions before 0.4.0.
 #[derive(Serialize, Deserialize)]
 struct Before {
     node: NodeId,
@@ -40,31 +44,34 @@ struct Before {
 }
 
 impl Identity {
-    /// Returns the identity for a node's next start, with a random mark. Error: the directory belongs to another node, or was retired.
+    /// Returns the identity for the next start of `node`, which gets the random `mark`. Fails if
+    /// the `stored` record is corrupt, belongs to another node or has been retired.
     pub fn next(node: NodeId, mark: u64, stored: Option<&[u8]>) -> Result<Identity, String> {
         let last = match stored {
             Some(bytes) => Identity::decode(bytes)?,
             None => Before { node, cluster_id: 0, incarnation: 0 }.into(),
         };
+
         ensure!(
             last.node == node,
             "the data directory belongs to node {}, but the configuration says node {node}: correct node.id or node.data_dir",
             last.node
         );
+
         match last.retired {
-            Some(why) => Err(why),
+            Some(reason) => Err(reason),
             None => Ok(Identity { starts: last.starts.with(mark), ..last }),
         }
     }
 
-    /// Decodes the stored record.
+    /// Decodes a stored record in either the current or the legacy format.
     pub fn decode(bytes: &[u8]) -> Result<Identity, String> {
         codec::decode(bytes, BYTES_MAX)
             .or_else(|_| codec::decode::<Before>(bytes, BYTES_MAX).map(Identity::from))
-            .map_err(|why| format!("cannot decode the identity record of this node: {why}"))
+            .map_err(|err| format!("cannot decode the identity record of this node: {err}"))
     }
 
-    /// Encodes the record.
+    /// Encodes the record in the current format.
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(self)
     }
@@ -77,39 +84,42 @@ impl From<Before> for Identity {
     }
 }
 
-/// How many starts a data directory remembers. A member that has heard of none of them was away for so many starts.
+/// How many starts a data directory remembers. A member that knows none of them has been away for
+/// that many starts.
 const REMEMBERED: usize = 64;
 
-/// One start of a node, as others remember it.
+/// One start of a node, as the other members remember it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Start {
-    /// The number of starts of its data directory, including this one.
+    /// How many times the data directory has been started, including this start.
     pub(crate) incarnation: u64,
-    /// Random, so that no other process has it.
+    /// A random number that identifies the process.
     pub(crate) mark: u64,
 }
 
+/// The start history of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Starts {
-    /// How many there were.
+    /// The total number of starts.
     pub(super) incarnation: u64,
-    /// The marks of the latest ones. The last is the present one. Empty until a version that knows marks has started.
+    /// The marks of the most recent starts, ending with the current one. Empty until a version that
+    /// writes marks has started.
     pub(super) marks: Vec<u64>,
 }
 
-/// What a start that others remember is to a data directory.
+/// How a start that another member remembers relates to a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// Its present start.
+    /// It is the directory's current start.
     Present,
-    /// One of its earlier starts.
+    /// It is one of the directory's earlier starts.
     Earlier,
-    /// The start of another copy.
+    /// It is the start of a different copy of the directory.
     Foreign,
 }
 
 impl Starts {
-    /// Returns the starts after another one with this mark.
+    /// Returns the history extended by a new start with `mark`.
     pub(super) fn with(mut self, mark: u64) -> Starts {
         self.marks.push(mark);
         self.marks.drain(..self.marks.len().saturating_sub(REMEMBERED));
@@ -121,15 +131,18 @@ impl Starts {
         Start { incarnation: self.incarnation, mark }
     }
 
-    /// Returns what a start that others remember for this node is to this directory.
+    /// Returns how the start `known`, which another member remembers for this node, relates to this
+    /// history. A start too old to be remembered counts as `Earlier`.
     pub(super) fn relation(&self, known: Start) -> Relation {
-        let ago = self.incarnation.checked_sub(known.incarnation);
-        let Some(ago) = ago.and_then(|ago| usize::try_from(ago).ok()) else {
+        let starts_ago = self.incarnation.checked_sub(known.incarnation);
+        let Some(starts_ago) = starts_ago.and_then(|starts_ago| usize::try_from(starts_ago).ok())
+        else {
             return Relation::Foreign;
         };
-        match self.marks.iter().rev().nth(ago) {
+
+        match self.marks.iter().rev().nth(starts_ago) {
             Some(mark) if *mark != known.mark => Relation::Foreign,
-            Some(_) if ago == 0 => Relation::Present,
+            Some(_) if starts_ago == 0 => Relation::Present,
             _ => Relation::Earlier,
         }
     }
@@ -145,15 +158,16 @@ mod tests {
         let start = Start { incarnation: 5, mark: 6 };
         let members = [(4, (start, "10.0.0.4".to_owned()))].into();
         let joined = Identity { cluster_id: 77, members, ..first };
+
         let second = Identity::next(3, 9, Some(&joined.encode())).unwrap();
         let starts = Starts { incarnation: 2, marks: vec![8, 9] };
         assert_eq!(second, Identity { starts, ..joined });
     }
 
     #[test]
-    fn the_record_of_an_earlier_version_goes_on_counting() {
-        let before = codec::encode(&Before { node: 3, cluster_id: 77, incarnation: 4 });
-        let next = Identity::next(3, 9, Some(&before)).unwrap();
+    fn legacy_record_keeps_its_incarnation_count() {
+        let legacy = codec::encode(&Before { node: 3, cluster_id: 77, incarnation: 4 });
+        let next = Identity::next(3, 9, Some(&legacy)).unwrap();
         assert_eq!((next.cluster_id, next.starts.present().incarnation), (77, 5));
         assert_eq!(Identity::decode(&next.encode()).unwrap(), next);
     }
@@ -166,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn another_nodes_directory_is_refused() {
+    fn another_nodes_directory_is_rejected() {
         let other = Identity::next(2, 8, None).unwrap().encode();
         assert!(Identity::next(3, 9, Some(&other)).unwrap_err().contains("belongs to node 2"));
         assert!(Identity::next(3, 9, Some(b"garbage")).is_err());
@@ -178,17 +192,20 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_told_from_the_original_however_often_both_start() {
+    fn copy_is_distinguished_from_original_after_any_number_of_starts() {
         let original = started([1, 2, 3]);
         assert_eq!(original.relation(original.present()), Relation::Present);
-        // Copied while the second start ran, or while the third did.
+
+        // The directory was copied during the second start, or during the third.
         for copied in [started([1, 2]), original.clone()] {
             assert_ne!(copied.relation(started([1]).present()), Relation::Foreign);
             let copy = copied.clone().with(70);
             assert_eq!(copy.relation(copied.present()), Relation::Earlier);
+
             let restarted = original.clone().with(4);
             assert_eq!(copy.relation(restarted.present()), Relation::Foreign);
-            // Starts that were refused do not help it.
+
+            // Further rejected starts do not make the copy legitimate.
             let again = (71..80).fold(copy.clone(), Starts::with);
             assert_eq!(again.relation(restarted.present()), Relation::Foreign);
             assert_eq!(restarted.relation(again.present()), Relation::Foreign);

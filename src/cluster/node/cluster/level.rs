@@ -1,10 +1,12 @@
-//! The version of the program that each member runs, and the feature level that follows from it.
+//! Tracks the version that each member runs, and raises the feature level accordingly.
 //!
-//! The leader asks every member, voter or learner, which feature levels its program knows. When all know a higher level than
-//! the one in force, the leader proposes to raise it. A member that is down or runs the first version, which does not know the
-//! question, keeps the level as it is. The same answers show how far the members' clocks are apart.
+//! The leader asks every member, voter or learner, for the highest feature level that it supports.
+//! Once all of them support a higher level than the active one, the leader proposes to raise it. A
+//! member that is down, or that runs the first version and so does not understand the request,
+//! holds the level back. The same responses also reveal the clock skew between members.
 //!
-//! No node can join between the question and the proposal, and a node that joins later must know the level in force.
+//! No node can join between the poll and the proposal, and a node that joins later must support the
+//! active level.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,41 +26,47 @@ use crate::types::{
     SessionId,
 };
 
-/// Time between two requests to the same member, ms.
+/// The interval between polls of the members, in milliseconds.
 const ASK_INTERVAL_MS: u64 = 1_000;
 const ASK_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The time limit for asking all members and raising the level.
+/// How long a request waits for the leader to poll all members and raise the level.
 const RAISE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What a node reports about itself. It is JSON, so later versions can add fields.
+/// What a node reports about itself. It is encoded as JSON, so that later versions can add fields.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct NodeFacts {
     version: String,
     feature_level: FeatureLevel,
     wall_ms: u64,
-    /// What a leader knows about the members.
+    /// The versions of the members, if this node is the leader.
     members: BTreeMap<NodeId, Program>,
 }
 
+/// The versions that the members run, as last polled by this node while it was the leader.
 #[derive(Default)]
 pub(crate) struct Programs {
     known: Mutex<BTreeMap<NodeId, Program>>,
-    /// Held while the level is raised or a node joins.
+    /// Held while the level is being raised or a node is joining, so that the two exclude each
+    /// other.
     settling: tokio::sync::Mutex<()>,
 }
 
+/// Polls the members while this node is the leader: immediately in a new term, and periodically
+/// after that.
 pub(crate) async fn run(node: Node, interval: Duration) {
-    let (mut led, mut next_ms) = (None, 0);
+    let (mut last_term, mut next_poll_ms) = (None, 0);
     loop {
         tokio::time::sleep(interval).await;
+
         let now_ms = node.now_ms();
         let term = leading_term(&node);
-        if term == led && now_ms < next_ms {
+        if term == last_term && now_ms < next_poll_ms {
             continue;
         }
-        (led, next_ms) = (term, now_ms + ASK_INTERVAL_MS);
+
+        (last_term, next_poll_ms) = (term, now_ms + ASK_INTERVAL_MS);
         match term {
             Some(term) => look(&node, term).await,
             None => node.inner.cluster.programs.known.lock().clear(),
@@ -66,24 +74,31 @@ pub(crate) async fn run(node: Node, interval: Duration) {
     }
 }
 
+/// Polls the version of every member, and raises the feature level if all of them support a higher
+/// one.
 async fn look(node: &Node, term: u64) {
-    let _nobody_joins = node.inner.cluster.programs.settling.lock().await;
+    let _level_guard = node.inner.cluster.programs.settling.lock().await;
+
     let members = node.consensus().status().members;
-    let asking = members.iter().map(|status| async {
+    let queries = members.iter().map(|status| async {
         let id = status.member.node;
         if id == node.id() {
             return (id, Some(own_program()));
         }
         let peer = node.inner.peers.peer(id);
-        let asked = async { ask(node, &peer?).await };
-        (id, asked.await.ok().flatten())
+        let response = async { ask(node, &peer?).await };
+        (id, response.await.ok().flatten())
     });
-    let programs = join_all(asking).await;
-    let known_by_all =
-        programs.iter().map(|(_, program)| program.as_ref().map_or(0, |it| it.feature_level)).min();
+    let programs = join_all(queries).await;
+
+    let supported_by_all = programs
+        .iter()
+        .map(|(_, program)| program.as_ref().map_or(0, |program| program.feature_level))
+        .min();
     *node.inner.cluster.programs.known.lock() =
         programs.into_iter().filter_map(|(id, program)| Some((id, program?))).collect();
-    let level = known_by_all.unwrap_or(0).min(FEATURE_LEVEL_MAX);
+
+    let level = supported_by_all.unwrap_or(0).min(FEATURE_LEVEL_MAX);
     if level > node.local().feature_level()
         && let Some(to) = Requirement::of(level)
     {
@@ -92,11 +107,13 @@ async fn look(node: &Node, term: u64) {
     }
 }
 
+/// Proposes the new level, and waits until the proposal has been applied.
 async fn raise(node: &Node, to: Requirement, term: u64) {
     let mut request = Request::new(SessionId::NONE, Vec::new(), Op::RaiseLevel { to, term });
     let (waiter, applied) = oneshot::channel();
     if node.enqueue(&mut request, Waiter::Once(waiter)).is_ok() {
-        // Without an answer, the node is stopping.
+        // The sender is dropped only if the outcome is unknown, for example because the node is
+        // stopping.
         let _ = applied.await;
     }
 }
@@ -106,13 +123,13 @@ fn own_program() -> Program {
     Program { version, feature_level: FEATURE_LEVEL_MAX, clock_ahead_ms: 0 }
 }
 
-/// Returns the numbers of a version, so that versions can be compared.
+/// Parses the numeric components of `version`, for comparison.
 fn numbers(version: &str) -> Vec<u64> {
     let core = version.split(['-', '+']).next().unwrap_or_default();
     core.split('.').map(|number| number.parse().unwrap_or(0)).collect()
 }
 
-/// Asks a node for its program. `None` if its version does not know the request.
+/// Asks `peer` for its version. Returns `None` if that version does not understand the request.
 async fn ask(node: &Node, peer: &Peer) -> Result<Option<Program>, PeerError> {
     let ahead_ms = compare_clocks(node);
     let about = question(peer).await?;
@@ -123,57 +140,66 @@ async fn ask(node: &Node, peer: &Peer) -> Result<Option<Program>, PeerError> {
     }))
 }
 
-/// Compares this node's clock with that of a node that it now asks for the time. The result returns how far that one is ahead, ms.
+/// Starts measuring another node's clock skew. Call this just before sending the request. The
+/// returned closure takes the wall-clock time from the response, and returns how far ahead the
+/// remote clock is, in milliseconds.
 pub(crate) fn compare_clocks(node: &Node) -> impl FnOnce(u64) -> i64 {
     let clock = node.inner.applier.clock.clone();
-    let (asked_ms, began_us) = (clock.wall_ms(), clock.now_micros());
-    move |answered_ms| {
-        // The answer was probably created halfway.
-        let half_ms = clock.now_micros().saturating_sub(began_us) / 2_000;
-        answered_ms.wrapping_sub(asked_ms.saturating_add(half_ms)) as i64
+    let (sent_ms, sent_us) = (clock.wall_ms(), clock.now_micros());
+    move |remote_ms| {
+        // Assume that the response was created halfway through the round trip.
+        let half_rtt_ms = clock.now_micros().saturating_sub(sent_us) / 2_000;
+        remote_ms.wrapping_sub(sent_ms.saturating_add(half_rtt_ms)) as i64
     }
 }
 
+/// Sends an `About` request. Returns `None` if the peer does not understand it.
 async fn question(peer: &Peer) -> Result<Option<NodeFacts>, PeerError> {
     match peer.call(CallKind::About, Bytes::new(), ASK_PATIENCE).await {
-        Ok(answer) => serde_json::from_slice(&answer)
+        Ok(response) => serde_json::from_slice(&response)
             .map(Some)
-            .map_err(|why| PeerError::Failed(format!("cannot decode its answer: {why}"))),
+            .map_err(|err| PeerError::Failed(format!("cannot decode its answer: {err}"))),
         Err(PeerError::Failed(_)) => Ok(None),
-        Err(why) => Err(why),
+        Err(err) => Err(err),
     }
 }
 
-/// Answers the request. Nodes without a cluster answer too, because they are asked before they join.
+/// Handles an `About` request. A node without a cluster responds too, because it is queried before
+/// it joins.
 pub(crate) fn serve_about(node: &Node) -> Result<Bytes, String> {
     let Program { version, feature_level, .. } = own_program();
     let (wall_ms, members) = (node.wall_ms(), node.inner.cluster.programs.known.lock().clone());
     let about = NodeFacts { version, feature_level, wall_ms, members };
-    serde_json::to_vec(&about).map(Bytes::from).map_err(|why| why.to_string())
+    serde_json::to_vec(&about).map(Bytes::from).map_err(|err| err.to_string())
 }
 
-/// Checks on the leader that a node supports the current feature level, so that it may join. The level stays until the result is dropped.
+/// Checks that `member` supports the active feature level, and so may join. Runs on the leader. The
+/// level cannot be raised until the returned guard is dropped.
 pub(crate) async fn admit<'a>(
     node: &'a Node,
     member: &Member,
 ) -> Result<MutexGuard<'a, ()>, Error> {
-    let settled = node.inner.cluster.programs.settling.lock().await;
-    // Earlier leaders may have raised it in entries that are not applied yet.
+    let guard = node.inner.cluster.programs.settling.lock().await;
+
+    // A previous leader may have raised the level in an entry that is not applied yet.
     let index = node.consensus().read_index().await?;
     node.inner.applier.reached(index).await?;
+
     knows(node, member, node.local().feature_level()).await.map_err(Error::Refused)?;
-    Ok(settled)
+    Ok(guard)
 }
 
-/// Checks that the program of another node supports this level.
+/// Checks that the version running on `member` supports `level`.
 pub(crate) async fn knows(node: &Node, member: &Member, level: FeatureLevel) -> Result<(), String> {
     let Some(needed) = Requirement::of(level) else { return Ok(()) };
     let Member { node: id, peer_addr, .. } = member;
-    let asked = question(&node.inner.peers.dial(*id, peer_addr, None)).await;
-    let about = asked.map_err(|why| format!("node {id} at {peer_addr}: {why}"))?;
+
+    let response = question(&node.inner.peers.dial(*id, peer_addr, None)).await;
+    let about = response.map_err(|err| format!("node {id} at {peer_addr}: {err}"))?;
     if about.is_some_and(|about| about.feature_level >= needed.level()) {
         return Ok(());
     }
+
     Err(format!(
         "node {id} at {peer_addr} runs a version of roost that does not know feature level {}, which is in force in this cluster: run roost {} or later there",
         needed.level(),
@@ -181,14 +207,18 @@ pub(crate) async fn knows(node: &Node, member: &Member, level: FeatureLevel) -> 
     ))
 }
 
-/// Returns the members that do not know a feature, in words. None if there is no leader, who asks them.
+/// Describes each member that does not support `feature`. Returns nothing if `programs` is empty,
+/// which means that no leader has polled them.
 fn lacking(
     feature: Feature,
     members: &[NodeId],
     programs: &BTreeMap<NodeId, Program>,
 ) -> Vec<String> {
-    let members = members.iter().filter(|_| !programs.is_empty());
-    let lacking = members.filter_map(|id| match programs.get(id) {
+    if programs.is_empty() {
+        return Vec::new();
+    }
+
+    let lacking = members.iter().filter_map(|id| match programs.get(id) {
         Some(program) if program.feature_level >= feature.level() => None,
         Some(program) => Some(format!("node {id} runs {}", program.version)),
         None => Some(format!("node {id} does not answer")),
@@ -197,53 +227,58 @@ fn lacking(
 }
 
 impl NodeCluster<'_> {
-    /// Returns whether a feature is active. Waits a while if it is not, because the leader of a new cluster needs some time to
-    /// ask all members.
+    /// Waits briefly for `feature` to become active, and returns whether it did. The leader of a
+    /// new cluster needs some time to poll all members.
     pub async fn comes_into_force(self, feature: Feature) -> bool {
         let mut progress = self.node.inner.applier.progress();
         let waiting = progress.wait_for(|_| self.node.local().has(feature));
         tokio::time::timeout(RAISE_PATIENCE, waiting).await.is_ok_and(|outcome| outcome.is_ok())
     }
 
-    /// Waits until a feature is active. Error: `Refused`, with the members that do not know it.
+    /// Waits until `feature` is active. Fails with `Refused`, listing the members that do not
+    /// support it, or with `NoLeader`.
     pub async fn require(self, feature: Feature) -> Result<(), Error> {
         if self.node.local().has(feature) {
             return Ok(());
         }
-        let is_known = |program: &Program| program.feature_level >= feature.level();
-        let may_come = self.programs().await.values().all(is_known);
-        if may_come && self.comes_into_force(feature).await {
+
+        let supports_feature = |program: &Program| program.feature_level >= feature.level();
+        let all_support = self.programs().await.values().all(supports_feature);
+        if all_support && self.comes_into_force(feature).await {
             return Ok(());
         }
+
         let programs = self.programs().await;
         let members = self.node.consensus().status().members.into_iter();
         let members: Vec<NodeId> = members.map(|status| status.member.node).collect();
-        let older = lacking(feature, &members, &programs);
+        let unsupported = lacking(feature, &members, &programs);
         match Requirement::of(feature.level()) {
-            Some(needed) if !older.is_empty() => Err(Error::Refused(format!(
+            Some(needed) if !unsupported.is_empty() => Err(Error::Refused(format!(
                 "this needs roost {} on every member: {}",
                 needed.version(),
-                older.join(", ")
+                unsupported.join(", ")
             ))),
             _ => Err(Error::NoLeader),
         }
     }
 
-    /// Returns whether a member runs a later version than this node, as during a rolling upgrade.
+    /// Returns whether any member runs a newer version than this node, as during a rolling upgrade.
     pub async fn has_later_member(self) -> bool {
         let own = numbers(env!("CARGO_PKG_VERSION"));
         self.programs().await.values().any(|program| numbers(&program.version) > own)
     }
 
-    /// Returns the members that do not answer the leader. Empty if that is unknown.
+    /// Returns the members that do not respond to the leader. The list is empty if that is unknown.
     pub async fn silent_members(self) -> Vec<NodeId> {
         let programs = self.programs().await;
         let members = self.local_status().members.into_iter().map(|status| status.member.node);
-        // The leader always knows its own program.
+        // The leader always knows its own version, so an empty map means that there is no
+        // information.
         members.filter(|node| !programs.is_empty() && !programs.contains_key(node)).collect()
     }
 
-    /// Returns what the leader knows about the members' programs. Empty if it does not answer.
+    /// Returns the members' versions as known to the leader. The map is empty if the leader does
+    /// not respond.
     pub(crate) async fn programs(self) -> BTreeMap<NodeId, Program> {
         match self.node.leadership().leader {
             Some(leader) if leader == self.node.id() => {
@@ -279,7 +314,7 @@ mod tests {
         Member { node, peer_addr, http_addr, zk_addr: None }
     }
 
-    /// Waits until a node's state has this level.
+    /// Waits until the node's state has reached the feature `level`.
     async fn level(node: &Node, level: FeatureLevel) {
         let mut progress = node.inner.applier.progress();
         let waiting = progress.wait_for(|_| node.local().feature_level() == level);
@@ -293,13 +328,15 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn timestamps_follow_a_clock_that_is_corrected_and_status_tells_whose_is_wrong() {
+    async fn timestamps_follow_a_corrected_clock_and_status_reports_skew() {
         let links = MemoryLinks::default();
         let nodes = [Node::lone_at(&links, 1).await, Node::lone_at(&links, 2).await];
         nodes[0].cluster().init(vec![member(1), member(2)]).await.unwrap();
         for node in &nodes {
             level(node, FEATURE_LEVEL_MAX).await;
         }
+
+        // Timestamps go back when the wall clocks are corrected.
         for node in &nodes {
             node.inner.applier.clock.jump_wall(TWO_DAYS_MS);
         }
@@ -310,13 +347,16 @@ mod tests {
         let after_ms = created_ms(&nodes[0], "/after").await;
         assert!(after_ms + TWO_DAYS_MS as u64 / 2 < before_ms, "{after_ms} after {before_ms}");
 
-        let follower = nodes.iter().find(|it| it.leadership().leader != Some(it.id())).unwrap();
+        // Every node reports the skew of a follower's clock.
+        let follower =
+            nodes.iter().find(|node| node.leadership().leader != Some(node.id())).unwrap();
         follower.inner.applier.clock.jump_wall(TWO_DAYS_MS);
         for node in &nodes {
             let is_reported = async {
                 loop {
                     let programs = node.cluster().status().await.unwrap().programs;
-                    let ahead_ms = programs.get(&follower.id()).map_or(0, |it| it.clock_ahead_ms);
+                    let ahead_ms =
+                        programs.get(&follower.id()).map_or(0, |program| program.clock_ahead_ms);
                     if (ahead_ms - TWO_DAYS_MS).abs() < 60_000 {
                         return;
                     }
@@ -327,13 +367,14 @@ mod tests {
                 .await
                 .expect("it is reported");
         }
+
         for node in nodes {
             node.stop().await;
         }
     }
 
     #[tokio::test]
-    async fn who_needs_a_feature_of_a_new_cluster_waits_until_it_is_in_force() {
+    async fn new_cluster_activates_features_within_the_timeout() {
         let node = Node::lone_at(&MemoryLinks::default(), 1).await;
         node.cluster().init(vec![member(1)]).await.unwrap();
         assert!(node.cluster().comes_into_force(Feature::Users).await);
@@ -341,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_members_that_do_not_know_a_feature() {
+    fn error_names_the_members_that_lack_a_feature() {
         let program = |version: &str, feature_level| {
             let version = version.to_owned();
             Program { version, feature_level, clock_ahead_ms: 0 }
@@ -359,7 +400,7 @@ mod tests {
         assert!(numbers("0.2.0-dev+1") <= numbers("0.2.0"));
     }
 
-    /// A simplified node of the first version.
+    /// A stub of a node that runs the first version.
     struct First;
 
     impl Handler for First {
@@ -386,25 +427,29 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_does_not_know_the_level_in_force_is_not_let_in() {
+    async fn node_without_the_active_level_cannot_join() {
         let links = MemoryLinks::default();
         let node = Node::lone_at(&links, 1).await;
         node.cluster().init(vec![member(1)]).await.unwrap();
         level(&node, FEATURE_LEVEL_MAX).await;
+
         let acceptor = links.at("2:1").listen("2:1").await.unwrap();
         let identity = NodeIdentity::new(2, 0, Secret::new(b"a secret of tests"));
         let stop = CancellationToken::new();
         tokio::spawn(serve(acceptor, identity, Arc::new(First), stop.clone()));
-        let Err(Error::Refused(why)) = node.cluster().add_learner(member(2)).await else {
+
+        let Err(Error::Refused(reason)) = node.cluster().add_learner(member(2)).await else {
             panic!()
         };
-        assert!(why.contains("node 2 at 2:1") && why.contains("run roost 0.6.0"), "{why}");
-        // The cluster is open, so only clients on the machine of a member learn what answers there.
-        for (client, learns) in [("10.0.0.9", false), ("1", true)] {
-            let refused = node.cluster().add_learner_for(client, member(2)).await;
-            let Err(Error::Refused(why)) = refused else { panic!("{refused:?}") };
-            assert_eq!(why.contains("run roost"), learns, "{client}: {why}");
+        assert!(reason.contains("node 2 at 2:1") && reason.contains("run roost 0.6.0"), "{reason}");
+
+        // The cluster is open, so only a client on a member's machine gets the detailed reason.
+        for (client, sees_reason) in [("10.0.0.9", false), ("1", true)] {
+            let result = node.cluster().add_learner_for(client, member(2)).await;
+            let Err(Error::Refused(reason)) = result else { panic!("{result:?}") };
+            assert_eq!(reason.contains("run roost"), sees_reason, "{client}: {reason}");
         }
+
         stop.cancel();
         node.stop().await;
     }

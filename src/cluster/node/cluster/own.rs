@@ -1,3 +1,5 @@
+//! This node's own membership: its stored identity, invitations, and leader changes.
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -17,11 +19,15 @@ use crate::raft;
 use crate::storage::{LogRecord, WalHandle, Write};
 use crate::types::{ClusterId, Error, Member, NodeId, ensure};
 
-/// How long a member counts as running after its last call, ms. Members call each other every second.
+/// How long a member counts as running after its last call, in milliseconds. Members call each
+/// other every second.
 const PRESENT_MS: u64 = 3_000;
 
-/// Members that call this node as one of theirs although it has no cluster, with their cluster and the time of the last call, ms. They have
-/// the data, and this node has lost its disk. Creating a cluster here would start a second, empty registry beside them.
+/// Members that treat this node as one of their own although it has no cluster, each with its
+/// cluster id and the time of its last call.
+///
+/// Such calls mean that this node has lost its disk while they still have the data. Creating a
+/// cluster here would start a second, empty registry next to theirs.
 #[derive(Default)]
 struct Survivors(Mutex<BTreeMap<NodeId, (ClusterId, u64)>>);
 
@@ -30,11 +36,12 @@ impl Survivors {
         self.0.lock().insert(from, (cluster, now_ms));
     }
 
-    /// Returns a warning for the operator of this empty node, if there are such members.
+    /// Returns a warning for the operator of the empty `node`, if any member has called recently.
     fn warning(&self, node: NodeId, now_ms: u64) -> Option<String> {
         let mut known = self.0.lock();
         known.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) <= PRESENT_MS);
         let cluster = known.values().next()?.0;
+
         let nodes: Vec<String> = known.keys().map(ToString::to_string).collect();
         let (noun, have) = if nodes.len() == 1 { ("node", "has") } else { ("nodes", "have") };
         let nodes = nodes.join(", ");
@@ -47,17 +54,18 @@ impl Survivors {
     }
 }
 
-/// An invitation: the cluster, and the node that is meant.
+/// The cluster to join, and the id that the invited node is expected to have.
 type Invitation = (ClusterId, NodeId);
 
+/// This node's identity record, and how long it has known the current leader.
 pub(crate) struct Membership {
     identity: Mutex<Identity>,
-    /// Held while the identity is changed.
+    /// Serializes updates of the identity record.
     storing: tokio::sync::Mutex<()>,
     peer_identity: peer::NodeIdentity,
     wal: WalHandle,
     clock: Clock,
-    /// When the known leader last changed, ms by the clock.
+    /// When the known leader last changed, in milliseconds on `clock`.
     changed_at_ms: Mutex<u64>,
     survivors: Survivors,
 }
@@ -88,7 +96,8 @@ impl Membership {
         self.peer_identity.secret()
     }
 
-    /// Notes a call that only members of this node's cluster make. If this node has no cluster, it has lost its disk.
+    /// Records a call that only a fellow member would make. If this node has no cluster, that means
+    /// it has lost its disk.
     pub(crate) fn note_member(&self, caller: &Hello) {
         if caller.cluster != 0 && self.cluster_id().is_none() {
             let now_ms = self.clock.now_ms();
@@ -96,49 +105,59 @@ impl Membership {
         }
     }
 
-    /// Returns a warning for an operator who is about to create a cluster here.
+    /// Returns a warning for an operator who is about to create a cluster here while members of the
+    /// old one are still running.
     pub(super) fn survivors(&self) -> Option<String> {
         let node = self.identity.lock().node;
         self.survivors.warning(node, self.clock.now_ms())
     }
 
-    /// Returns whether consumers that use Curator see the providers in roost's own layout if no policy decides. Clusters that
-    /// were founded by an older version keep the behaviour that their clients know.
+    /// Returns whether Curator consumers see the providers in roost's native layout when no policy
+    /// says otherwise. A cluster that an older version created keeps the behaviour that its clients
+    /// are used to.
     pub(crate) fn shows_to_curator(&self) -> bool {
         self.cluster_id().is_some_and(|id| id as u32 == ID_END)
     }
 
-    /// Follows the leadership, to know when it last changed.
+    /// Watches the leadership, recording when it last changed and how long each election took. Also
+    /// keeps the Curator default in sync with the cluster id.
     pub(super) async fn follow(self: Arc<Self>, node: Node) {
         let (clock, applier) = (&self.clock, &node.inner.applier);
         let mut leadership = node.consensus().leadership();
-        let (mut before, mut alone_since_us) = (None, None);
-        let follow_id = || applier.subscribers.lock().curator_by_default = self.shows_to_curator();
-        follow_id();
+        let (mut previous_leader, mut leaderless_since_us) = (None, None);
+        let sync_curator_default =
+            || applier.subscribers.lock().curator_by_default = self.shows_to_curator();
+        sync_curator_default();
+
         while leadership.changed().await.is_ok() {
-            follow_id();
+            sync_curator_default();
+
             let (leader, now_us) = (leadership.borrow().leader, clock.now_micros());
             if leader.is_none() {
-                // Failed elections begin terms too.
-                alone_since_us = alone_since_us.or(Some(now_us));
-            } else if leader != before {
-                let alone_us = alone_since_us.take().map_or(0, |since_us| now_us - since_us);
-                applier.counters.elections.lock().took(alone_us);
+                // Failed elections start new terms too, so keep the earliest time.
+                leaderless_since_us = leaderless_since_us.or(Some(now_us));
+            } else if leader != previous_leader {
+                let election_us =
+                    leaderless_since_us.take().map_or(0, |since_us| now_us - since_us);
+                applier.counters.elections.lock().took(election_us);
             }
-            // A failed election is no change.
-            if leader.is_some() || before.is_some() {
+
+            // A failed election does not count as a leader change.
+            if leader.is_some() || previous_leader.is_some() {
                 *self.changed_at_ms.lock() = clock.now_ms();
             }
-            before = leader;
+            previous_leader = leader;
         }
     }
 
-    /// Returns how long this node has known the same leader, or none, ms.
+    /// Returns how long the known leader, or the absence of one, has been unchanged, in
+    /// milliseconds.
     pub(crate) fn unchanged_ms(&self) -> u64 {
         self.clock.now_ms().saturating_sub(*self.changed_at_ms.lock())
     }
 
-    /// Stores which cluster this node belongs to. Refused if it belongs to another one.
+    /// Durably records that this node belongs to `cluster_id`. Fails if it already belongs to
+    /// another cluster.
     pub(super) async fn adopt(&self, cluster_id: ClusterId) -> Result<(), String> {
         self.store(|identity| match identity.cluster_id {
             own if own == cluster_id => Ok(false),
@@ -152,27 +171,31 @@ impl Membership {
             )),
         })
         .await?;
+
         self.peer_identity.set_cluster(cluster_id);
         Ok(())
     }
 
-    /// Changes the record of this node's identity, and returns when that is durable. `change` returns whether it has changed anything.
+    /// Applies `change` to the identity record, and waits until the result is durable. `change`
+    /// returns whether it modified anything.
     async fn store(
         &self,
         change: impl FnOnce(&mut Identity) -> Result<bool, String>,
     ) -> Result<(), String> {
-        let _turn = self.storing.lock().await;
+        let _guard = self.storing.lock().await;
         let mut identity = self.identity.lock().clone();
         if !change(&mut identity)? {
             return Ok(());
         }
+
         let write = Write::Put(LogRecord::Identity, identity.encode().into());
         let stored = raft::store(&self.wal, write).await;
         stored.map_err(|err| match err.kind() {
-            // The log is closed.
+            // The log has been closed.
             io::ErrorKind::BrokenPipe => "this node is stopping".to_owned(),
             _ => format!("cannot write to the data directory: {err}"),
         })?;
+
         *self.identity.lock() = identity;
         Ok(())
     }
@@ -181,17 +204,19 @@ impl Membership {
         self.identity.lock().starts.clone()
     }
 
-    /// Returns the latest start of a member that this node has accepted, and where that process was.
+    /// Returns the latest start of `member` that this node has accepted, and the location of that
+    /// process.
     pub(super) fn latest_start(&self, member: NodeId) -> Option<(Start, String)> {
         self.identity.lock().members.get(&member).cloned()
     }
 
-    /// Durably makes a process the latest one of a member. Refused if another copy of its data directory was accepted meanwhile.
+    /// Durably records the current start in `starts` as the latest of `member`. Fails if a
+    /// different copy of its data directory has been accepted in the meantime.
     pub(super) async fn accept_start(
         &self,
         member: NodeId,
         starts: &Starts,
-        place: String,
+        location: String,
     ) -> Result<(), String> {
         self.store(|identity| {
             let relation = identity.members.get(&member).map(|(known, _)| starts.relation(*known));
@@ -202,23 +227,24 @@ impl Membership {
                 }
                 Some(Relation::Earlier) | None => {}
             }
-            identity.members.insert(member, (starts.present(), place));
+
+            identity.members.insert(member, (starts.present(), location));
             Ok(true)
         })
         .await
     }
 
-    /// Keeps this and every later process from using the data directory, and returns when that is durable.
-    pub(super) async fn retire(&self, why: &str) -> Result<(), String> {
+    /// Durably marks the data directory as unusable, for this process and all later ones.
+    pub(super) async fn retire(&self, reason: &str) -> Result<(), String> {
         self.store(|identity| {
-            identity.retired = Some(why.to_owned());
+            identity.retired = Some(reason.to_owned());
             Ok(true)
         })
         .await
     }
 
-    /// Returns an error unless the process with this mark is the latest accepted one of a member. A member of which no start is known
-    /// runs an earlier version, or has just been added.
+    /// Checks that the process with `mark` is the latest accepted start of `member`. A member with
+    /// no known start passes, because it either runs an older version or has only just been added.
     pub(crate) fn check_start(&self, member: NodeId, mark: Option<u64>) -> Result<(), String> {
         match self.latest_start(member) {
             Some((latest, _)) if Some(latest.mark) != mark => {
@@ -228,33 +254,36 @@ impl Membership {
         }
     }
 
-    /// Answers [`invite`] on the invited node.
+    /// Handles [`invite`] on the invited node.
     pub(crate) async fn serve_join(&self, from: NodeId, payload: &[u8]) -> Result<Bytes, String> {
         let (cluster_id, node): Invitation = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
         let own = self.identity.lock().node;
         ensure!(node == own, "this is node {own}, not node {node}: correct the id or the address");
+
         self.adopt(cluster_id).await?;
         tracing::info!(from, cluster = %format!("{cluster_id:032x}"), "this node has joined the cluster");
         Ok(Bytes::new())
     }
 }
 
-/// Asks a node to join the cluster. Can be repeated.
+/// Invites `member` to join the cluster. This is idempotent.
 pub(super) async fn invite(
     peers: &Peers,
     cluster_id: ClusterId,
     member: &Member,
 ) -> Result<(), Error> {
     let payload = codec::encode::<Invitation>(&(cluster_id, member.node)).into();
-    let asked =
+    let response =
         peers.dial(member.node, &member.peer_addr, None).call(CallKind::Join, payload, ASK).await;
-    asked.map(drop).map_err(|why| {
-        // A port for clients that uses TLS waits for a request that never comes.
-        let advice = match why {
+
+    response.map(drop).map_err(|err| {
+        // A client port with TLS does not respond, because it is waiting for a handshake that never
+        // comes.
+        let advice = match err {
             PeerError::Timeout => ": check that this is its address for other nodes (peer.listen)",
             _ => "",
         };
-        Error::Refused(format!("node {} at {}: {why}{advice}", member.node, member.peer_addr))
+        Error::Refused(format!("node {} at {}: {err}{advice}", member.node, member.peer_addr))
     })
 }
 
@@ -271,9 +300,10 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_data_is_named_for_as_long_as_it_calls() {
+    fn survivor_is_reported_while_it_keeps_calling() {
         let survivors = Survivors::default();
         assert_eq!(survivors.warning(1, 0), None);
+
         survivors.note(3, 7, 1_000);
         let warning = survivors.warning(1, 2_000).unwrap();
         assert!(warning.contains("node 3 still has the data of cluster"), "{warning}");

@@ -1,17 +1,22 @@
-//! Whether this node still belongs to its cluster. Only the other members know.
+//! Determines whether this node still belongs to its cluster, which only the other members can
+//! tell.
 //!
-//! A removed voter never receives the entry that removes it, and a disk that was restored from a copy does not contain what the
-//! node acknowledged since. So a node asks the other members what they know about it:
+//! A removed voter never receives the entry that removes it, and a disk restored from a copy lacks
+//! whatever the node has acknowledged since. A node therefore asks the other members what they know
+//! about it:
 //!
-//! - at start, before consensus listens to its peers or stands for election. If the members know more about the node than its
-//!   disk does, it has forgotten votes and entries, as if its disk had been wiped, and must not take part. The same is true if
-//!   another process is this node: see [`claim`].
-//! - continuously, because a removed node hears nothing. If it was removed, it stops serving, and its clients find another
-//!   node.
+//! - At startup, before consensus accepts messages from peers or campaigns. If the members know
+//!   more about the node than its disk does, it has forgotten votes and entries just as if its disk
+//!   had been wiped, and must not participate. The same applies if another process is acting as
+//!   this node (see [`claim`]).
+//! - Periodically afterwards, because nobody tells a node that it has been removed. A removed node
+//!   stops serving, and its clients move to other nodes.
 //!
-//! The answers also tell every member how much of the log each other member has [acknowledged](Acknowledged). If a disk was restored from an
-//! old copy, another member can tell what it has forgotten, whichever node leads. This is not replicated state: an idle cluster writes
-//! nothing, and members with an earlier version need not know it.
+//! The responses also tell every member how much of the log each of the others has
+//! [acknowledged](Acknowledged). Any member can thus detect a disk that was restored from an old
+//! copy, regardless of which node is the leader. This information is not part of the replicated
+//! state, so an idle cluster writes nothing, and members that run older versions need not
+//! understand it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,43 +39,49 @@ use crate::peer::{CallKind, PeerError};
 use crate::types::{MemberStatus, NodeId};
 
 const ASK: Duration = Duration::from_secs(1);
-/// Time between two rounds of requests.
+/// The interval between rounds of claims.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The same, until the node takes part.
+/// The interval between rounds until the node participates.
 const PAUSE_AT_START: Duration = Duration::from_millis(100);
-/// Rounds between two saves of what the members have acknowledged.
+/// The acknowledged indexes are saved once per this many rounds.
 const ROUNDS_PER_SAVE: u32 = 10;
 
-/// This node's place in the cluster.
+/// Whether this node may participate in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Participation {
-    /// Unknown: the node has just started.
+    /// Not confirmed yet, because the node has only just started.
     Unknown,
     Member,
-    /// It must not take part any more, for this reason.
+    /// The node must not participate any more, for the given reason.
     Out(String),
 }
 
-/// This node's participation, which changes once or twice in its life, and what it knows about the others.
+/// This node's participation, which changes at most twice per process, and what it knows about the
+/// other members.
 pub(crate) struct ParticipationState {
     present: ordered_watch::Sender<Participation>,
     pub(in crate::node) acknowledged: Acknowledged,
-    /// Whether the last round reached no majority although this node takes part.
+    /// Whether this node participates but failed to reach a quorum in the last round.
     is_cut_off: AtomicBool,
-    /// When the process started, ms.
+    /// When the process started, in milliseconds.
     since_ms: u64,
-    /// Whether the log says why this process waits.
+    /// Whether the reason why this process is waiting has been logged.
     has_said: AtomicBool,
 }
 
 impl ParticipationState {
-    pub(crate) fn new(acknowledged: Acknowledged, since_ms: u64) -> ParticipationState {
-        let present = ordered_watch::channel(Participation::Unknown).0;
-        let [is_cut_off, has_said] = [(); 2].map(|()| AtomicBool::new(false));
-        ParticipationState { present, acknowledged, is_cut_off, since_ms, has_said }
+    pub(crate) fn new(acknowledged: Acknowledged, started_ms: u64) -> ParticipationState {
+        ParticipationState {
+            present: ordered_watch::channel(Participation::Unknown).0,
+            acknowledged,
+            is_cut_off: AtomicBool::new(false),
+            since_ms: started_ms,
+            has_said: AtomicBool::new(false),
+        }
     }
 
-    /// Returns whether this process has run for so long that its node's original would have answered.
+    /// Returns whether this process has run for long enough that the original process, if it still
+    /// existed, would have responded.
     fn may_have_moved(&self, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.since_ms) >= MOVED_MS
     }
@@ -85,57 +96,62 @@ impl ParticipationState {
         }
     }
 
-    /// Returns whether this node takes part in the cluster but reaches no majority of the voters.
+    /// Returns whether this node participates in the cluster but cannot reach a quorum of the
+    /// voters.
     pub(crate) fn is_cut_off(&self) -> bool {
         self.is_cut_off.load(Relaxed)
     }
 
-    /// Returns why this node must not take part any more.
+    /// Returns why this node has been excluded, if it has.
     pub(crate) fn out(&self) -> Option<String> {
         match &*self.present.borrow() {
-            Participation::Out(why) => Some(why.clone()),
+            Participation::Out(reason) => Some(reason.clone()),
             _ => None,
         }
     }
 
-    /// Refuses a message of consensus that this node must not accept yet, or no longer.
+    /// Fails if this node must not accept consensus messages, either yet or any more.
     pub(crate) fn check(&self) -> Result<(), String> {
         match &*self.present.borrow() {
             Participation::Member => Ok(()),
             Participation::Unknown => {
                 Err("this node is still starting: it checks with the other members whether its data are complete".into())
             }
-            Participation::Out(why) => Err(why.clone()),
+            Participation::Out(reason) => Err(reason.clone()),
         }
     }
 }
 
 impl NodeCluster<'_> {
-    /// Returns the log index that a member has acknowledged, as this node remembers it.
+    /// Returns the last log index that `member` has acknowledged, as far as this node knows.
     #[cfg(any(test, feature = "testing"))]
     pub fn acknowledged_by(self, member: NodeId) -> Option<u64> {
         let all = self.node.inner.cluster.participation.acknowledged.all();
         all.into_iter().find(|(node, _)| *node == member).map(|(_, index)| index)
     }
 
+    /// Waits until the other members have confirmed this node.
     pub(crate) async fn takes_part(self) {
-        let mut present = self.node.inner.cluster.participation.present.subscribe();
+        let mut participation = self.node.inner.cluster.participation.present.subscribe();
         // The sender lives as long as the node.
-        drop(present.wait_for(|present| *present == Participation::Member).await);
+        drop(participation.wait_for(|participation| *participation == Participation::Member).await);
     }
 
-    /// Returns whether the cluster has excluded this node, which is one of the causes of [`Node::fatal`].
+    /// Returns whether the cluster has excluded this node. This is one of the causes that
+    /// [`Node::fatal`] reports.
     pub fn is_out(self) -> bool {
         self.node.inner.cluster.participation.out().is_some()
     }
 }
 
-/// Decides whether a new process takes part. Error: why it must not. If too few members answer, [`run`] continues.
+/// Makes a new process's first attempt to participate. Fails with the reason if it is excluded. If
+/// too few members respond, [`run`] keeps trying.
 pub(crate) async fn begin(node: &Node) -> Result<(), String> {
     ask_as_started(node).await;
     node.inner.cluster.participation.out().map_or(Ok(()), Err)
 }
 
+/// Repeats the claim until the node is excluded or stops.
 pub(crate) async fn run(node: Node) {
     for round in 1.. {
         let participation = &node.inner.cluster.participation;
@@ -146,74 +162,91 @@ pub(crate) async fn run(node: Node) {
         } else {
             ask_as_started(&node).await;
         }
+
         if round % ROUNDS_PER_SAVE == 0 {
             let saving = node.clone();
             let saved =
                 blocking::run(move || saving.inner.cluster.participation.acknowledged.save());
             drop(saved.await);
         }
+
         if participation.out().is_some() {
             return;
         }
     }
 }
 
+/// Checks that a participating node is still a member, and whether it can reach a quorum.
 async fn ask_as_member(node: &Node) {
     let (standing, _) = ask(node, Step::Acts).await;
     node.inner.cluster.participation.is_cut_off.store(standing == Participation::Unknown, Relaxed);
-    if let Participation::Out(why) = standing {
-        leave(node, why).await;
+    if let Participation::Out(reason) = standing {
+        leave(node, reason).await;
     }
 }
 
+/// Asks for permission to participate and, if it is granted, registers this start and joins
+/// consensus.
 async fn ask_as_started(node: &Node) {
     let (mut standing, mut term) = ask(node, Step::Asks).await;
     if standing == Participation::Member {
         (standing, term) = ask(node, Step::Registers).await;
     }
+
     match standing {
         Participation::Unknown => {}
         Participation::Member => {
-            // It fails only when consensus has stopped.
+            // This fails only if consensus has stopped.
             if node.consensus().abstain(term).await.is_ok() {
                 node.inner.cluster.participation.present.set(Participation::Member);
                 node.consensus().let_stand(true);
             }
         }
-        Participation::Out(why) => leave(node, why).await,
+        Participation::Out(reason) => leave(node, reason).await,
     }
 }
 
+/// Stops participating, and retires the data directory.
 async fn leave(node: &Node, why: String) {
     tracing::warn!(%why, "this process does not belong to the cluster and stops serving");
     node.consensus().let_stand(false);
+
     let (membership, reason) = (node.inner.cluster.membership.clone(), why.clone());
-    // It goes on after the time limit, because a later write of the same record must not undo it.
+    // The write continues past the timeout rather than being cancelled, so that a later write of
+    // the same record cannot undo it.
     let retiring = node.inner.tasks.spawn(async move { membership.retire(&reason).await });
     if !matches!(tokio::time::timeout(ASK, retiring).await, Ok(Ok(Ok(())))) {
         tracing::warn!("cannot mark the data directory as unusable: do not use it again");
     }
+
     node.inner.cluster.participation.present.set(Participation::Out(why));
 }
 
-/// Asks all other members once, and returns the highest term among them. The first question is enough if a leader answers it.
-/// Otherwise there have to be enough for a majority together with this node, which it needs anyway; see [`claim`].
+/// Sends one round of claims to the members. Returns the resulting participation and the highest
+/// term in the responses.
+///
+/// For `ClaimStep::Asks`, the leader's consent is sufficient. Otherwise enough voters must agree to
+/// form a quorum together with this node, which it needs anyway. See [`claim`].
 async fn ask(node: &Node, step: Step) -> (Participation, u64) {
     let (participation, claim) = (&node.inner.cluster.participation, Claim::of(node, step));
     let payload = Bytes::from(codec::encode(&claim));
     let members = node.cluster().local_status().members;
-    let voters = members.iter().filter(|one| one.voter).count();
-    let others = members.iter().filter(|one| one.voter && one.member.node != node.id()).count();
-    // At its own address, a copy finds the original.
-    let asked = members.iter().filter(|one| one.member.node != node.id() || step == Step::Asks);
-    let mut asked: FuturesUnordered<_> = asked
-        .map(|one| {
-            let answer =
-                node.inner.peers.call(one.member.node, CallKind::Standing, payload.clone(), ASK);
-            async move { (one, answer.await) }
+    let voters = members.iter().filter(|status| status.voter).count();
+    let others =
+        members.iter().filter(|status| status.voter && status.member.node != node.id()).count();
+
+    // The first step also calls this node's own address, where a copy would find the original.
+    let recipients =
+        members.iter().filter(|status| status.member.node != node.id() || step == Step::Asks);
+    let mut responses: FuturesUnordered<_> = recipients
+        .map(|status| {
+            let response =
+                node.inner.peers.call(status.member.node, CallKind::Standing, payload.clone(), ASK);
+            async move { (status, response.await) }
         })
         .collect();
-    let (mut agreed, mut term, mut is_led) = (Agreed::default(), 0, false);
+
+    let (mut agreed, mut term, mut has_leader_consent) = (Agreed::default(), 0, false);
     let is_enough = |agreed: Agreed| match step {
         Step::Acts => agreed.all >= voters / 2,
         _ => {
@@ -221,56 +254,64 @@ async fn ask(node: &Node, step: Step) -> (Participation, u64) {
                 || participation.may_have_moved(node.now_ms()) && agreed.is_free(voters, others)
         }
     };
-    let mut doubt = None;
-    while let Some((MemberStatus { member, voter, .. }, answer)) = asked.next().await {
+    let mut legacy_objection = None;
+
+    while let Some((MemberStatus { member, voter, .. }, response)) = responses.next().await {
         let is_own = member.node == node.id();
-        let Some((verdict, is_older)) = read(node.id(), &claim, answer) else { continue };
+        let Some((verdict, is_older)) = read(node.id(), &claim, response) else { continue };
         participation.acknowledged.learn(verdict.known.acknowledged.iter().copied());
         match verdict.objection {
             _ if is_own && is_older => {
-                let why = claim::runs_already(node.id(), &member.peer_addr);
-                return (Participation::Out(why), term);
+                let reason = claim::runs_already(node.id(), &member.peer_addr);
+                return (Participation::Out(reason), term);
             }
-            // An older version does not look for the original, which may be at this node's address.
-            Some(why) if is_older => {
-                doubt = Some(why);
+            // An older version does not probe for the original, which may be at this node's
+            // address, so wait for the other responses.
+            Some(reason) if is_older => {
+                legacy_objection = Some(reason);
                 continue;
             }
-            Some(why) => return (Participation::Out(why), term),
+            Some(reason) => return (Participation::Out(reason), term),
             None if is_own => continue,
             None => {}
         }
-        if let Some(theirs) = &verdict.claim {
-            claim::accept_answerer(node, member.node, theirs).await;
+
+        if let Some(their_claim) = &verdict.claim {
+            claim::accept_answerer(node, member.node, their_claim).await;
         }
         term = term.max(verdict.term);
         if *voter {
             agreed.add(verdict.found);
         }
-        let is_here = verdict.found == AtAddress::Itself;
-        is_led = verdict.known.leads && is_here && !is_older && step == Step::Asks;
-        if is_led || step == Step::Registers && is_enough(agreed) {
+
+        let is_at_address = verdict.found == AtAddress::Itself;
+        has_leader_consent =
+            verdict.known.leads && is_at_address && !is_older && step == Step::Asks;
+        if has_leader_consent || step == Step::Registers && is_enough(agreed) {
             break;
         }
     }
-    if step == Step::Asks && !is_led && !is_enough(agreed) && agreed.all > agreed.here {
+
+    if step == Step::Asks && !has_leader_consent && !is_enough(agreed) && agreed.all > agreed.here {
         participation.say_that_it_waits(node.id());
     }
-    let standing = match doubt {
-        Some(why) => Participation::Out(why),
-        None if is_led || is_enough(agreed) => Participation::Member,
+
+    let standing = match legacy_objection {
+        Some(reason) => Participation::Out(reason),
+        None if has_leader_consent || is_enough(agreed) => Participation::Member,
         None => Participation::Unknown,
     };
     (standing, term)
 }
 
-/// How many voters agree that a process takes part, by what they have found at its node's address.
+/// Counts the voters that consent to a process participating, by what they found at its node's
+/// address.
 #[derive(Clone, Copy, Debug, Default)]
 struct Agreed {
     all: usize,
-    /// That process.
+    /// The voters that found this process there.
     here: usize,
-    /// That process or nothing.
+    /// The voters that found either this process or a closed port.
     certain: usize,
 }
 
@@ -281,35 +322,40 @@ impl Agreed {
         self.certain += usize::from(matches!(found, AtAddress::Itself | AtAddress::Nobody));
     }
 
-    /// Returns whether they are enough for a process that is not at its node's address.
+    /// Returns whether the consents suffice for a process that is not at its node's address.
     fn is_free(self, voters: usize, others: usize) -> bool {
         self.certain >= voters / 2 || self.all >= voters.div_ceil(2).min(others)
     }
 }
 
-/// Returns a member's verdict on a claim, and whether its version is earlier than 0.4.0. `None` without an answer.
+/// Decodes a member's verdict on `claim`, and also returns whether the member runs a version before
+/// 0.4.0. Returns `None` if there is no usable response.
 fn read(
     node: NodeId,
     claim: &Claim,
-    answer: Result<Bytes, PeerError>,
+    response: Result<Bytes, PeerError>,
 ) -> Option<(ClaimVerdict, bool)> {
-    let known = match answer {
-        Ok(answer) => match codec::decode(&answer, PEER_PAYLOAD_BYTES_MAX) {
+    let known = match response {
+        Ok(response) => match codec::decode(&response, PEER_PAYLOAD_BYTES_MAX) {
             Ok(verdict) => return Some((verdict, false)),
-            Err(_) => codec::decode(&answer, PEER_PAYLOAD_BYTES_MAX).ok()?,
+            Err(_) => codec::decode(&response, PEER_PAYLOAD_BYTES_MAX).ok()?,
         },
-        // A member with version 0.1 does not know the request.
-        Err(PeerError::Failed(why)) if why.starts_with("no call of kind") => NodeRecord::default(),
+        // A member that runs version 0.1 does not understand the request.
+        Err(PeerError::Failed(message)) if message.starts_with("no call of kind") => {
+            NodeRecord::default()
+        }
         Err(_) => return None,
     };
     Some((ClaimVerdict::from_older(node, claim, known), true))
 }
 
-/// The name of the file in the data directory: a line `<node> <log index>` for each member.
+/// The name of the file in the data directory that holds one `<node> <log index>` line per member.
 pub(crate) const ACKNOWLEDGED: &str = "acknowledged";
 
-/// By node, the last committed log index that it has acknowledged. The file is not synced. If a power failure loses the last seconds, other
-/// members usually have them.
+/// The last committed log index that each member has acknowledged.
+///
+/// The file is not synced. If a power failure loses the last few seconds, other members usually
+/// still have them.
 pub(crate) struct Acknowledged {
     known: Mutex<Indexes>,
     file: Option<PathBuf>,
@@ -322,15 +368,16 @@ struct Indexes {
 }
 
 impl Acknowledged {
-    /// Returns the content of a file, and keeps it up to date. Without a file, only in memory.
+    /// Loads the indexes from `file`, to which `save` also writes them. Without a file, they are
+    /// kept only in memory.
     pub(crate) fn open(file: Option<PathBuf>) -> Acknowledged {
         let text = file.as_ref().and_then(|file| fs::read_to_string(file).ok()).unwrap_or_default();
-        // An incomplete line has a lower value or is ignored.
-        let read = |line: &str| {
+        // A truncated line either yields a lower index or is ignored. Both are safe.
+        let parse_line = |line: &str| {
             let (node, index) = line.split_once(' ')?;
             Some((node.parse().ok()?, index.parse().ok()?))
         };
-        let indexes = text.lines().filter_map(read).collect();
+        let indexes = text.lines().filter_map(parse_line).collect();
         Acknowledged { known: Mutex::new(Indexes { indexes, is_saved: true }), file }
     }
 
@@ -338,18 +385,19 @@ impl Acknowledged {
         self.known.lock().indexes.iter().map(|(node, index)| (*node, *index)).collect()
     }
 
-    pub(crate) fn learn(&self, heard: impl IntoIterator<Item = (NodeId, u64)>) {
+    /// Merges `reported` indexes into the known ones, which never decrease.
+    pub(crate) fn learn(&self, reported: impl IntoIterator<Item = (NodeId, u64)>) {
         let mut known = self.known.lock();
-        for (node, index) in heard {
-            let before = known.indexes.entry(node).or_default();
-            if *before < index {
-                *before = index;
+        for (node, index) in reported {
+            let current = known.indexes.entry(node).or_default();
+            if *current < index {
+                *current = index;
                 known.is_saved = false;
             }
         }
     }
 
-    /// Writes the file if something has changed. Blocks.
+    /// Writes the file if anything has changed. This does blocking I/O.
     pub(crate) fn save(&self) {
         let Some(file) = &self.file else { return };
         let text: String = {
@@ -359,8 +407,9 @@ impl Acknowledged {
             }
             known.indexes.iter().map(|(node, index)| format!("{node} {index}\n")).collect()
         };
-        let new = file.with_extension("new");
-        if let Err(err) = fs::write(&new, text).and_then(|()| fs::rename(&new, file)) {
+
+        let temp_file = file.with_extension("new");
+        if let Err(err) = fs::write(&temp_file, text).and_then(|()| fs::rename(&temp_file, file)) {
             tracing::warn!(%err, "cannot write the file with the acknowledged indexes of the members: check the data directory");
         }
     }
@@ -371,15 +420,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_only_grows_and_outlives_a_restart() {
+    fn acknowledged_indexes_only_grow_and_survive_a_restart() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(ACKNOWLEDGED);
         let first = Acknowledged::open(Some(file.clone()));
         first.learn([(1, 10), (2, 20)]);
         first.learn([(1, 9), (2, 21)]);
         assert_eq!(first.all(), [(1, 10), (2, 21)]);
+
         first.save();
         assert_eq!(Acknowledged::open(Some(file.clone())).all(), [(1, 10), (2, 21)]);
+
         fs::write(&file, "1 10\n2").unwrap();
         assert_eq!(Acknowledged::open(Some(file)).all(), [(1, 10)], "the rest was cut off");
     }

@@ -1,10 +1,10 @@
-//! What happens to registered instances, whichever framework they use.
+//! Management of registered instances, regardless of the framework that registered them.
 //!
 //! | folder | task |
 //! |---|---|
-//! | `health` | finds out which instances are healthy, by connecting to them |
+//! | `health` | probes instances to determine their health |
 //! | `overrides` | applies overrides and drains |
-//! | `owners` | knows which instances have several owners |
+//! | `owners` | tracks instances that several connections have registered |
 
 pub(super) mod health;
 pub(super) mod overrides;

@@ -1,7 +1,9 @@
-//! Instances that live connections have registered. Several processes can register the same address, for example if somebody starts a program
-//! twice by mistake. Then the instance leaves with its last owner.
+//! Tracks which live connections have registered each instance.
 //!
-//! Nothing of this is replicated, so nothing is left over after a crash.
+//! Several processes can register the same address, for example when a provider is started twice by
+//! mistake. The instance is then removed only when its last owner leaves.
+//!
+//! None of this is replicated, so a crash leaves nothing behind.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,17 +16,20 @@ use crate::node::NodeInstances;
 use crate::peer::CallKind;
 use crate::types::{Feature, ZnodePath};
 
-/// How long other nodes may take to answer. Clients wait for 3 s.
+/// How long to wait for other nodes to respond. Clients time out after 3 s.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A connection that has been silent for longer may have ended, ms: its client may be connected to another node since this one hung. Idle
-/// clients are asked after 10 s.
+/// A connection that has been silent for longer than this is presumed dead, in milliseconds. Its
+/// client may have moved to another node while this one was stalled. Idle clients are pinged after
+/// 10 s.
 const SILENCE_MS_MAX: u64 = 15_000;
 
-/// Time in which a node that was paused reads what its clients had sent before they left it, ms.
+/// How long a node needs after a pause to read the messages that clients sent before they left, in
+/// milliseconds.
 const BACKLOG_MS: u64 = 1_000;
 
-/// A connection that began so shortly before a pause, ms, still has its client: none looks for another node so soon.
+/// A connection that was opened at most this long before a pause ended still has its client, in
+/// milliseconds. No client fails over that quickly.
 const YOUNG_MS: u64 = 5_000;
 
 /// A connection that can register instances.
@@ -35,22 +40,23 @@ pub struct OwningConnection {
 }
 
 impl OwningConnection {
-    /// Returns a connection that begins now.
+    /// Creates a connection that was opened at `now_ms`.
     pub fn new(now_ms: u64) -> Arc<OwningConnection> {
         Arc::new(OwningConnection { begun_ms: now_ms, heard_ms: AtomicU64::new(now_ms) })
     }
 
-    /// Notes that its client has said something.
+    /// Records that a message has arrived from the client.
     pub fn hear(&self, now_ms: u64) {
         self.heard_ms.store(now_ms, Ordering::Relaxed);
     }
 
-    /// Returns when its client has said something last, ms.
+    /// Returns when the last message arrived from the client, in milliseconds.
     pub fn heard_ms(&self) -> u64 {
         self.heard_ms.load(Ordering::Relaxed)
     }
 
-    /// Returns whether its client is probably still there. `steady_since_ms` is when this node was last paused, or without a leader.
+    /// Returns whether the client is probably still connected. `steady_since_ms` is the last time
+    /// that this node was paused or had no leader.
     fn is_alive(&self, now_ms: u64, steady_since_ms: u64) -> bool {
         let heard_ms = self.heard_ms();
         let outlived_pause =
@@ -59,47 +65,49 @@ impl OwningConnection {
     }
 }
 
-/// The connections of this node that have registered each instance.
+/// For each instance, the connections of this node that have registered it.
 #[derive(Default)]
 pub struct Owners(Mutex<BTreeMap<ZnodePath, Vec<Arc<OwningConnection>>>>);
 
 impl Owners {
-    /// Notes what a connection has registered, and what it has not any more.
+    /// Records that `owner` has registered the instances in `added` and deregistered those in
+    /// `removed`.
     pub fn change<'a>(
         &self,
         owner: &Arc<OwningConnection>,
-        new: impl Iterator<Item = &'a ZnodePath>,
-        gone: impl Iterator<Item = &'a ZnodePath>,
+        added: impl Iterator<Item = &'a ZnodePath>,
+        removed: impl Iterator<Item = &'a ZnodePath>,
     ) {
-        let mut all = self.0.lock();
-        for path in new {
-            all.entry(path.clone()).or_default().push(owner.clone());
+        let mut by_path = self.0.lock();
+        for path in added {
+            by_path.entry(path.clone()).or_default().push(owner.clone());
         }
-        for path in gone {
-            if let Some(owners) = all.get_mut(path) {
+
+        for path in removed {
+            if let Some(owners) = by_path.get_mut(path) {
                 owners.retain(|other| !Arc::ptr_eq(other, owner));
                 if owners.is_empty() {
-                    all.remove(path);
+                    by_path.remove(path);
                 }
             }
         }
     }
 
-    /// Returns whether a connection that is alive has registered an instance.
+    /// Returns whether a live connection has registered the instance at `path`.
     fn own(&self, path: &ZnodePath, now_ms: u64, steady_since_ms: u64) -> bool {
-        let all = self.0.lock();
-        let mut owners = all.get(path).into_iter().flatten();
+        let by_path = self.0.lock();
+        let mut owners = by_path.get(path).into_iter().flatten();
         owners.any(|owner| owner.is_alive(now_ms, steady_since_ms))
     }
 }
 
 impl NodeInstances<'_> {
-    /// Returns what the connections of this node have registered.
+    /// Returns the table of instances that this node's connections have registered.
     pub fn owners(self) -> Arc<Owners> {
         self.node.inner.instances.owners.clone()
     }
 
-    /// Returns which of these instances a connection of this node has registered, and is alive.
+    /// Returns those of `paths` that a live connection of this node has registered.
     pub(crate) fn owned_here(self, paths: Vec<ZnodePath>) -> Vec<ZnodePath> {
         let now_ms = self.node.now_micros() / 1_000;
         let steady_ms = self.node.inner.sessions.reports.steady_ms(now_ms);
@@ -107,14 +115,16 @@ impl NodeInstances<'_> {
         paths.into_iter().filter(|path| owners.own(path, now_ms, now_ms - steady_ms)).collect()
     }
 
-    /// Returns which of these instances a connection of any node has registered. A node that does not answer has none.
+    /// Returns those of `paths` that a live connection of any node has registered. A node that does
+    /// not respond is assumed to have none.
     pub async fn owned(self, paths: Vec<ZnodePath>) -> Vec<ZnodePath> {
-        let own = self.owned_here(paths.clone());
-        if !self.node.local().has(Feature::OwnersOfInstances) || own.len() == paths.len() {
-            return own;
+        let local = self.owned_here(paths.clone());
+        if !self.node.local().has(Feature::OwnersOfInstances) || local.len() == paths.len() {
+            return local;
         }
-        let all = self.node.ask_members(CallKind::Owned, &paths, PATIENCE, Some(own)).await;
-        all.into_iter().filter_map(|(_, owned)| owned).flatten().collect()
+
+        let responses = self.node.ask_members(CallKind::Owned, &paths, PATIENCE, Some(local)).await;
+        responses.into_iter().filter_map(|(_, owned)| owned).flatten().collect()
     }
 }
 
@@ -123,16 +133,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_its_client_has_probably_left_keeps_no_instance() {
+    fn abandoned_connection_does_not_keep_an_instance() {
         let (owners, path) = (Owners::default(), ZnodePath::parse("/services/web/a").unwrap());
         let (silent, alive) = (OwningConnection::new(1_000), OwningConnection::new(9_000));
         for owner in [&silent, &alive] {
             owners.change(owner, [&path].into_iter(), std::iter::empty());
         }
         assert!(owners.own(&path, 20_000, 0));
+
         owners.change(&alive, std::iter::empty(), [&path].into_iter());
         assert!(owners.own(&path, 15_000, 0) && !owners.own(&path, 20_000, 0));
-        // After a pause, the node reads what the client had sent before.
+
+        // Right after a pause, the node reads old messages, which prove nothing.
         silent.hear(30_010);
         assert!(!owners.own(&path, 30_020, 30_000));
         silent.hear(35_000);

@@ -1,9 +1,12 @@
-//! The checks that registrations bring along ([`CheckedService`]), and that the leader runs. The result of each check is part of the data,
-//! with the time since when it fails, so that the next leader goes on counting. If the program does not have to report, the health of the
-//! instance shows whether a check fails, as for probe policies. Otherwise it shows whether the program reports. What happens to an instance
-//! that stays critical is decided in [`judge`](crate::policy::verdict::judge).
+//! The health checks that come with a registration ([`CheckedService`]), which the leader runs.
 //!
-//! Signs of life are not replicated: a program that reports in time costs no write.
+//! The result of each check is stored in the instance's data, along with the time at which it
+//! started failing, so that the next leader can keep counting. If the instance has no TTL check,
+//! its health reflects whether any check fails, as with probe policies. Otherwise its health
+//! reflects whether the provider reports in time. [`judge`](crate::policy::verdict::judge) decides
+//! what happens to an instance that stays critical.
+//!
+//! Heartbeats are not replicated, so a provider that reports in time causes no writes.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,7 +23,8 @@ use crate::registry::{CheckRequest, CheckStatus, CheckedService, Health, HealthC
 use crate::tree::Tree;
 use crate::types::{Error, Op, SessionId, ZnodePath, Zxid};
 
-/// Returns what a Consul client has registered at a path. Cost for other instances: very little.
+/// Returns the service that a Consul client has registered at `path`. This is very cheap for other
+/// instances.
 fn record(tree: &Tree, path: &ZnodePath) -> Option<CheckedService> {
     if !CheckedService::may_be_at(path.name()) {
         return None;
@@ -28,8 +32,9 @@ fn record(tree: &Tree, path: &ZnodePath) -> Option<CheckedService> {
     CheckedService::in_data(tree.get(path.as_str())?.data()?).map(|(_, service)| service)
 }
 
-/// Yields the checks that the registry has to run, and how. `None` if it may not probe the address. Cost: O(instances in roost's own
-/// layout), and very little for instances of other clients.
+/// Yields each check that the leader must run, with its probe configuration, or `None` if its
+/// address may not be probed. Cost: O(instances in roost's native layout), and very little for the
+/// instances of other clients.
 pub(super) fn probed<'a>(
     tree: &'a Tree,
     reach: &'a Reach,
@@ -39,6 +44,7 @@ pub(super) fn probed<'a>(
         let list = tree.layouts().list_at(path.as_str());
         list.is_some_and(|list| list.layout == LayoutKind::Roost && list.category.is_instances())
     });
+
     let instances = lists.filter_map(move |list| tree.get(list.as_str()));
     let instances = instances.flat_map(|list| list.children());
     let instances = instances.filter_map(move |path| {
@@ -46,28 +52,32 @@ pub(super) fn probed<'a>(
         let client = znode.ephemeral_owner().and_then(|owner| tree.session(owner)?.source());
         Some((path, (znode.stat().czxid, client), service.checks))
     });
+
     instances.flat_map(move |(path, registration, checks)| {
         let checks = checks.into_iter().filter(|check| check.probe.is_some());
-        // Clients of other interfaces can write any metadata, so the limits apply here as well.
+        // Clients of other protocols can write arbitrary metadata, so enforce the limits here too.
         checks.take(CONSUL_CHECKS_MAX).map(move |check| {
-            let asking = asking(&check, registration, reach)?;
-            Some(((path.clone(), Some(check.id)), asking))
+            let config = config(&check, registration, reach)?;
+            Some(((path.clone(), Some(check.id)), config))
         })
     })
 }
 
-/// Returns how a check of a registration with this zxid and client is run. `None` if its address may not be probed.
+/// Returns the probe configuration for a check of the registration with the given `czxid` and
+/// `client` address, or `None` if the check's address may not be probed.
 fn asking(
     check: &HealthCheck,
     (czxid, client): (Zxid, Option<IpAddr>),
     reach: &Reach,
 ) -> Option<Asking> {
     let probe: Probe = check.probe.as_deref()?.parse().ok()?;
-    let at = probe.address().filter(|at| reach.may_ask(at.ip(), client))?;
-    let http = matches!(probe, Probe::Http { .. }).then(|| request(check)).flatten();
+    let at = probe.address().filter(|addr| reach.may_ask(addr.ip(), client))?;
+
+    let http = if matches!(probe, Probe::Http { .. }) { request(check) } else { None };
     let server = check.tls_server.clone();
     let tls = server.map(|server| Secure { server, accepts_any: check.tls_accepts_any });
     let within = Duration::from_millis(check.timeout_ms.min(PROBE_INTERVAL_MS_MAX));
+
     let rounds = Rounds {
         interval_ms: check.interval_ms.clamp(PROBE_INTERVAL_MS_MIN, PROBE_INTERVAL_MS_MAX),
         rise: check.more.0.saturating_add(1),
@@ -76,7 +86,8 @@ fn asking(
     Some(Asking { czxid, targets: vec![ProbeTarget { at, probe, http, tls, within }], rounds })
 }
 
-/// Returns the request of an HTTP check. `None` if an earlier version has stored it without its URL.
+/// Builds the request for an HTTP check. Returns `None` if an older version stored the check
+/// without its URL.
 fn request(check: &HealthCheck) -> Option<HttpRequest> {
     let CheckRequest { method, headers, body, stays } = check.request.clone();
     let values = |(name, values): (String, Vec<String>)| {
@@ -86,28 +97,32 @@ fn request(check: &HealthCheck) -> Option<HttpRequest> {
     Some(HttpRequest { url: check.url.clone()?, method, headers, body, follows: !stays })
 }
 
-/// Returns whether the program of an instance has to report. Then its health does not come from probes.
+/// Returns whether the instance has a TTL check. If so, its health comes from the provider's
+/// reports and not from probes.
 pub(super) fn reports(tree: &Tree, path: &ZnodePath) -> bool {
     record(tree, path).is_some_and(|service| service.has_ttl())
 }
 
-/// Returns whether an instance has checks of its own. Then probe policies do not apply to it.
+/// Returns whether the instance has its own checks, in which case probe policies do not apply to
+/// it.
 pub(super) fn has_checks(tree: &Tree, path: &ZnodePath) -> bool {
     record(tree, path).is_some_and(|service| !service.checks.is_empty())
 }
 
-/// Returns whether the probes of an instance fail, also while its program is gone.
+/// Returns whether the instance is recorded as failing its probes, even while its provider is dead.
 pub(super) fn is_unhealthy(tree: &Tree, path: &ZnodePath, czxid: Zxid) -> bool {
     tree.finding(path, czxid).is_some_and(|(finding, _)| finding.unhealthy)
 }
 
-/// Returns a check's result in the data of its instance. `None` without one, or if the instance's health does not agree with it.
+/// Returns the result of the check `id` as stored in the instance's data. Returns `None` if there
+/// is none, or if the instance's health contradicts it.
 pub(super) fn recorded(tree: &Tree, path: &ZnodePath, id: &str, czxid: Zxid) -> Option<Outcome> {
     let service = record(tree, path)?;
     let is_unhealthy = is_unhealthy(tree, path, czxid);
     if !service.has_ttl() && service.is_failing() != is_unhealthy {
         return None;
     }
+
     let check = service.checks.into_iter().find(|check| check.id == id)?;
     match (check.status, check.failing_since_ms) {
         (CheckStatus::Passing, _) => Some(Ok(None)),
@@ -117,7 +132,8 @@ pub(super) fn recorded(tree: &Tree, path: &ZnodePath, id: &str, czxid: Zxid) -> 
     }
 }
 
-/// Records a new result of a check in the data of its instance. Returns the health of the instance if that has to change.
+/// Proposes to store a new `result` of a check in the instance's data. If the instance's health
+/// must change as well, returns whether it is healthy now.
 pub(super) fn take_result(
     node: &Node,
     tree: &Tree,
@@ -132,22 +148,28 @@ pub(super) fn take_result(
         tracing::info!(instance = %path, check = id, works = result.is_ok(), "the result of a check has changed");
         propose_as_super(node, op);
     }
+
     if service.has_ttl() {
         let is_back = tree.health(path, czxid).0 < Health::Unhealthy
             && service.reported() != CheckStatus::Critical;
         if let Some(session) = znode.ephemeral_owner().filter(|_| is_back) {
-            // Reports did not renew the session while a check was critical.
+            // Renew the session, because reports did not while a check was critical.
             let timeout_ms = tree.session(session).map_or(0, |record| record.timeout_ms());
             let now_ms = node.now_ms();
             node.inner.applier.expiry.lock().touch(session, timeout_ms, now_ms);
         }
         return None;
     }
-    (service.is_failing() != is_unhealthy(tree, path, czxid)).then(|| !service.is_failing())
+
+    let is_failing = service.is_failing();
+    if is_failing == is_unhealthy(tree, path, czxid) {
+        return None;
+    }
+    Some(!is_failing)
 }
 
 impl NodeInstances<'_> {
-    /// Records that an instance works again because its program reports again.
+    /// Marks an instance as healthy again, because its provider has resumed reporting.
     pub async fn note_recovery(self, path: &ZnodePath, czxid: Zxid) -> Result<(), Error> {
         let (root, term) = (self.node.local(), self.node.leadership().term);
         let op = match root.health(path, czxid).0 {
@@ -159,8 +181,9 @@ impl NodeInstances<'_> {
             }
             _ => Op::SetHealth { path: path.clone(), czxid, works: true, term },
         };
+
         let request = Request::new(SessionId::NONE, vec![superuser()], op);
-        // A refusal means that the registration has gone.
+        // Ignore a rejection by the tree, which means that the registration is gone.
         self.node.submit(request).await.map(drop)
     }
 }

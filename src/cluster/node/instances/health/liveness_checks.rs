@@ -1,5 +1,5 @@
-//! Doubts whether programs are still there. Every node reports the hosts whose connections have ended to the leader, which then asks the
-//! programs there.
+//! Pending requests to check whether providers are still alive. Every node reports the hosts whose
+//! connections have closed to the leader, which then probes the providers on those hosts.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -11,39 +11,42 @@ use tokio::sync::Notify;
 use crate::limits::DOUBTS_MAX;
 use crate::types::SessionId;
 
-/// Why the leader has to look into something.
+/// A reason for the leader to check on some providers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LivenessCheck {
-    /// A connection from this address has ended, of whatever program.
+    /// A connection from this address has closed, whichever process it belonged to.
     Host(IpAddr),
-    /// A connection of this session has ended, or its end depends on the answer.
+    /// A connection of this session has closed, or the session's expiry depends on the probe.
     Session(SessionId),
-    /// Signs of life of this session are late.
+    /// The session's heartbeats are overdue.
     Late(SessionId),
-    /// This session of a dead program was heard from.
+    /// The session has sent a heartbeat although its provider was marked dead.
     Returned(SessionId),
 }
 
-/// What the leader has not looked into yet.
+/// The checks that the leader has not handled yet.
 #[derive(Debug, Default)]
 pub(crate) struct LivenessChecks {
     raised: Mutex<BTreeSet<LivenessCheck>>,
     bell: Notify,
-    /// Whether this node knows a program that it can ask. Otherwise, nobody needs to know whose signs of life are late.
+    /// Whether this node knows any provider that it can probe. If not, there is no point in looking
+    /// for late heartbeats.
     pub(crate) knows_programs: AtomicBool,
 }
 
 impl LivenessChecks {
-    /// Raises doubts. Beyond the limit they are ignored, and the timeouts of the sessions decide.
+    /// Queues checks. Any beyond the limit are dropped, which leaves the decision to the session
+    /// timeouts.
     pub(crate) fn raise(&self, liveness_checks: impl IntoIterator<Item = LivenessCheck>) {
-        let mut raised = self.raised.lock();
-        for doubt in liveness_checks {
-            if raised.len() >= DOUBTS_MAX {
+        let mut pending = self.raised.lock();
+        for check in liveness_checks {
+            if pending.len() >= DOUBTS_MAX {
                 break;
             }
-            raised.insert(doubt);
+            pending.insert(check);
         }
-        if !raised.is_empty() {
+
+        if !pending.is_empty() {
             self.bell.notify_one();
         }
     }
@@ -52,6 +55,7 @@ impl LivenessChecks {
         std::mem::take(&mut *self.raised.lock())
     }
 
+    /// Waits until checks have been queued.
     pub(super) async fn raised(&self) {
         self.bell.notified().await;
     }
@@ -62,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_report_cannot_raise_more_doubts_than_the_limit() {
+    fn pending_checks_are_capped() {
         let liveness_checks = LivenessChecks::default();
         liveness_checks.raise((0..).map(|id| LivenessCheck::Late(SessionId(id))));
         assert_eq!(liveness_checks.take().len(), DOUBTS_MAX);

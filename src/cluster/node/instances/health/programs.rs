@@ -1,17 +1,22 @@
-//! Asks programs whether they are still there: a TCP connection to each registered port, by which nothing is sent.
+//! Liveness probes: checks whether providers are still running by opening a TCP connection to each
+//! registered port, without sending anything.
 //!
-//! Every node knows the providers at the addresses of their own clients, without any policy. It asks each of them once after the
-//! registration, to learn whether the port accepts its connections at all: firewalls refuse them, and some services do not use TCP. So a new
-//! leader can tell at once which programs have died with the old one.
+//! Every node tracks the providers that are registered at their own client's address. No policy is
+//! needed for this. The node probes each provider once after it registers, to learn whether the
+//! port accepts connections from this node at all: a firewall may refuse them, and some services do
+//! not use TCP. A new leader can therefore tell immediately which providers died together with the
+//! old one.
 //!
-//! The leader also asks
+//! The leader also probes:
 //!
-//! - all of them when it begins to lead, because their connections may have ended with the old leader,
-//! - if there is a doubt: a connection from the host has ended, a sign of life is late, or another instance of the service has died. A
-//!   `probe` policy can say how,
-//! - from time to time as long as the program is dead.
+//! - all providers when it takes over, because their connections may have closed along with the old
+//!   leader,
+//! - a provider that is in doubt, because a connection from its host has closed, a heartbeat is
+//!   late, or another instance of its service has died (a `probe` policy can specify how to probe),
+//! - dead providers, periodically.
 //!
-//! A port that has accepted a connection of this node and refuses one now belongs to a dead program. Any other result proves nothing.
+//! A provider is dead if its port has accepted a connection from this node before and refuses one
+//! now. No other result proves anything.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -29,42 +34,53 @@ use crate::registry::Claim;
 use crate::tree::{Tree, Znode};
 use crate::types::{Owner, SessionId, ZnodePath, Zxid};
 
-/// The time between the end of a connection and the question to its program, ms. If the program has died, its port is closed by then.
+/// The delay between a connection closing and the probe of its provider, in milliseconds. If the
+/// process has died, its port is closed by then.
 const MOMENT_MS: u64 = 100;
 /// How long a port may take to accept or refuse a connection.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// The shortest and the longest time between two connections to a program, ms. If other connections from its host end all the time, it
-/// grows while the program answers.
-const PAUSE_MS: (u64, u64) = (200, 800);
-/// With very many programs, that longest time grows, so that there are no more of these connections per second. A new leader asks no more
-/// either.
+/// The minimum interval between two probes of one provider, in milliseconds.
+const PAUSE_MS_MIN: u64 = 200;
+/// The upper bound for that interval, in milliseconds. If other connections from the provider's
+/// host keep closing, the interval grows with each successful probe.
+const PAUSE_MS_MAX: u64 = 800;
+/// The target probe rate. With very many providers, the maximum interval grows to stay within this
+/// rate. A new leader's initial probes are limited to it as well.
 const ASKED_PER_S: u64 = 2_500;
-/// After so much time without a doubt, the next one counts as the first, ms.
+/// After this long without a probe, the interval returns to its minimum, in milliseconds.
 const CALM_MS: u64 = 10_000;
-/// The shortest and the longest time between two attempts to reach a program that is dead, or that has never answered, ms.
-const AGAIN_MS: (u64, u64) = (1_000, 60_000);
+/// The initial backoff for a provider that is dead or has never responded, in milliseconds.
+const RETRY_MS_MIN: u64 = 1_000;
+/// The upper bound for that backoff, in milliseconds.
+const RETRY_MS_MAX: u64 = 60_000;
 
+/// The process behind one registered instance, and how to probe it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Program {
     pub(super) czxid: Zxid,
     pub(super) session: SessionId,
-    /// The address of its client.
+    /// The IP address of the client that owns the session.
     pub(super) host: Option<IpAddr>,
     pub(super) targets: Vec<ProbeTarget>,
-    /// A policy says how it is asked. Then its answer keeps its session, see [`Silence::Answers`](crate::types::Silence::Answers).
+    /// Whether a policy defines the probe. If so, a successful probe keeps the session alive (see
+    /// [`Silence::Answers`](crate::types::Silence::Answers)).
     pub(super) is_governed: bool,
 }
 
-/// The addresses to which this node may connect.
+/// Determines which addresses this node may connect to.
 pub(super) struct Reach {
     pub(super) prober: Arc<dyn Prober>,
-    /// The addresses of the members. Until they are known, only the configured networks count.
+    /// The IP addresses of the members. Until they are known, only the configured networks may be
+    /// probed.
     pub(super) members: Option<BTreeSet<IpAddr>>,
 }
 
 impl Reach {
-    /// Returns whether this node may connect to an address that a client has registered from its own address. Otherwise any client could
-    /// make it connect to any address.
+    /// Returns whether this node may connect to `ip`, which was registered from the address
+    /// `client`.
+    ///
+    /// Outside the configured networks, only the client's own address qualifies. Otherwise any
+    /// client could make the node connect to an arbitrary address.
     pub(super) fn may_ask(&self, ip: IpAddr, client: Option<IpAddr>) -> bool {
         let is_member = || self.members.as_ref().is_none_or(|members| members.contains(&ip));
         let is_own = self.prober.asks_clients() && client == Some(ip);
@@ -72,16 +88,19 @@ impl Reach {
     }
 }
 
-/// Yields the programs that may be asked, up to a limit. Cost: O(ephemeral znodes).
+/// Yields the providers that may be probed, up to `PROGRAMS_KNOWN_MAX`. Cost: O(ephemeral znodes).
 pub(super) fn found<'a>(
     tree: &'a Tree,
     reach: &'a Reach,
 ) -> impl Iterator<Item = (ZnodePath, Program)> + 'a {
-    let all = tree.sessions().flat_map(|(_, it)| it.ephemerals().take(EPHEMERALS_SEEN_MAX));
-    let programs = all.filter_map(|path| Some((path.clone(), program_at(tree, reach, path)?)));
+    let ephemerals =
+        tree.sessions().flat_map(|(_, session)| session.ephemerals().take(EPHEMERALS_SEEN_MAX));
+    let programs =
+        ephemerals.filter_map(|path| Some((path.clone(), program_at(tree, reach, path)?)));
     programs.take(PROGRAMS_KNOWN_MAX)
 }
 
+/// Returns the provider of the instance at `path`, if it has an address that may be probed.
 pub(super) fn program_at(tree: &Tree, reach: &Reach, path: &ZnodePath) -> Option<Program> {
     let znode = tree.get(path.as_str())?;
     let session = znode.ephemeral_owner()?;
@@ -96,11 +115,16 @@ pub(super) fn program_at(tree: &Tree, reach: &Reach, path: &ZnodePath) -> Option
     if !is_governed {
         targets = own_targets(&claim, host, reach);
     }
+    if targets.is_empty() {
+        return None;
+    }
+
     let czxid = znode.stat().czxid;
-    (!targets.is_empty()).then_some(Program { czxid, session, host, targets, is_governed })
+    Some(Program { czxid, session, host, targets, is_governed })
 }
 
-/// Returns the addresses of a znode if it is an instance, or if a probe policy names its folder.
+/// Returns the addresses that a znode claims, if it is an instance or a probe policy selects its
+/// parent.
 pub(super) fn probed_claim(tree: &Tree, path: &ZnodePath, znode: &Znode) -> Option<Claim> {
     match tree.policies().prevailing(Kind::Probe, path.parent_str()?) {
         Some((_, policy)) => tree.selected_claim(path, znode, &policy.pattern),
@@ -118,7 +142,8 @@ fn policy_for<'a>(tree: &'a Tree, instance: &ZnodePath) -> Option<&'a Probing> {
     }
 }
 
-/// Returns whether a policy probes an instance of a session, so that its answer counts before the session ends.
+/// Returns whether a probe policy covers any instance of `session`, in which case the probe result
+/// is considered before the session expires.
 pub(crate) fn is_governed(tree: &Tree, session: SessionId) -> bool {
     !tree.policies().has_none(Kind::Probe)
         && tree
@@ -127,22 +152,25 @@ pub(crate) fn is_governed(tree: &Tree, session: SessionId) -> bool {
             .any(|path| policy_for(tree, path).is_some())
 }
 
-/// Returns the addresses of a registration that may be asked without a policy. A name stands for the address of the client.
+/// Returns the addresses of a registration that may be probed without a policy. A host name is
+/// taken to mean the client's address.
 fn own_targets(claim: &Claim, host: Option<IpAddr>, reach: &Reach) -> Vec<ProbeTarget> {
     let address = |(name, port): &(String, Option<u16>)| {
         let ip = name.parse::<IpAddr>().ok().map(|ip| ip.to_canonical()).or(host);
         Some(SocketAddr::new(ip.filter(|ip| reach.may_ask(*ip, host))?, (*port)?))
     };
-    let all: BTreeSet<SocketAddr> = claim.addresses.iter().filter_map(address).collect();
-    let target = |at: SocketAddr| {
-        let probe = Probe::Tcp { addr: at.to_string() };
-        ProbeTarget { at, probe, http: None, tls: None, within: PATIENCE }
+    let addrs: BTreeSet<SocketAddr> = claim.addresses.iter().filter_map(address).collect();
+
+    let target = |addr: SocketAddr| {
+        let probe = Probe::Tcp { addr: addr.to_string() };
+        ProbeTarget { at: addr, probe, http: None, tls: None, within: PATIENCE }
     };
-    all.into_iter().take(PROBED_ADDRESSES_MAX).map(target).collect()
+    addrs.into_iter().take(PROBED_ADDRESSES_MAX).map(target).collect()
 }
 
-/// Adds the addresses of an instance that a policy permits, up to the limit. Host names are excluded, because their owner could make this
-/// node connect to any address.
+/// Adds those addresses of an instance that `policy` and `prober` permit to `targets`, up to the
+/// limit. Host names are skipped, because whoever controls the name could point this node at any
+/// address.
 pub(super) fn add_addresses(
     targets: &mut Vec<ProbeTarget>,
     claimed: &Claim,
@@ -156,29 +184,33 @@ pub(super) fn add_addresses(
         else {
             continue;
         };
-        let at = SocketAddr::new(ip, port);
+
+        let addr = SocketAddr::new(ip, port);
         let probe = match &policy.manner {
-            Manner::Tcp => Probe::Tcp { addr: at.to_string() },
-            Manner::Http(path) => Probe::Http { url: format!("http://{at}{path}") },
-            Manner::Grpc(service) => Probe::Grpc { addr: at.to_string(), service: service.clone() },
+            Manner::Tcp => Probe::Tcp { addr: addr.to_string() },
+            Manner::Http(path) => Probe::Http { url: format!("http://{addr}{path}") },
+            Manner::Grpc(service) => {
+                Probe::Grpc { addr: addr.to_string(), service: service.clone() }
+            }
         };
-        let within = Duration::from_millis(policy.timeout_ms);
-        targets.push(ProbeTarget { at, probe, http: None, tls: None, within });
+        let timeout = Duration::from_millis(policy.timeout_ms);
+        targets.push(ProbeTarget { at: addr, probe, http: None, tls: None, within: timeout });
     }
 }
 
-/// Asks all of these at once. `None` if the prober itself has failed.
+/// Probes all `targets` concurrently. Returns `None` if the prober panicked.
 pub(super) async fn ask_all(prober: &dyn Prober, targets: Vec<ProbeTarget>) -> Option<Vec<Probed>> {
-    let asking = async { join_all(targets.into_iter().map(|target| prober.probe(target))).await };
-    // A panic of the prober must not end the leader's task.
-    let found = AssertUnwindSafe(asking).catch_unwind().await.ok();
-    if found.is_none() {
+    let probes = async { join_all(targets.into_iter().map(|target| prober.probe(target))).await };
+    // A panic in the prober must not take down the health checker.
+    let results = AssertUnwindSafe(probes).catch_unwind().await.ok();
+    if results.is_none() {
         tracing::error!("a health probe panicked: its result is ignored");
     }
-    found
+    results
 }
 
-/// Returns whether an address can mean another machine to another node, or several machines.
+/// Returns whether `ip` does not identify one machine cluster-wide: it may mean a different machine
+/// to each node, or several machines.
 fn is_local(ip: IpAddr) -> bool {
     let is_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
@@ -190,21 +222,26 @@ fn is_local(ip: IpAddr) -> bool {
 #[derive(Debug, Default)]
 struct ProgramState {
     program: Program,
-    /// The number of the current question, and the owner of the session when it began.
+    /// The number of the probe in flight, and the session's owner when it started.
     question: Option<(u64, Option<Owner>)>,
+
+    /// When the next probe is scheduled, if one is.
     next_ms: Option<u64>,
+
+    /// When the last probe started.
     asked_ms: u64,
-    /// The pause after an answer, or until the next attempt.
+    /// The current interval between probes, or the current backoff.
     pause_ms: u64,
-    /// Its port has accepted a connection.
+    /// Whether the port has ever accepted a connection, so that a refusal is meaningful.
     has_answered: bool,
-    /// It has answered the last question.
+    /// Whether the last probe succeeded.
     answers: bool,
-    /// There was a doubt during the current question, and whether it was about this program alone.
+    /// Set if another check was requested during the probe in flight. `true` if it was about this
+    /// provider specifically, rather than its host.
     doubted: Option<bool>,
 }
 
-/// What an answer proves about a program: whether it is dead.
+/// A conclusion from a probe: that a provider has died, or is alive again.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Proof {
     pub(super) path: ZnodePath,
@@ -213,12 +250,17 @@ pub(super) struct Proof {
     pub(super) dead: bool,
 }
 
-/// The programs that the leader can ask. Times are ms of any clock.
+/// The providers that this node can probe, and their schedule. Times are in milliseconds on any one
+/// clock.
 #[derive(Debug, Default)]
 pub(super) struct Programs {
     known: BTreeMap<ZnodePath, ProgramState>,
     by_host: HashMap<IpAddr, BTreeSet<ZnodePath>>,
+
+    /// The scheduled probes, ordered by time.
     agenda: BTreeSet<(u64, ZnodePath)>,
+
+    /// The number of probes started so far.
     questions: u64,
 }
 
@@ -227,46 +269,62 @@ impl Programs {
         self.known.is_empty()
     }
 
-    /// Knows only these from now on.
+    /// Replaces the known providers with the result of a full scan. Unchanged providers keep their
+    /// state.
     pub(super) fn follow(&mut self, mut found: BTreeMap<ZnodePath, Program>, now_ms: u64) {
         let is_outdated = |(path, known): &(&ZnodePath, &ProgramState)| {
             found.get(*path).is_none_or(|program| *program != known.program)
         };
         let outdated = self.known.iter().filter(is_outdated).map(|(path, _)| path.clone());
         let outdated: Vec<ZnodePath> = outdated.collect();
-        outdated.iter().for_each(|path| self.forget(path));
+        for path in &outdated {
+            self.forget(path);
+        }
+
+        // Stagger the first probes of the new providers.
         found.retain(|path, _| !self.known.contains_key(path));
-        for (at, (path, program)) in (0..).zip(found) {
-            self.add(path, program, now_ms + at * 1_000 / ASKED_PER_S);
+        for (index, (path, program)) in (0..).zip(found) {
+            self.add(path, program, now_ms + index * 1_000 / ASKED_PER_S);
         }
     }
 
-    /// Forgets all questions, and asks the programs that have never answered, as a new leader all of them. What the port of a doubtful one
-    /// says proves nothing until it accepts a connection again.
+    /// Abandons all probes in flight and rebuilds the schedule after a leader change. A leader
+    /// probes all providers, and a follower only those that have never responded.
+    ///
+    /// For a provider that `is_doubtful`, a refusal proves nothing until its port has accepted a
+    /// connection again.
     pub(super) fn restart(
         &mut self,
         now_ms: u64,
-        leads: bool,
+        is_leader: bool,
         is_doubtful: impl Fn(&ZnodePath, Zxid) -> bool,
     ) {
-        let mut next_ms = (0..).map(|at| now_ms + at * 1_000 / ASKED_PER_S);
+        let mut next_ms = (0..).map(|index| now_ms + index * 1_000 / ASKED_PER_S);
         self.agenda.clear();
-        for (path, known) in &mut self.known {
-            (known.question, known.doubted, known.answers) = (None, None, false);
-            known.has_answered &= !is_doubtful(path, known.program.czxid);
-            known.pause_ms = AGAIN_MS.0 / 2;
-            known.next_ms = next_ms.next().filter(|_| leads || !known.has_answered);
-            self.agenda.extend(known.next_ms.map(|next_ms| (next_ms, path.clone())));
+
+        for (path, state) in &mut self.known {
+            state.question = None;
+            state.doubted = None;
+            state.answers = false;
+            state.has_answered &= !is_doubtful(path, state.program.czxid);
+            state.pause_ms = RETRY_MS_MIN / 2;
+            state.next_ms = next_ms.next().filter(|_| is_leader || !state.has_answered);
+            if let Some(time_ms) = state.next_ms {
+                self.agenda.insert((time_ms, path.clone()));
+            }
         }
     }
 
-    /// Learns that the znode at a path has changed: which program it has now, if any.
+    /// Updates the provider at `path` after its znode has changed. `None` removes it.
     pub(super) fn learn(&mut self, path: &ZnodePath, program: Option<Program>, now_ms: u64) {
         if self.known.get(path).map(|known| &known.program) == program.as_ref() {
             return;
         }
+
         self.forget(path);
-        if let Some(program) = program.filter(|_| self.known.len() < PROGRAMS_KNOWN_MAX) {
+        if let Some(program) = program
+            && self.known.len() < PROGRAMS_KNOWN_MAX
+        {
             self.add(path.clone(), program, now_ms);
         }
     }
@@ -276,129 +334,152 @@ impl Programs {
             self.by_host.entry(host).or_default().insert(path.clone());
         }
         self.agenda.insert((next_ms, path.clone()));
-        let (next_ms, pause_ms) = (Some(next_ms), AGAIN_MS.0 / 2);
-        let fresh = ProgramState { program, next_ms, pause_ms, ..Default::default() };
-        self.known.insert(path, fresh);
+
+        let (next_ms, pause_ms) = (Some(next_ms), RETRY_MS_MIN / 2);
+        let state = ProgramState { program, next_ms, pause_ms, ..Default::default() };
+        self.known.insert(path, state);
     }
 
     fn forget(&mut self, path: &ZnodePath) {
-        let Some(known) = self.known.remove(path) else { return };
-        if let Some(next_ms) = known.next_ms {
+        let Some(state) = self.known.remove(path) else { return };
+        if let Some(next_ms) = state.next_ms {
             self.agenda.remove(&(next_ms, path.clone()));
         }
-        if let Some(host) = known.program.host
-            && let Some(all) = self.by_host.get_mut(&host)
+
+        if let Some(host) = state.program.host
+            && let Some(paths) = self.by_host.get_mut(&host)
         {
-            all.remove(path);
-            if all.is_empty() {
+            paths.remove(path);
+            if paths.is_empty() {
                 self.by_host.remove(&host);
             }
         }
     }
 
-    /// Asks a program soon, because it may be dead. `is_own` says whether the doubt is about this program, not only about its host.
-    pub(super) fn doubt(&mut self, path: &ZnodePath, now_ms: u64, is_own: bool) {
-        let Some(known) = self.known.get_mut(path).filter(|known| known.has_answered) else {
+    /// Schedules a probe of a provider that may be dead. `is_targeted` says whether the suspicion
+    /// concerns this provider rather than just its host.
+    pub(super) fn doubt(&mut self, path: &ZnodePath, now_ms: u64, is_targeted: bool) {
+        let Some(state) = self.known.get_mut(path).filter(|state| state.has_answered) else {
             return;
         };
-        if known.question.is_some() {
-            known.doubted = known.doubted.max(Some(is_own));
+        if state.question.is_some() {
+            state.doubted = state.doubted.max(Some(is_targeted));
             return;
         }
-        if now_ms >= known.asked_ms + CALM_MS {
-            known.pause_ms = PAUSE_MS.0;
+
+        if now_ms >= state.asked_ms + CALM_MS {
+            state.pause_ms = PAUSE_MS_MIN;
         }
-        let pause_ms = if is_own { PAUSE_MS.0 } else { known.pause_ms };
-        let next_ms = (now_ms + MOMENT_MS).max(known.asked_ms + pause_ms);
-        if known.next_ms.is_none_or(|before_ms| next_ms < before_ms) {
-            plan(&mut self.agenda, path, known, Some(next_ms));
+        let pause_ms = if is_targeted { PAUSE_MS_MIN } else { state.pause_ms };
+        let next_ms = (now_ms + MOMENT_MS).max(state.asked_ms + pause_ms);
+        if state.next_ms.is_none_or(|scheduled_ms| next_ms < scheduled_ms) {
+            plan(&mut self.agenda, path, state, Some(next_ms));
         }
     }
 
+    /// Schedules probes of all providers on `host`.
     pub(super) fn check_host(&mut self, host: IpAddr, now_ms: u64) {
-        let all: Vec<ZnodePath> = self.by_host.get(&host).into_iter().flatten().cloned().collect();
-        all.iter().for_each(|path| self.doubt(path, now_ms, false));
+        let paths: Vec<ZnodePath> =
+            self.by_host.get(&host).into_iter().flatten().cloned().collect();
+        for path in &paths {
+            self.doubt(path, now_ms, false);
+        }
     }
 
     pub(super) fn next_ms(&self) -> Option<u64> {
         self.agenda.first().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Returns a question that is due: its path, its number, and where to ask. `owner` returns the present owner of a session.
+    /// Starts the next probe that is due, and returns its path, number and targets. `owner` looks
+    /// up the current owner of a session.
     pub(super) fn due(
         &mut self,
         now_ms: u64,
         owner: impl Fn(SessionId) -> Option<Owner>,
     ) -> Option<(ZnodePath, u64, Vec<ProbeTarget>)> {
-        self.agenda.first().filter(|(at_ms, _)| *at_ms <= now_ms)?;
+        if self.next_ms()? > now_ms {
+            return None;
+        }
         let (_, path) = self.agenda.pop_first()?;
-        let known = self.known.get_mut(&path)?;
+        let state = self.known.get_mut(&path)?;
+
         self.questions += 1;
-        known.next_ms = None;
-        known.asked_ms = now_ms;
-        known.question = Some((self.questions, owner(known.program.session)));
-        let targets = known.program.targets.clone();
+        state.next_ms = None;
+        state.asked_ms = now_ms;
+        state.question = Some((self.questions, owner(state.program.session)));
+        let targets = state.program.targets.clone();
         Some((path, self.questions, targets))
     }
 
-    /// Takes the answers to a question: one for each address, or none if the question has failed. `is_dead` says what is recorded about the
-    /// program, and `is_back` whether its client was heard from since the question began.
+    /// Handles the results of a probe (one per address, or none if it could not be run), and
+    /// schedules the next one. Returns a change of liveness if the results prove one.
+    ///
+    /// `is_dead` is the provider's recorded state. `is_back` tells whether its client has sent a
+    /// heartbeat since the probe started.
     pub(super) fn hear(
         &mut self,
-        (path, number, answers): (ZnodePath, u64, Vec<Probed>),
+        (path, number, results): (ZnodePath, u64, Vec<Probed>),
         now_ms: u64,
         is_dead: bool,
         is_back: impl Fn(SessionId, u64) -> bool,
     ) -> Option<Proof> {
-        let pause_ms_max = PAUSE_MS.1.max(self.known.len() as u64 * 1_000 / ASKED_PER_S);
-        let known = self.known.get_mut(&path)?;
-        let (_, owner) = known.question.take_if(|(current, _)| *current == number)?;
-        let accepts = answers.iter().any(|(found, _)| *found == ProbeOutcome::Answers);
-        let refuses =
-            !answers.is_empty() && answers.iter().all(|(found, _)| *found == ProbeOutcome::Refuses);
-        known.answers = accepts;
+        let pause_ms_max = PAUSE_MS_MAX.max(self.known.len() as u64 * 1_000 / ASKED_PER_S);
+        let state = self.known.get_mut(&path)?;
+        let (_, owner) = state.question.take_if(|(current, _)| *current == number)?;
+
+        let accepts = results.iter().any(|(outcome, _)| *outcome == ProbeOutcome::Answers);
+        let refuses = !results.is_empty()
+            && results.iter().all(|(outcome, _)| *outcome == ProbeOutcome::Refuses);
+        state.answers = accepts;
         if accepts {
-            let is_first = !std::mem::replace(&mut known.has_answered, true);
-            let pause_ms = if is_first { 0 } else { known.pause_ms * 2 };
-            known.pause_ms = pause_ms.clamp(PAUSE_MS.0, pause_ms_max);
+            let is_first = !std::mem::replace(&mut state.has_answered, true);
+            let pause_ms = if is_first { 0 } else { state.pause_ms * 2 };
+            state.pause_ms = pause_ms.clamp(PAUSE_MS_MIN, pause_ms_max);
         }
-        let is_alive = refuses && !is_dead && is_back(known.program.session, known.asked_ms);
+
+        // A heartbeat that arrived after the probe started outweighs a refusal.
+        let is_alive = refuses && !is_dead && is_back(state.program.session, state.asked_ms);
         let dead = match (accepts, refuses) {
             (true, _) => is_dead.then_some(false),
-            (_, true) if known.has_answered && !is_dead && !is_alive => Some(true),
+            (_, true) if state.has_answered && !is_dead && !is_alive => Some(true),
             _ => None,
         };
-        let doubted = known.doubted.take();
+
+        let recheck = state.doubted.take();
         let next_ms = if accepts {
-            doubted.map(|is_own| now_ms + if is_own { PAUSE_MS.0 } else { known.pause_ms })
+            recheck
+                .map(|is_targeted| now_ms + if is_targeted { PAUSE_MS_MIN } else { state.pause_ms })
         } else if is_alive {
-            Some(now_ms + PAUSE_MS.0)
+            Some(now_ms + PAUSE_MS_MIN)
         } else if dead == Some(true) {
-            known.pause_ms = AGAIN_MS.0;
-            Some(now_ms + AGAIN_MS.0)
-        } else if is_dead || !known.has_answered {
-            known.pause_ms = (known.pause_ms * 2).clamp(AGAIN_MS.0, AGAIN_MS.1);
-            Some(now_ms + known.pause_ms)
+            state.pause_ms = RETRY_MS_MIN;
+            Some(now_ms + RETRY_MS_MIN)
+        } else if is_dead || !state.has_answered {
+            state.pause_ms = (state.pause_ms * 2).clamp(RETRY_MS_MIN, RETRY_MS_MAX);
+            Some(now_ms + state.pause_ms)
         } else {
-            // No answer: the next doubt asks again.
+            // The probe was inconclusive. The next check request will schedule another.
             None
         };
-        plan(&mut self.agenda, &path, known, next_ms);
-        let czxid = known.program.czxid;
+
+        plan(&mut self.agenda, &path, state, next_ms);
+        let czxid = state.program.czxid;
         Some(Proof { path, czxid, owner, dead: dead? })
     }
 
+    /// Returns the session of the provider at `path`, if a policy defines its probe.
     pub(super) fn governed(&self, path: &ZnodePath) -> Option<SessionId> {
         let known = self.known.get(path).filter(|known| known.program.is_governed);
         known.map(|known| known.program.session)
     }
 
-    /// Returns whether a program that a policy governs has answered the last question.
+    /// Returns whether a policy defines the provider's probe, and the last probe succeeded.
     pub(super) fn answers(&self, path: &ZnodePath) -> bool {
         self.known.get(path).is_some_and(|known| known.program.is_governed && known.answers)
     }
 
-    /// Notes that the client of a dead program was heard from. What its port says proves nothing until it accepts a connection again.
+    /// Handles a heartbeat from the client of a supposedly dead provider. A refusal proves nothing
+    /// until its port has accepted a connection again.
     pub(super) fn forget_answer(&mut self, path: &ZnodePath) {
         if let Some(known) = self.known.get_mut(path) {
             known.has_answered = false;
@@ -406,16 +487,19 @@ impl Programs {
     }
 }
 
+/// Moves the provider's next probe to `next_ms`, or cancels it.
 fn plan(
-    agenda: &mut BTreeSet<(u64, ZnodePath)>,
+    queue: &mut BTreeSet<(u64, ZnodePath)>,
     path: &ZnodePath,
-    known: &mut ProgramState,
+    state: &mut ProgramState,
     next_ms: Option<u64>,
 ) {
-    if let Some(before_ms) = std::mem::replace(&mut known.next_ms, next_ms) {
-        agenda.remove(&(before_ms, path.clone()));
+    if let Some(previous_ms) = std::mem::replace(&mut state.next_ms, next_ms) {
+        queue.remove(&(previous_ms, path.clone()));
     }
-    agenda.extend(next_ms.map(|next_ms| (next_ms, path.clone())));
+    if let Some(next_ms) = next_ms {
+        queue.insert((next_ms, path.clone()));
+    }
 }
 
 #[cfg(test)]
@@ -434,19 +518,26 @@ mod tests {
             let (czxid, session, host) = (Zxid(7), SessionId(1), Some(HOST));
             Program { czxid, session, host, targets, is_governed: false }
         };
+
         let found = (80..).zip(names).map(|(port, name)| (path(name), program(port)));
         let mut programs = Programs::default();
         programs.follow(found.collect(), 0);
         programs
     }
 
-    /// Asks all programs that are due. Returns what the answers prove.
-    fn ask(programs: &mut Programs, now_ms: u64, found: ProbeOutcome, is_dead: bool) -> Vec<bool> {
+    /// Runs all due probes with the same `outcome`. Returns the `dead` flag of each resulting
+    /// change.
+    fn ask(
+        programs: &mut Programs,
+        now_ms: u64,
+        outcome: ProbeOutcome,
+        is_dead: bool,
+    ) -> Vec<bool> {
         let mut proofs = Vec::new();
         while let Some((path, number, targets)) = programs.due(now_ms, |_| None) {
-            let answers = targets.iter().map(|_| (found, String::new())).collect();
-            let answer = (path, number, answers);
-            proofs.extend(programs.hear(answer, now_ms, is_dead, |_, _| false));
+            let results = targets.iter().map(|_| (outcome, String::new())).collect();
+            let result = (path, number, results);
+            proofs.extend(programs.hear(result, now_ms, is_dead, |_, _| false));
         }
         proofs.into_iter().map(|proof| proof.dead).collect()
     }
@@ -455,15 +546,19 @@ mod tests {
     fn only_a_port_that_has_accepted_a_connection_proves_a_death() {
         let mut programs = with(&["/a"]);
         assert_eq!(ask(&mut programs, 0, ProbeOutcome::Refuses, false), NOTHING);
-        // It listens later than it registers, and is asked again by itself.
+
+        // The provider starts listening some time after it registers, and is probed again
+        // automatically.
         let next_ms = programs.next_ms().unwrap();
         assert_eq!(ask(&mut programs, next_ms, ProbeOutcome::Answers, false), NOTHING);
         assert_eq!(programs.next_ms(), None, "there is no doubt");
-        for found in [ProbeOutcome::Silent, ProbeOutcome::Unasked, ProbeOutcome::Answers] {
+
+        for outcome in [ProbeOutcome::Silent, ProbeOutcome::Unasked, ProbeOutcome::Answers] {
             programs.check_host(HOST, 20_000);
             let now_ms = programs.next_ms().unwrap();
-            assert_eq!(ask(&mut programs, now_ms, found, false), NOTHING, "{found:?}");
+            assert_eq!(ask(&mut programs, now_ms, outcome, false), NOTHING, "{outcome:?}");
         }
+
         programs.check_host(HOST, 60_000);
         assert_eq!(ask(&mut programs, 60_100, ProbeOutcome::Refuses, false), [true]);
         let again_ms = programs.next_ms().unwrap();
@@ -477,36 +572,40 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_often_ends_connections_is_not_asked_each_time() {
+    fn probes_are_rate_limited_for_a_host_that_keeps_closing_connections() {
         let mut programs = with(&["/a"]);
         ask(&mut programs, 0, ProbeOutcome::Answers, false);
-        let mut asked = 0;
+
+        let mut probes = 0;
         for now_ms in (0..60_000).step_by(50) {
             programs.check_host(HOST, now_ms);
             while let Some((path, number, _)) = programs.due(now_ms, |_| None) {
-                asked += 1;
-                let answers = vec![(ProbeOutcome::Answers, String::new())];
-                programs.hear((path, number, answers), now_ms, false, |_, _| false);
+                probes += 1;
+                let results = vec![(ProbeOutcome::Answers, String::new())];
+                programs.hear((path, number, results), now_ms, false, |_, _| false);
             }
         }
-        assert!((60..90).contains(&asked), "{asked}");
+
+        assert!((60..90).contains(&probes), "{probes}");
     }
 
     #[test]
-    fn who_was_heard_from_meanwhile_is_asked_once_more() {
+    fn heartbeat_during_a_refused_probe_causes_a_retry() {
         let mut programs = with(&["/a"]);
         ask(&mut programs, 0, ProbeOutcome::Answers, false);
+
         programs.doubt(&path("/a"), 20_000, true);
         let (path, number, _) = programs.due(20_100, |_| None).unwrap();
         let answer = (path, number, vec![(ProbeOutcome::Refuses, String::new())]);
         assert_eq!(programs.hear(answer, 20_101, false, |_, _| true), None);
+
         let again_ms = programs.next_ms().unwrap();
         assert_eq!(ask(&mut programs, again_ms, ProbeOutcome::Refuses, false), [true]);
     }
 
     #[test]
-    fn many_new_programs_are_asked_one_after_the_other() {
-        let names: Vec<String> = (0..1_000).map(|at| format!("/i{at}")).collect();
+    fn first_probes_are_staggered() {
+        let names: Vec<String> = (0..1_000).map(|index| format!("/i{index}")).collect();
         let mut programs = with(&names.iter().map(String::as_str).collect::<Vec<_>>());
         let first = std::iter::from_fn(|| programs.due(99, |_| None)).count();
         assert!((200..300).contains(&first), "{first}");

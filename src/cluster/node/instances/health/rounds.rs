@@ -1,4 +1,5 @@
-//! When each instance or check that is probed continuously is due, and how many results in a row contradict the recorded one. Pure.
+//! The schedule of continuous probes: when each instance or check is due, and how many consecutive
+//! results contradict the recorded one. This module does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -7,65 +8,79 @@ use crate::probe::ProbeTarget;
 use crate::registry::CheckResult;
 use crate::types::{ZnodePath, Zxid, hash};
 
-/// What is probed: an instance, or the check of an instance with this id.
+/// What is probed: an instance, or one of its checks, identified by id.
 pub(super) type Subject = (ZnodePath, Option<String>);
 
-/// The result of a probe. The reason of a failure is empty for a whole instance.
+/// The result of a probe. For a whole instance, the failure message is empty.
 pub(super) type Outcome = CheckResult;
 
-/// Time after which another reason of the same result is recorded, ms. So reasons that alternate cause few writes.
+/// How long before a result that differs only in its message is recorded, in milliseconds. This
+/// keeps alternating messages from causing many writes.
 const REASON_MS: u64 = 60_000;
 
+/// How to probe one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Asking {
     pub(crate) czxid: Zxid,
-    /// If there are several, one that answers is enough.
+    /// The addresses to probe. One successful target is enough.
     pub(crate) targets: Vec<ProbeTarget>,
     pub(crate) rounds: Rounds,
 }
 
-/// The subject of a probe, the number of the probe, and its result. `None` if that is unknown.
+/// The subject, number and outcome of a probe. The outcome is `None` if the probe was inconclusive.
 pub(super) type Heard = (Subject, u64, Option<Outcome>);
 
-/// When each subject is probed next, and how many results in a row contradict the recorded one. Times are ms of any clock.
+/// When each subject is probed next, and how many consecutive results contradict the recorded one.
+/// Times are in milliseconds on any one clock.
 #[derive(Default)]
 pub(super) struct ProbeSchedule {
     asked: HashMap<Subject, ProbeState>,
-    /// The next probes by time, without subjects that are being probed.
+    /// The upcoming probes, ordered by time. Subjects with a probe in flight are not included.
     agenda: BTreeSet<(u64, Subject)>,
     questions: u64,
 }
 
 struct ProbeState {
     asking: Asking,
-    /// The time of its next probe, or of the current one.
+    /// When the next probe is scheduled, or when the one in flight was.
     at_ms: u64,
+
+    /// The number of the probe in flight.
     question: Option<u64>,
-    /// The number of equal results in a row that contradict the recorded one, and whether they succeeded.
-    row: (u64, bool),
-    /// When a result was reported last.
+    /// The number of consecutive equal results that contradict the recorded one.
+    streak: u64,
+    /// Whether those results were successes.
+    streak_is_success: bool,
+    /// When a result was last returned for recording.
     reported_ms: u64,
 }
 
 impl ProbeSchedule {
-    /// Probes only these from now on. The first probe of a new subject is at a time in its interval that depends on its name, so that
-    /// not all are probed together.
+    /// Replaces the set of subjects with `wanted`. The first probe of a new subject is offset
+    /// within its interval by a hash of its name, so that the subjects are not all probed together.
     pub(crate) fn follow(&mut self, wanted: BTreeMap<Subject, Asking>, now_ms: u64) {
-        let agenda = &mut self.agenda;
-        self.asked.retain(|subject, asked| {
-            let stays = wanted.get(subject) == Some(&asked.asking);
-            if !stays {
-                agenda.remove(&(asked.at_ms, subject.clone()));
+        let queue = &mut self.agenda;
+        self.asked.retain(|subject, state| {
+            let is_unchanged = wanted.get(subject) == Some(&state.asking);
+            if !is_unchanged {
+                queue.remove(&(state.at_ms, subject.clone()));
             }
-            stays
+            is_unchanged
         });
-        for (subject, asking) in wanted {
+
+        for (subject, config) in wanted {
             if !self.asked.contains_key(&subject) {
-                let at_ms = now_ms + hash(&subject) % asking.rounds.interval_ms;
+                let at_ms = now_ms + hash(&subject) % config.rounds.interval_ms;
                 self.agenda.insert((at_ms, subject.clone()));
-                let (row, reported_ms) = ((0, false), 0);
-                let asked = ProbeState { asking, at_ms, question: None, row, reported_ms };
-                self.asked.insert(subject, asked);
+                let state = ProbeState {
+                    asking: config,
+                    at_ms,
+                    question: None,
+                    streak: 0,
+                    streak_is_success: false,
+                    reported_ms: 0,
+                };
+                self.asked.insert(subject, state);
             }
         }
     }
@@ -74,51 +89,62 @@ impl ProbeSchedule {
         self.agenda.first().map(|(at_ms, _)| *at_ms)
     }
 
-    /// Returns a subject whose probe is due, with the number of the probe.
+    /// Starts the next probe that is due, and returns its subject, number and configuration.
     pub(crate) fn due(&mut self, now_ms: u64) -> Option<(Subject, u64, Asking)> {
-        self.agenda.first().filter(|(at_ms, _)| *at_ms <= now_ms)?;
+        if self.next_ms()? > now_ms {
+            return None;
+        }
         let (_, subject) = self.agenda.pop_first()?;
-        let asked = self.asked.get_mut(&subject)?;
+        let state = self.asked.get_mut(&subject)?;
+
         self.questions += 1;
-        asked.question = Some(self.questions);
-        Some((subject, self.questions, asked.asking.clone()))
+        state.question = Some(self.questions);
+        Some((subject, self.questions, state.asking.clone()))
     }
 
-    /// Handles a result. `recorded` returns the recorded result for the subject in this registration, if there is one. Returns the result
-    /// to record, if it has changed. Ignores the results of all probes but the latest.
+    /// Handles the result of a probe, and returns the outcome to record if it has changed. Results
+    /// of any probe but the latest are ignored.
+    ///
+    /// `recorded` looks up the currently recorded outcome for the subject and registration.
     pub(crate) fn hear(
         &mut self,
-        (subject, question, outcome): Heard,
+        (subject, number, outcome): Heard,
         recorded: impl Fn(&Subject, Zxid) -> Option<Outcome>,
         now_ms: u64,
     ) -> Option<(Subject, Zxid, Outcome)> {
-        let asked = self.asked.get_mut(&subject).filter(|it| it.question == Some(question))?;
-        let Rounds { interval_ms, rise, fall } = asked.asking.rounds;
-        asked.question = None;
-        asked.at_ms = (asked.at_ms + interval_ms).max(now_ms);
-        self.agenda.insert((asked.at_ms, subject.clone()));
+        let state = self.asked.get_mut(&subject).filter(|state| state.question == Some(number))?;
+        let Rounds { interval_ms, rise, fall } = state.asking.rounds;
+        state.question = None;
+        state.at_ms = (state.at_ms + interval_ms).max(now_ms);
+        self.agenda.insert((state.at_ms, subject.clone()));
+
         let outcome = outcome?;
-        let is_recorded = match (recorded(&subject, asked.asking.czxid), &outcome) {
-            (Some(Err(before)), Err(why)) | (Some(Ok(Some(before))), Ok(Some(why))) => {
-                before == *why || now_ms < asked.reported_ms.saturating_add(REASON_MS)
+        let is_recorded = match (recorded(&subject, state.asking.czxid), &outcome) {
+            (Some(Err(previous)), Err(message)) | (Some(Ok(Some(previous))), Ok(Some(message))) => {
+                previous == *message || now_ms < state.reported_ms.saturating_add(REASON_MS)
             }
-            (before, outcome) => before.as_ref() == Some(outcome),
+            (previous, outcome) => previous.as_ref() == Some(outcome),
         };
-        let works = outcome.is_ok();
-        if is_recorded || asked.row.1 != works {
-            asked.row = (0, works);
+
+        let is_success = outcome.is_ok();
+        if is_recorded || state.streak_is_success != is_success {
+            state.streak = 0;
+            state.streak_is_success = is_success;
         }
         if is_recorded {
             return None;
         }
-        asked.row.0 += 1;
-        if asked.row.0 < if works { rise } else { fall } {
+
+        state.streak += 1;
+        let threshold = if is_success { rise } else { fall };
+        if state.streak < threshold {
             return None;
         }
-        // If the proposal is lost or refused, further results in a row cause another one.
-        asked.row.0 = 0;
-        asked.reported_ms = now_ms;
-        Some((subject, asked.asking.czxid, outcome))
+
+        // If the proposal is lost or rejected, another streak triggers a new one.
+        state.streak = 0;
+        state.reported_ms = now_ms;
+        Some((subject, state.asking.czxid, outcome))
     }
 }
 
@@ -132,111 +158,132 @@ mod tests {
         Asking { czxid: Zxid(czxid), targets: Vec::new(), rounds }
     }
 
-    fn whole(at: &str) -> Subject {
-        (path(at), None)
+    fn whole(name: &str) -> Subject {
+        (path(name), None)
     }
 
-    /// Returns the result for a whole instance.
+    /// Returns a successful or failed outcome for a whole instance.
     fn outcome(works: bool) -> Outcome {
-        works.then_some(None).ok_or_else(String::new)
+        if works { Ok(None) } else { Err(String::new()) }
     }
 
-    /// Runs all probes that are due, with the same result for each, and returns the results to record.
+    /// Runs all due probes with the same result, and returns the outcomes to record.
     fn round(
-        plan: &mut ProbeSchedule,
+        schedule: &mut ProbeSchedule,
         now_ms: u64,
         works: Option<bool>,
-        is_noted_to_work: bool,
+        is_recorded_healthy: bool,
     ) -> Vec<(Subject, Zxid, Outcome)> {
-        let due: Vec<_> = std::iter::from_fn(|| plan.due(now_ms)).collect();
-        let heard = due.into_iter().map(|(it, question, _)| (it, question, works.map(outcome)));
-        let recorded = |_: &Subject, _| Some(outcome(is_noted_to_work));
-        heard.filter_map(|it| plan.hear(it, recorded, now_ms)).collect()
+        let due: Vec<_> = std::iter::from_fn(|| schedule.due(now_ms)).collect();
+        let results =
+            due.into_iter().map(|(subject, number, _)| (subject, number, works.map(outcome)));
+        let recorded = |_: &Subject, _| Some(outcome(is_recorded_healthy));
+        results.filter_map(|result| schedule.hear(result, recorded, now_ms)).collect()
     }
 
     #[test]
-    fn only_a_whole_row_of_probes_that_speak_against_what_is_noted_counts() {
-        let mut plan = ProbeSchedule::default();
-        plan.follow(BTreeMap::from([(whole("/a"), asking(7))]), 0);
+    fn health_changes_only_after_a_full_streak() {
+        let mut schedule = ProbeSchedule::default();
+        schedule.follow(BTreeMap::from([(whole("/a"), asking(7))]), 0);
         let down = vec![(whole("/a"), Zxid(7), outcome(false))];
         let mut now_ms = 0;
-        let mut hear = |works, is_noted_to_work, expected: &[(Subject, Zxid, Outcome)]| {
+        let mut probe = |works, is_recorded_healthy, expected: &[(Subject, Zxid, Outcome)]| {
             now_ms += 1_000;
-            assert_eq!(round(&mut plan, now_ms, works, is_noted_to_work), expected);
+            assert_eq!(round(&mut schedule, now_ms, works, is_recorded_healthy), expected);
         };
+
         for works in [Some(true), Some(false), Some(false), Some(true), Some(false), Some(false)] {
-            hear(works, true, &[]);
+            probe(works, true, &[]);
         }
-        // An unknown result neither counts nor ends the row.
-        hear(None, true, &[]);
-        hear(Some(false), true, &down);
-        // The result was not recorded, so another row reports it again.
-        hear(Some(false), true, &[]);
-        hear(Some(false), true, &[]);
-        hear(Some(false), true, &down);
+        // An inconclusive result neither extends nor breaks the streak.
+        probe(None, true, &[]);
+        probe(Some(false), true, &down);
+
+        // The change was not recorded, so another streak reports it again.
+        probe(Some(false), true, &[]);
+        probe(Some(false), true, &[]);
+        probe(Some(false), true, &down);
+
         for works in [Some(false), Some(true), Some(false), Some(true)] {
-            hear(works, false, &[]);
+            probe(works, false, &[]);
         }
-        hear(Some(true), false, &[(whole("/a"), Zxid(7), outcome(true))]);
-        hear(Some(true), true, &[]);
+        probe(Some(true), false, &[(whole("/a"), Zxid(7), outcome(true))]);
+        probe(Some(true), true, &[]);
     }
 
     #[test]
-    fn the_first_result_counts_and_another_reason_later() {
-        let (mut plan, check) = (ProbeSchedule::default(), (path("/a"), Some("tcp".to_owned())));
+    fn first_result_is_recorded_immediately_and_a_new_message_later() {
+        let (mut schedule, check) =
+            (ProbeSchedule::default(), (path("/a"), Some("tcp".to_owned())));
         let rounds = Rounds { interval_ms: 1_000, rise: 1, fall: 1 };
-        plan.follow(BTreeMap::from([(check, Asking { rounds, ..asking(7) })]), 0);
-        let mut hear = |now_ms, before: Option<&str>, why: &str| {
-            let (subject, question, _) = plan.due(now_ms).unwrap();
+        schedule.follow(BTreeMap::from([(check, Asking { rounds, ..asking(7) })]), 0);
+        let mut probe = |now_ms, before: Option<&str>, message: &str| {
+            let (subject, number, _) = schedule.due(now_ms).unwrap();
             let recorded = |_: &Subject, _| before.map(|before| Err(before.to_owned()));
-            plan.hear((subject, question, Some(Err(why.to_owned()))), recorded, now_ms).is_some()
+            schedule
+                .hear((subject, number, Some(Err(message.to_owned()))), recorded, now_ms)
+                .is_some()
         };
-        assert!(hear(1_000, None, "refused"));
-        assert!(!hear(2_000, Some("refused"), "refused"));
-        assert!(!hear(3_000, Some("refused"), "500"));
-        assert!(hear(1_000 + REASON_MS, Some("refused"), "500"));
+
+        assert!(probe(1_000, None, "refused"));
+        assert!(!probe(2_000, Some("refused"), "refused"));
+        assert!(!probe(3_000, Some("refused"), "500"));
+        assert!(probe(1_000 + REASON_MS, Some("refused"), "500"));
     }
 
     #[test]
-    fn a_thousand_new_instances_are_asked_over_an_interval_and_each_once_in_each() {
-        let mut plan = ProbeSchedule::default();
+    fn probes_are_spread_evenly_over_the_interval() {
+        let mut schedule = ProbeSchedule::default();
         let all = |count| (0..count).map(|n| (whole(&format!("/s/i{n}")), asking(1))).collect();
-        plan.follow(all(1_000), 5_000);
+        schedule.follow(all(1_000), 5_000);
+
         let mut counts = Vec::new();
         for now_ms in (5_000..7_000).step_by(100) {
-            let due: Vec<_> = std::iter::from_fn(|| plan.due(now_ms + 99)).collect();
+            let due: Vec<_> = std::iter::from_fn(|| schedule.due(now_ms + 99)).collect();
             counts.push(due.len());
-            for (subject, question, _) in due {
-                plan.hear((subject, question, Some(Ok(None))), |_, _| Some(Ok(None)), now_ms + 99);
+            for (subject, number, _) in due {
+                schedule.hear(
+                    (subject, number, Some(Ok(None))),
+                    |_, _| Some(Ok(None)),
+                    now_ms + 99,
+                );
             }
         }
         assert!(counts.iter().all(|count| (50..200).contains(count)), "{counts:?}");
         assert_eq!(counts.iter().sum::<usize>(), 2_000);
+
         // Subjects that are still wanted keep their times.
-        let before = plan.agenda.clone();
-        plan.follow(all(1_000), 7_000);
-        assert_eq!(plan.agenda, before);
-        plan.follow(all(10), 7_000);
-        assert_eq!((plan.agenda.len(), plan.asked.len()), (10, 10));
+        let before = schedule.agenda.clone();
+        schedule.follow(all(1_000), 7_000);
+        assert_eq!(schedule.agenda, before);
+        schedule.follow(all(10), 7_000);
+        assert_eq!((schedule.agenda.len(), schedule.asked.len()), (10, 10));
     }
 
     #[test]
-    fn an_answer_about_another_registration_or_of_long_ago_counts_for_nothing() {
-        let mut plan = ProbeSchedule::default();
-        let one = |czxid| BTreeMap::from([(whole("/a"), asking(czxid))]);
-        plan.follow(one(7), 0);
-        assert!(round(&mut plan, 1_000, Some(false), true).is_empty());
-        assert!(round(&mut plan, 2_000, Some(false), true).is_empty());
-        let (at, question, _) = plan.due(3_000).unwrap();
-        assert_eq!((plan.next_ms(), plan.due(9_000)), (None, None), "it is asked once at a time");
+    fn result_for_an_earlier_registration_is_ignored() {
+        let mut schedule = ProbeSchedule::default();
+        let wanted = |czxid| BTreeMap::from([(whole("/a"), asking(czxid))]);
+        schedule.follow(wanted(7), 0);
+        assert!(round(&mut schedule, 1_000, Some(false), true).is_empty());
+        assert!(round(&mut schedule, 2_000, Some(false), true).is_empty());
+
+        let (subject, number, _) = schedule.due(3_000).unwrap();
+        assert_eq!(
+            (schedule.next_ms(), schedule.due(9_000)),
+            (None, None),
+            "it is asked once at a time"
+        );
+
         // The instance registers again during the third probe.
-        plan.follow(one(8), 3_000);
-        let late = (at, question, Some(outcome(false)));
-        assert_eq!(plan.hear(late, |_, _| Some(Ok(None)), 3_000), None);
+        schedule.follow(wanted(8), 3_000);
+        let late = (subject, number, Some(outcome(false)));
+        assert_eq!(schedule.hear(late, |_, _| Some(Ok(None)), 3_000), None);
+
         for now_ms in [4_000, 5_000] {
-            assert!(round(&mut plan, now_ms, Some(false), true).is_empty());
+            assert!(round(&mut schedule, now_ms, Some(false), true).is_empty());
         }
-        let noted = round(&mut plan, 6_000, Some(false), true);
-        assert_eq!(noted, [(whole("/a"), Zxid(8), outcome(false))]);
+        let recorded = round(&mut schedule, 6_000, Some(false), true);
+        assert_eq!(recorded, [(whole("/a"), Zxid(8), outcome(false))]);
     }
 }

@@ -1,8 +1,9 @@
-//! Overrides and drains of Dubbo providers, as rules in Dubbo's configuration centre.
+//! Publishes overrides and drains of Dubbo providers as rules in Dubbo's config center.
 //!
-//! Consumers since Dubbo 3 find providers by application and ignore `configurators`. They read two znodes below
-//! `/dubbo/config/dubbo`: one is named after the interface with its version and group, the other after the consumer's
-//! application. The leader derives both from the configurators that it has written, so consumers of all versions read the same.
+//! Since Dubbo 3, consumers discover providers by application and ignore `configurators`. Instead
+//! they read two znodes under `/dubbo/config/dubbo`: one named after the interface with its version
+//! and group, and one named after the consumer's application. The leader derives both from the
+//! configurators that it has written, so consumers of all versions see the same rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,19 +18,20 @@ use crate::traffic::Effect;
 use crate::tree::Tree;
 use crate::types::{CreateMode, Data, Feature, Op, ZnodePath, map_of};
 
-/// The znode of the configuration centre, in each namespace.
+/// The path of the config center within each namespace.
 const CONFIG_CENTER: &str = "/dubbo/config/dubbo";
-/// How the names of znodes with rules for providers end.
+/// The suffix of the names of znodes that hold rules for providers.
 const CONFIGURATORS: &str = ".configurators";
-/// Tells people who writes a znode, and the registry which ones are its own.
+/// Tells human readers who maintains a znode, and lets the registry recognize its own znodes.
 const ROOST: &str = "Written by roost for its overrides and drains: changes are lost.";
-/// Parameters of a configurator that are not changed by it.
+/// The parameters of a configurator that describe the rule itself, rather than values to override.
 const CONDITIONS: [&str; 6] = ["category", "dynamic", "enabled", "group", "version", "roost"];
 
-/// The rules in one znode: the addresses of providers, by service and changed parameters.
+/// The rules in one znode: provider addresses, keyed by service and overridden parameters.
 type ConfiguratorRules = BTreeMap<(String, BTreeMap<String, String>), BTreeSet<String>>;
 
-/// The data of a znode, as Dubbo 2.7 and later read it. It is JSON, which is also YAML.
+/// The contents of a rules znode, as Dubbo 2.7 and later read it. It is written as JSON, which is
+/// valid YAML.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct File {
@@ -44,7 +46,8 @@ struct File {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Config {
-    /// Only consumers apply it. A provider that did would register again with the changed parameters.
+    /// Always `consumer`. A provider that applied the rule would register again with the changed
+    /// parameters.
     side: String,
     addresses: Vec<String>,
     provider_addresses: BTreeSet<String>,
@@ -60,6 +63,7 @@ fn to_data(rules: &ConfiguratorRules) -> Vec<u8> {
         services: vec![service.clone()],
         parameters: BTreeMap::clone(parameters),
     };
+
     let file = File {
         roost: ROOST.to_owned(),
         config_version: "v2.7".to_owned(),
@@ -71,44 +75,52 @@ fn to_data(rules: &ConfiguratorRules) -> Vec<u8> {
     serde_json::to_vec(&file).expect("texts always encode")
 }
 
-/// Returns the rules in a znode; `None` if the registry has not written it.
+/// Decodes the rules in a znode. Returns `None` if the registry did not write it.
 fn read(data: Option<&Data>) -> Option<ConfiguratorRules> {
     let file: File = serde_json::from_slice(data?).ok()?;
+    if file.roost != ROOST {
+        return None;
+    }
+
     let rule = |config: Config| {
         let service = config.services.into_iter().next()?;
         Some(((service, config.parameters), config.provider_addresses))
     };
-    (file.roost == ROOST).then(|| map_of(file.configs.into_iter().filter_map(rule)))
+    Some(map_of(file.configs.into_iter().filter_map(rule)))
 }
 
-/// Returns the znodes of the configuration centre, in all namespaces, that the registry has written.
+/// Yields the config center znodes that the registry has written, across all namespaces.
 fn written(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ConfiguratorRules)> {
-    let spaces = tree.get("/ns").into_iter().flat_map(|all| all.children());
-    let centers = spaces.map(|space| format!("{space}{CONFIG_CENTER}"));
+    let namespaces = tree.get("/ns").into_iter().flat_map(|parent| parent.children());
+    let centers = namespaces.map(|namespace| format!("{namespace}{CONFIG_CENTER}"));
     let centers = std::iter::once(CONFIG_CENTER.to_owned()).chain(centers);
     let files = centers.filter_map(|center| tree.get(&center)).flat_map(|center| center.children());
     files.filter_map(|path| Some((path, read(tree.get(path.as_str())?.data())?)))
 }
 
+/// Returns whether the registry has written any rules to a config center.
 pub(super) fn is_used(tree: &Tree) -> bool {
     written(tree).next().is_some()
 }
 
-/// Returns the rules that consumers need for these configurators, by znode.
+/// Returns the rules that consumers need for `configurators`, keyed by the znode that holds them.
 fn rules_of(tree: &Tree, configurators: Vec<&ZnodePath>) -> BTreeMap<ZnodePath, ConfiguratorRules> {
-    let (mut files, mut clients) =
+    let (mut files, mut applications_by_interface) =
         (BTreeMap::<ZnodePath, ConfiguratorRules>::new(), BTreeMap::new());
-    // The first version does not know these znodes, so it would never delete them after a rollback.
+
+    // The first version does not know about these znodes, so it would never delete them after a
+    // rollback.
     if !tree.has(Feature::FrameworkReadings) {
         return files;
     }
+
     for path in configurators {
         let Some(interface) = path.parent().and_then(|list| list.parent()) else { continue };
         let claim = Layouts::default().read_claim(path.as_str(), None);
-        let given = |key: &str| claim.labels.get(key).map(String::as_str).unwrap_or_default();
-        let (group, version) = (given("group"), given("version"));
+        let label = |key: &str| claim.labels.get(key).map(String::as_str).unwrap_or_default();
+        let (group, version) = (label("group"), label("version"));
         let name = percent_decode_str(interface.name()).decode_utf8_lossy();
-        // A consumer reads the rules for its own version and group, and those for its application.
+
         let is_for_all = group == ANY;
         let service = match (group, version) {
             _ if is_for_all => ANY.to_owned(),
@@ -117,27 +129,31 @@ fn rules_of(tree: &Tree, configurators: Vec<&ZnodePath>) -> BTreeMap<ZnodePath, 
             (group, "") => format!("{group}/{name}"),
             (group, version) => format!("{group}/{name}:{version}"),
         };
-        let changed = claim.labels.iter().filter(|(key, _)| !CONDITIONS.contains(&key.as_str()));
-        let changed: BTreeMap<String, String> =
-            map_of(changed.map(|(key, value)| (key.clone(), value.clone())));
+
+        let parameters = claim.labels.iter().filter(|(key, _)| !CONDITIONS.contains(&key.as_str()));
+        let parameters: BTreeMap<String, String> =
+            map_of(parameters.map(|(key, value)| (key.clone(), value.clone())));
         let addresses = claim.addresses.iter();
         let addresses: Vec<String> =
             addresses.filter_map(|(host, port)| Some(addr(host, (*port)?))).collect();
-        let applications =
-            clients.entry(interface.clone()).or_insert_with(|| applications(tree, &interface));
+
+        // A consumer reads the rules for its own version and group, and those for its application.
+        let applications = applications_by_interface
+            .entry(interface.clone())
+            .or_insert_with(|| applications(tree, &interface));
         let key =
             if is_for_all { format!("{name}::") } else { format!("{name}:{version}:{group}") };
         for key in std::iter::once(&key).chain(&*applications) {
             let Some(file) = file(&interface, key) else { continue };
             let rules = files.entry(file).or_default();
-            let rule = rules.entry((service.clone(), changed.clone())).or_default();
+            let rule = rules.entry((service.clone(), parameters.clone())).or_default();
             rule.extend(addresses.iter().cloned());
         }
     }
     files
 }
 
-/// Returns the znode of the configuration centre with this name, in the namespace of an interface.
+/// Returns the path of the rules znode for `key`, in the same namespace as `interface`.
 fn file(interface: &ZnodePath, key: &str) -> Option<ZnodePath> {
     let rest = interface.as_str().strip_prefix("/ns/");
     let namespace = rest.and_then(|rest| rest.split('/').next()).unwrap_or_default();
@@ -145,56 +161,62 @@ fn file(interface: &ZnodePath, key: &str) -> Option<ZnodePath> {
     center.child(&format!("{key}{CONFIGURATORS}")).ok()
 }
 
-/// Returns the applications that provide or call an interface.
+/// Returns the applications that provide or consume `interface`.
 fn applications(tree: &Tree, interface: &ZnodePath) -> BTreeSet<String> {
     let lists = ["consumers", "providers"].into_iter();
     let lists = lists.filter_map(|list| interface.child(list).ok());
     let clients = lists.flat_map(|list| {
-        let all = tree.get(list.as_str()).into_iter().flat_map(|list| list.children());
-        all.take(DUBBO_CLIENTS_SEEN_MAX)
+        let entries = tree.get(list.as_str()).into_iter().flat_map(|list| list.children());
+        entries.take(DUBBO_CLIENTS_SEEN_MAX)
     });
+
     let application = |path: &ZnodePath| {
         tree.layouts().read_claim(path.as_str(), None).labels.remove("application")
     };
     clients.filter_map(application).collect()
 }
 
-/// Returns the ops after which the configuration centre says the same as the configurators that the registry has written.
+/// Returns the ops that bring the config center in line with the configurators that the registry
+/// has written.
 pub(super) fn plan(tree: &Tree) -> Vec<Op> {
     let configurators = notes(tree).filter_map(|(_, target, effect)| {
-        let is_there = matches!(effect, Effect::Made { .. }) && tree.get(target.as_str()).is_some();
-        is_there.then_some(target)
+        let exists = matches!(effect, Effect::Made { .. }) && tree.get(target.as_str()).is_some();
+        exists.then_some(target)
     });
     let configurators: Vec<ZnodePath> = configurators.collect();
     let wanted = rules_of(tree, configurators.iter().collect());
-    let left = written(tree).filter(|(path, _)| !wanted.contains_key(*path));
-    let left =
-        left.map(|(path, _)| Op::Delete { path: path.clone(), version: version(tree, path) });
-    let written = |(path, rules)| write(tree, path, rules, version(tree, path));
-    let ops = wanted.iter().filter_map(written).chain(left);
+
+    let obsolete = written(tree).filter(|(path, _)| !wanted.contains_key(*path));
+    let deletes =
+        obsolete.map(|(path, _)| Op::Delete { path: path.clone(), version: version(tree, path) });
+    let write_op = |(path, rules)| write(tree, path, rules, version(tree, path));
+    let ops = wanted.iter().filter_map(write_op).chain(deletes);
     each_once(ops.take(EFFECTS_PER_LOOK_MAX).collect())
 }
 
-/// Returns the ops that add the rules for these configurators to the existing rules.
+/// Returns the ops that add the rules for `configurators` to the existing rules.
 pub(super) fn adding(tree: &Tree, configurators: Vec<&ZnodePath>) -> Vec<Op> {
     let added = rules_of(tree, configurators).into_iter().filter_map(|(path, added)| {
-        let present = tree.get(path.as_str()).and_then(|znode| read(znode.data()));
-        let mut rules = present.unwrap_or_default();
+        let existing = tree.get(path.as_str()).and_then(|znode| read(znode.data()));
+        let mut rules = existing.unwrap_or_default();
         for (rule, addresses) in added {
             rules.entry(rule).or_default().extend(addresses);
         }
-        // Several drains may add their rules at the same time. The leader's next look adds what is lost by that.
+
+        // Concurrent drains may overwrite each other's rules. The leader's next run restores
+        // whatever was lost.
         write(tree, &path, &rules, None)
     });
     added.collect()
 }
 
-/// Returns the version of a znode. With it, an op fails if another client has written the znode meanwhile.
+/// Returns the version of a znode, so that an op can fail if another client writes the znode first.
 fn version(tree: &Tree, path: &ZnodePath) -> Option<i32> {
     tree.get(path.as_str()).map(|znode| znode.stat().version)
 }
 
-/// Returns the op that writes these rules to a znode of this version. `None` if it has them, or if another client has written it.
+/// Returns the op that writes `rules` to `path`, conditional on `version`. Returns `None` if the
+/// znode already has these rules or belongs to another client, or if the rules are too large.
 fn write(
     tree: &Tree,
     path: &ZnodePath,
@@ -202,9 +224,11 @@ fn write(
     version: Option<i32>,
 ) -> Option<Op> {
     let data = Some(Data::new(&to_data(rules))).filter(|data| data.len() <= DATA_BYTES_MAX)?;
-    if let Some(present) = tree.get(path.as_str()) {
-        let is_other = read(present.data())? != *rules;
-        return is_other.then(|| Op::SetData { path: path.clone(), data: Some(data), version });
+    if let Some(existing) = tree.get(path.as_str()) {
+        if read(existing.data())? == *rules {
+            return None;
+        }
+        return Some(Op::SetData { path: path.clone(), data: Some(data), version });
     }
     Some(Op::Multi(tree.create_ops(path, Some(data), CreateMode::Persistent)))
 }

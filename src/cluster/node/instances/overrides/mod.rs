@@ -1,18 +1,21 @@
-//! Overrides and drains: the leader changes the tree so that all consumers see them, whichever framework they use.
+//! Overrides and drains. The leader writes them into the tree in forms that every framework's
+//! consumers understand.
 //!
 //! | file | task |
 //! |---|---|
-//! | `selected` | finds the instances that overrides select, in the order of precedence |
-//! | `effects` | plans what to change in the tree, and what to take back |
-//! | `configurators` | rules for Dubbo's consumers, as znodes beside the providers |
-//! | `config_center` | the same rules in Dubbo's configuration centre |
+//! | `selected` | finds the instances that overrides select, in order of precedence |
+//! | `effects` | plans which changes to make to the tree, and which to revert |
+//! | `configurators` | rules for Dubbo consumers, stored as znodes next to the providers |
+//! | `config_center` | the same rules in Dubbo's config center |
 //! | `drain` | marks an instance as draining, and removes it at a deadline |
 //!
-//! [`crate::policy`] has the fields of an override, [`crate::traffic`] the notes about effects and drains. [`run`] writes whatever
-//! [`effects::plan`] finds missing or left over, and records in the audit what overrides in `observe` mode would change.
+//! [`crate::policy`] defines the fields of an override, and [`crate::traffic`] the records of
+//! effects and drains. [`run`] writes whatever [`effects::plan`] finds missing or obsolete, and
+//! records in the audit log what overrides in `observe` mode would change.
 //!
-//! Planning takes longer than a tick on a large cluster, so it runs on a thread of its own. On the thread of
-//! [`housekeeping`](crate::node::housekeeping) it would delay the next tick, and a late tick restarts all timeouts.
+//! On a large cluster, planning takes longer than a tick, so it runs on its own thread. On the
+//! [`housekeeping`](crate::node::housekeeping) thread it would delay the next tick, and a late tick
+//! resets all session timeouts.
 
 mod config_center;
 mod configurators;
@@ -28,9 +31,10 @@ use crate::node::Node;
 use crate::node::writing::propose::{confirmed_term, leading_term, propose_as_super};
 use crate::types::{SessionId, Zxid};
 
-/// How often the leader applies overrides, at most.
+/// The minimum interval between two runs.
 const EFFECTS_INTERVAL: Duration = Duration::from_millis(500);
-/// After each run the leader pauses for this many times its duration, so that the largest cluster costs a tenth of a core.
+/// The pause after a run, as a multiple of the run's duration. This limits planning to a tenth of a
+/// core, even in the largest cluster.
 const EFFECTS_REST: u32 = 10;
 
 /// Chooses the pause between two runs from the time that planning takes.
@@ -40,7 +44,7 @@ struct PlanningPace {
 }
 
 impl PlanningPace {
-    /// Returns the pause after a run that took this long.
+    /// Returns the pause after a run that lasted `took`.
     ///
     /// A single slow run is usually a stall of the whole process, and must not delay the next
     /// override by ten times that stall. Planning is slow only if two runs in a row are.
@@ -52,39 +56,47 @@ impl PlanningPace {
     }
 }
 
-/// Runs forever. It acts only while this node leads with a quorum, and only after the tree has changed.
+/// Reconciles the tree with the overrides. Acts only while this node is the leader and has a
+/// quorum, and only after the tree has changed.
 pub(crate) async fn run(node: Node) {
-    let (mut seen, mut observed) = (Zxid(0), BTreeSet::new());
+    let (mut planned_zxid, mut observed) = (Zxid(0), BTreeSet::new());
     let (clock, mut pause) = (node.inner.applier.clock.clone(), EFFECTS_INTERVAL);
     let mut pace = PlanningPace::default();
+
     loop {
         tokio::time::sleep(pause).await;
         pause = EFFECTS_INTERVAL;
         let (term, root) = (confirmed_term(&node), node.local());
-        if term.is_none() || root.zxid() == seen || !effects::is_needed(&root) {
+        if term.is_none() || root.zxid() == planned_zxid || !effects::is_needed(&root) {
             continue;
         }
-        let (of, begun_us) = (root.clone(), clock.now_micros());
-        let looking = blocking::run(move || {
-            let ops = effects::plan(&of).into_iter().chain(config_center::plan(&of));
-            (effects::observed(&of), ops.collect::<Vec<_>>())
+
+        let (tree, started_us) = (root.clone(), clock.now_micros());
+        let planning = blocking::run(move || {
+            let ops = effects::plan(&tree).into_iter().chain(config_center::plan(&tree));
+            (effects::observed(&tree), ops.collect::<Vec<_>>())
         });
-        let Ok((now_observed, ops)) = looking.await else { return };
-        let took = Duration::from_micros(clock.now_micros().saturating_sub(begun_us));
+        let Ok((now_observed, ops)) = planning.await else { return };
+        let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
         pause = pace.pause_after(took);
+
         if leading_term(&node) != term {
-            // The new leader does this itself. If it is this node again, the loop continues.
+            // The new leader does its own planning. If that is this node again, the next iteration
+            // does.
             continue;
         }
-        seen = root.zxid();
-        for one in now_observed.difference(&observed) {
-            let did = ("override", one.path.as_str());
-            let why = "the override would change this instance".to_owned();
-            node.access().note_observed(SessionId::NONE, did, &one.policy, why);
+        planned_zxid = root.zxid();
+
+        for observation in now_observed.difference(&observed) {
+            let action = ("override", observation.path.as_str());
+            let reason = "the override would change this instance".to_owned();
+            node.access().note_observed(SessionId::NONE, action, &observation.policy, reason);
         }
         observed = now_observed;
+
         for op in ops {
-            // A client that may set overrides need not have write permission for the instances.
+            // Write as `super`, because a client that may set overrides need not have write
+            // permission on the instances.
             propose_as_super(&node, op);
         }
     }
@@ -114,10 +126,10 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn sessions_end_on_time_however_long_the_leader_looks_after_overrides() {
+    async fn slow_planning_does_not_delay_session_expiry() {
         let node = Node::in_memory().await;
         let instance = r#"{"host":"10.0.0.5","port":80}"#;
-        // Examine everything, and select nothing.
+        // These overrides examine every instance but select none.
         let overriding =
             r#"{"set_by":"a","reason":"b","pattern":"/i/*","weight":0,"ip":"10.0.0.9"}"#;
         let folders = ["/i", "/roost", "/roost/policies", "/roost/policies/overrides"];
@@ -128,17 +140,20 @@ mod tests {
         for ops in ops.chunks(500) {
             done(&node, Op::Multi(ops.to_vec())).await;
         }
+
         let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
         let Reply::Session { session, .. } = done(&node, open).await else { panic!() };
-        // Each write makes the leader run again.
-        let ending = async {
+
+        // Each write triggers another planning run.
+        let expiry = async {
             while node.local().session(session).is_some() {
                 let path = ZnodePath::parse("/i").unwrap();
                 done(&node, Op::SetData { path, data: None, version: None }).await;
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), ending).await.expect("it ends");
+        tokio::time::timeout(Duration::from_secs(30), expiry).await.expect("it ends");
+
         node.stop().await;
     }
 }
