@@ -1,13 +1,17 @@
-//! A consumer: calls a service over HTTP, balanced by weight, and retries at other instances.
+//! An example consumer. It calls a service over HTTP, load-balances by weight, and retries on other
+//! instances.
 //!
 //! ```sh
 //! cargo run --example consumer -- web 20
 //! ```
 //!
-//! Makes 20 calls, one every 100 ms, or calls without end if there is no number. `ROOST_ENDPOINTS` has the addresses of the
-//! registry; the default is the cluster of `roost dev`. With `static://127.0.0.1:9001` instead of a name, it needs no registry. If
-//! `ROOST_CACHE` names a directory, the list is saved there, and the program can start while the registry is down. Exits with 1 if
-//! a call failed.
+//! This makes 20 calls, one every 100 ms. Without a number, it runs forever. It exits with status 1
+//! if any call failed.
+//!
+//! `ROOST_ENDPOINTS` holds the registry's addresses, and defaults to the cluster of `roost dev`.
+//! With `static://127.0.0.1:9001` instead of a service name, no registry is needed. If
+//! `ROOST_CACHE` names a directory, the instance list is cached there, so that the consumer can
+//! start while the registry is down.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -49,13 +53,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for _ in 0..calls {
         pace.tick().await;
         let called = pool.request(|picked| {
-            // If the address belongs to another process now, that process refuses the call.
+            // If another process has taken over the address, this header makes it reject the call.
             let request = http
                 .get(format!("http://{}/", picked.addr()))
                 .header("Roost-Incarnation", picked.instance.incarnation);
             async move {
                 match request.send().await {
-                    // Nothing was done there, so another instance can be called.
+                    // The request had no effect, so it is safe to try another instance.
                     Ok(response) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
                         Err("the address belongs to another process".to_owned())
                     }

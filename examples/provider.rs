@@ -1,13 +1,17 @@
-//! A provider: an HTTP server that registers itself, reports problems with its registration, and drains before it stops.
+//! An example provider. It is an HTTP server that registers itself, reports problems with its
+//! registration, and drains before it stops.
 //!
 //! ```sh
 //! cargo run --example provider -- web 127.0.0.1:9001
 //! ```
 //!
-//! Calls with the header `Roost-Incarnation` of another process that had this address are refused with 421. `ROOST_ENDPOINTS` has
-//! the addresses of the registry; the default is the cluster of `roost dev`. If `ROOST_STATE` names a directory, the session is
-//! stored there, and after a crash the next run takes over its registration. If the registry is down, the server runs nevertheless,
-//! and is registered later. Stops on SIGINT and SIGTERM.
+//! The server stops on SIGINT or SIGTERM. It responds with 421 if the `Roost-Incarnation` header
+//! shows that a call was meant for another process at the same address.
+//!
+//! `ROOST_ENDPOINTS` holds the registry's addresses, and defaults to the cluster of `roost dev`. If
+//! the registry is down, the server still starts and registers later. If `ROOST_STATE` names a
+//! directory, the session is stored there, so that the next run can take over the registration
+//! after a crash.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -31,7 +35,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let state = std::env::var_os("ROOST_STATE").map(PathBuf::from);
     let sessions =
         state.map_or_else(|| Ok(SessionStore::default()), |dir| SessionStore::open(&dir))?;
-    // Listen first, then register.
+    // Listen before registering, so that consumers never see a closed port.
     let listener = TcpListener::bind(addr).await?;
     let local = listener.local_addr()?;
     let registrar = Registrar::start(
@@ -60,7 +64,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    // Notifies the consumers and answers the last calls before it stops.
+    // Notify the consumers and serve the remaining calls before stopping.
     for left in registrar.shutdown(ShutdownOptions::default()).await {
         println!("provider: left {left:?}");
     }
@@ -85,7 +89,8 @@ async fn serve(listener: TcpListener, own: Own) {
     }
 }
 
-/// Answers one request with the name of this provider, unless it is meant for another process that had this address.
+/// Responds to one request with this provider's name, unless the request was meant for another
+/// process at the same address.
 async fn answer(mut stream: TcpStream, own: Own) -> std::io::Result<()> {
     let mut request = Vec::new();
     let mut buffer = [0; 1024];

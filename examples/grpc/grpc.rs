@@ -1,13 +1,13 @@
-//! A gRPC service that registers itself, and a client of it whose channel the registry resolves.
+//! An example gRPC server that registers itself, and a client that finds it through the registry.
 //!
 //! ```sh
 //! cargo run -p roost-grpc --example grpc -- serve who 127.0.0.1:9101
 //! cargo run -p roost-grpc --example grpc -- call who 20
 //! ```
 //!
-//! The service `roost.example.Who` has one method, `Name`, which returns the address of the server. `call` makes 20 calls, one every
-//! 100 ms. `ROOST_ENDPOINTS` has the addresses of the registry; the default is the cluster of `roost dev`. Exits with 1 if a call
-//! failed.
+//! The service `roost.example.Who` has one method, `Name`, which returns the server's address. The
+//! `call` command above makes 20 calls, one every 100 ms, and exits with status 1 if any failed.
+//! `ROOST_ENDPOINTS` holds the registry's addresses, and defaults to the cluster of `roost dev`.
 
 mod who;
 
@@ -24,7 +24,7 @@ use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use who::{Who, name};
 
-/// How long one call may take, with all its attempts.
+/// The timeout for one call, including retries.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[tokio::main]
@@ -40,7 +40,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn serve(registry: Registry, service: &str, addr: &str) -> Result<(), Box<dyn Error>> {
-    // Listen first, then register.
+    // Listen before registering, so that consumers never see a closed port.
     let incoming = TcpIncoming::bind(addr.parse()?)?;
     let local = incoming.local_addr()?;
     let server = Server::builder().add_service(Who { name: local.to_string() });

@@ -1,5 +1,5 @@
-//! The service `roost.example.Who`, and a call of it. Its messages are written by hand here; with prost they would be generated,
-//! and nothing else would differ.
+//! The server and client for the gRPC service `roost.example.Who`. The messages are encoded by hand
+//! here. A real service would generate them with prost, and everything else would be the same.
 
 use std::convert::Infallible;
 use std::future::{Ready, ready};
@@ -17,11 +17,11 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 const METHOD: &str = "/roost.example.Who/Name";
-/// What passes before a call is made again.
+/// The delay before a call is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// Returns the name of the provider that has answered. Repeats a call that has no answer, perhaps to another one: the method changes
-/// nothing, so that is safe.
+/// Calls `Name` and returns the name of the provider that responded. A call that gets no response
+/// is retried, possibly on another provider, which is safe because the method has no side effects.
 pub(crate) async fn name(channel: &Channel) -> Result<String, Status> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     loop {
@@ -33,7 +33,7 @@ pub(crate) async fn name(channel: &Channel) -> Result<String, Status> {
         };
         match answer {
             Ok(answer) => return Ok(answer.into_inner()),
-            // Unknown: the provider died during the call.
+            // `Unknown` means that the provider died during the call.
             Err(status) if matches!(status.code(), Code::Unavailable | Code::Unknown) => {
                 sleep(RETRY_AFTER).await;
             }
@@ -42,7 +42,7 @@ pub(crate) async fn name(channel: &Channel) -> Result<String, Status> {
     }
 }
 
-/// The server's side of the service.
+/// The server side of the service.
 #[derive(Clone)]
 pub(crate) struct Who {
     pub(crate) name: String,
@@ -72,7 +72,7 @@ impl tower_service::Service<http::Request<Body>> for Who {
     }
 }
 
-/// Answers one call of the method.
+/// Handles one call of the `Name` method.
 struct Name(String);
 
 impl UnaryService<String> for Name {
@@ -84,11 +84,12 @@ impl UnaryService<String> for Name {
     }
 }
 
-/// A protobuf message whose field 1 is a string of up to 127 bytes, and which has no other: `google.protobuf.StringValue`.
+/// A codec for `google.protobuf.StringValue`, a message whose only field is a string. It supports
+/// strings of up to 127 bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Text;
 
-/// The key of the field: number 1, of the kind that has a length.
+/// The protobuf tag of the field: number 1, length-delimited.
 const KEY: u8 = (1 << 3) | 2;
 
 impl Codec for Text {

@@ -1,4 +1,5 @@
-//! `roost serve --check`: finds what would keep a node from starting, without starting it. The node may run meanwhile.
+//! `roost serve --check`: finds problems that would prevent a node from starting, without starting
+//! it. It is safe to run while the node is up.
 
 use std::fs::File;
 use std::io;
@@ -18,22 +19,27 @@ use crate::interface::Socket;
 use crate::tls::{self, TlsMode};
 use crate::types::Member;
 
-/// Checks a configuration file, and what it names on this machine. Returns a sentence, or one line for each problem.
+/// Checks the configuration file at `path`, and the files and ports that it refers to. Returns a
+/// one-line summary, or one line per problem.
 pub fn check(path: &Path) -> Result<String, Vec<String>> {
-    let config = Config::load(path).map_err(|why| vec![why])?;
+    let config = Config::load(path).map_err(|problem| vec![problem])?;
     let is_running = is_running(&config.node.data_dir) == Some(true);
+
     let mut problems = Vec::new();
-    let mut note = |outcome: Result<(), String>| problems.extend(outcome.err());
-    note(filter::parse(&config.log.filter).map(drop).map_err(|err| format!("log.filter: {err}")));
+    let mut record = |outcome: Result<(), String>| problems.extend(outcome.err());
+    record(filter::parse(&config.log.filter).map(drop).map_err(|err| format!("log.filter: {err}")));
+
     if let Some(files) = tls_files(&config) {
         let member = file_access::read(&config.node.data_dir.join(MEMBER)).ok();
         let member: Option<Member> =
             member.and_then(|text| serde_json::from_slice(text.as_bytes()).ok());
         let is_for_nodes = config.peer.tls != TlsMode::Off;
         let hosts = member.map_or_else(Vec::new, |member| hosts_of(&member, is_for_nodes));
-        note(tls::check(files, hosts, is_for_nodes));
+        record(tls::check(files, hosts, is_for_nodes));
     }
-    note(check_directory(&config.node.data_dir));
+
+    record(check_directory(&config.node.data_dir));
+
     let mut ports = vec![
         ("http", Socket::Tcp(0), config.http.listen),
         ("peer", Socket::Tcp(0), config.peer.listen),
@@ -43,29 +49,32 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
         let sockets = interface.listen.into_iter().flat_map(|listen| about.sockets_at(listen));
         ports.extend(sockets.map(|(socket, address)| (about.name, socket, address)));
     }
-    for (at, (name, socket, address)) in ports.iter().enumerate() {
-        let is_same = |other: &&(&str, Socket, SocketAddr)| {
+
+    for (index, (name, socket, address)) in ports.iter().enumerate() {
+        let is_conflict = |other: &&(&str, Socket, SocketAddr)| {
             (other.1 == Socket::Udp) == (*socket == Socket::Udp) && is_same_port(other.2, *address)
         };
-        match ports[..at].iter().find(is_same) {
-            Some((other, ..)) => note(Err(format!(
+        match ports[..index].iter().find(is_conflict) {
+            Some((other, ..)) => record(Err(format!(
                 "{name}.listen: {address} is also {other}.listen: use another port"
             ))),
-            None => note(check_port(name, *socket, *address, is_running)),
+            None => record(check_port(name, *socket, *address, is_running)),
         }
     }
+
     problems.dedup();
     let path = path.display();
     match problems.is_empty() {
         true if is_running => Ok(format!("{path}: node {} can restart with this", config.node.id)),
         true => Ok(format!("{path}: node {} can start with this", config.node.id)),
-        false => Err(problems.into_iter().map(|why| format!("{path}: {why}")).collect()),
+        false => Err(problems.into_iter().map(|problem| format!("{path}: {problem}")).collect()),
     }
 }
 
-/// Returns whether a node uses this data directory now. `None` if this user may not know.
+/// Returns whether a running node holds the lock on `data_dir`, or `None` if this user lacks
+/// permission to check.
 pub fn is_running(data_dir: &Path) -> Option<bool> {
-    // Version 0.1 locks only the second.
+    // Version 0.1 only locks `raft/db`.
     let locked = ["raft/mark", "raft/db"].map(|locked| match File::open(data_dir.join(locked)) {
         Err(err) if err.kind() == io::ErrorKind::PermissionDenied => None,
         Err(_) => Some(false),
@@ -78,12 +87,13 @@ pub fn is_running(data_dir: &Path) -> Option<bool> {
     Some(locked.contains(&true))
 }
 
-fn is_same_port(one: SocketAddr, other: SocketAddr) -> bool {
-    let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
-    one.port() == other.port() && one.port() != 0 && (is_any || one.ip() == other.ip())
+fn is_same_port(first: SocketAddr, second: SocketAddr) -> bool {
+    let is_wildcard = first.ip().is_unspecified() || second.ip().is_unspecified();
+    first.port() == second.port() && first.port() != 0 && (is_wildcard || first.ip() == second.ip())
 }
 
-/// Checks that a node can listen at an address. While it runs, its ports are in use.
+/// Checks that the node could listen on `address`. If it is already running, its ports are expected
+/// to be in use.
 fn check_port(
     section: &str,
     socket: Socket,
@@ -101,19 +111,20 @@ fn check_port(
     }
 }
 
-/// Checks that this user can write to a directory, or create it.
+/// Checks that this user can write to `dir`, or create it.
 fn check_directory(dir: &Path) -> Result<(), String> {
-    let refuse = |why: String| Err(format!("node.data_dir: {}: {why}", dir.display()));
-    let whole = std::path::absolute(dir).map_err(|err| format!("node.data_dir: {err}"))?;
-    let Some(there) = whole.ancestors().find(|path| path.exists()) else { return Ok(()) };
-    if !there.is_dir() {
-        return refuse(format!("{} is no directory", there.display()));
+    let fail = |problem: String| Err(format!("node.data_dir: {}: {problem}", dir.display()));
+    let absolute = std::path::absolute(dir).map_err(|err| format!("node.data_dir: {err}"))?;
+    let Some(existing) = absolute.ancestors().find(|path| path.exists()) else { return Ok(()) };
+
+    if !existing.is_dir() {
+        return fail(format!("{} is no directory", existing.display()));
     }
-    match access(there, AccessFlags::W_OK | AccessFlags::X_OK) {
+    match access(existing, AccessFlags::W_OK | AccessFlags::X_OK) {
         Ok(()) => Ok(()),
-        Err(err) => refuse(format!(
+        Err(err) => fail(format!(
             "this user cannot write to {} ({}): run the check as the user of the node, or change the owner",
-            there.display(),
+            existing.display(),
             err.desc()
         )),
     }
@@ -126,12 +137,13 @@ mod tests {
     use crate::tls::{Authority, Subject};
 
     #[test]
-    fn a_certificate_must_have_the_names_by_which_the_node_is_reached() {
+    fn certificate_must_cover_the_advertised_hosts() {
         let dir = tempfile::tempdir().unwrap();
         let now_s = Clock::system().wall_ms() / 1_000;
         let root = Authority::create(1, now_s).unwrap();
         let root = Authority::read(&root.certificate, &root.key).unwrap();
         let issued = root.issue(Subject::Node(&["roost-1".to_owned()]), 1, now_s).unwrap();
+
         let [file, certificate, key, member] =
             ["node.toml", "crt", "key", MEMBER].map(|name| dir.path().join(name));
         std::fs::write(&certificate, issued.certificate).unwrap();
@@ -142,14 +154,15 @@ mod tests {
             dir.path()
         );
         std::fs::write(&file, text).unwrap();
+
         assert!(check(&file).is_ok(), "its addresses are not known yet");
-        for (host, is_right) in [("roost-1", true), ("roost-2", false)] {
+        for (host, is_valid) in [("roost-1", true), ("roost-2", false)] {
             let (peer_addr, http_addr) = ("elsewhere:1".to_owned(), format!("{host}:2"));
             let own = Member { node: 1, peer_addr, http_addr, zk_addr: None };
             file_access::write(&member, &serde_json::to_string(&own).unwrap()).unwrap();
             let checked = check(&file);
             let lacks = |problems: &Vec<String>| problems[0].contains("lacks roost-2");
-            assert!(checked.as_ref().map_or_else(lacks, |_| is_right), "{checked:?}");
+            assert!(checked.as_ref().map_or_else(lacks, |_| is_valid), "{checked:?}");
         }
     }
 
@@ -159,17 +172,19 @@ mod tests {
         let (file, taken) =
             (dir.path().join("node.toml"), TcpListener::bind("127.0.0.1:0").unwrap());
         let taken = taken.local_addr().unwrap();
-        let checked = |data_dir: &str, more: &str| {
+        let checked = |data_dir: &str, extra_config: &str| {
             let text = format!(
                 "[node]\nid = 1\ndata_dir = \"{}/{data_dir}\"\n[http]\nlisten = \"127.0.0.1:0\"\n[peer]\n\
-                 listen = \"127.0.0.1:0\"\n[cluster]\nsecret = \"0123456789abcdef\"\n{more}",
+                 listen = \"127.0.0.1:0\"\n[cluster]\nsecret = \"0123456789abcdef\"\n{extra_config}",
                 dir.path().display()
             );
             std::fs::write(&file, text).unwrap();
             check(&file)
         };
+
         assert!(checked("new/data", "").unwrap().contains("node 1 can start with this"));
         assert!(!dir.path().join("new").exists(), "it changes nothing");
+
         for section in ["zk", "consul", "eureka", "dns"] {
             let problems =
                 checked("data", &format!("[{section}]\nlisten = \"{taken}\"")).unwrap_err();
@@ -178,6 +193,7 @@ mod tests {
                 "{problems:?}"
             );
         }
+
         let twice = "[consul]\nlisten = \"0.0.0.0:8500\"\n[eureka]\nlisten = \"127.0.0.1:8500\"";
         let problems = checked("node.toml", twice).unwrap_err().join("\n");
         for text in ["is no directory", "0.0.0.0:8500 is also eureka.listen"] {

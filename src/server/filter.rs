@@ -1,4 +1,4 @@
-//! Which messages a node logs.
+//! The log filter, which decides which messages a node logs.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,8 @@ use tracing_subscriber::filter::{FilterFn, LevelFilter, ParseError, Targets, fil
 use crate::config::LogConfig;
 use crate::raft;
 
-/// Returns the filter of `RUST_LOG`, otherwise that of the configuration. Error: the one of the configuration cannot be read.
+/// Builds the filter from `RUST_LOG` if that is set and valid, and otherwise from `config`. Fails
+/// if the configured filter is invalid.
 pub(super) fn of(config: &LogConfig) -> Result<Targets, String> {
     match std::env::var("RUST_LOG").as_deref().map(parse) {
         Ok(Ok(filter)) => return Ok(filter),
@@ -17,6 +18,7 @@ pub(super) fn of(config: &LogConfig) -> Result<Targets, String> {
         ),
         Err(_) => {}
     }
+
     let text = &config.filter;
     let filter = parse(text).map_err(|err| format!("log.filter: {err}"))?;
     if !shows_roost(text) {
@@ -24,23 +26,27 @@ pub(super) fn of(config: &LogConfig) -> Result<Targets, String> {
             "roost: log.filter is {text:?}, so this node logs nothing: to change that, begin it with a level such as info"
         );
     }
+
     let (quiet, level) = raft::QUIET;
     Ok(if *text == LogConfig::default().filter { filter.with_target(quiet, level) } else { filter })
 }
 
-/// Reads a filter. A module has the same name in whichever crate of roost it is: `roost::raft`.
+/// Parses a filter. Modules are named as in `roost::raft`, whichever of roost's crates they are in.
 pub(super) fn parse(text: &str) -> Result<Targets, String> {
-    // Roost has no spans, so a directive about spans selects nothing.
+    // roost has no spans, so span directives would match nothing.
     let directives: Vec<&str> =
         text.split(',').map(str::trim).filter(|directive| !directive.contains('[')).collect();
-    if let Some(directive) = directives.iter().find(|it| it.starts_with('=') || it.ends_with('=')) {
+    if let Some(directive) =
+        directives.iter().find(|item| item.starts_with('=') || item.ends_with('='))
+    {
         return Err(format!("{directive:?} lacks a module or a level"));
     }
+
     let names: Vec<_> = directives.into_iter().map(public_name).collect();
     names.join(",").parse().map_err(|err: ParseError| err.to_string())
 }
 
-/// Returns what decides whether a message is logged.
+/// Converts `filter` into a layer filter that matches on public module names.
 pub(super) fn logged(filter: Targets) -> FilterFn<impl Fn(&Metadata<'_>) -> bool> {
     let level = filter.iter().map(|(_, level)| level).chain(filter.default_level()).max();
     let is_logged = move |message: &Metadata<'_>| {
@@ -49,7 +55,7 @@ pub(super) fn logged(filter: Targets) -> FilterFn<impl Fn(&Metadata<'_>) -> bool
     filter_fn(is_logged).with_max_level_hint(level.unwrap_or(LevelFilter::OFF))
 }
 
-/// Returns the name of a module for people: `roost::raft` for `roost_cluster::raft`.
+/// Returns the user-facing name of a module, such as `roost::raft` for `roost_cluster::raft`.
 fn public_name(target: &str) -> Cow<'_, str> {
     match target.strip_prefix("roost_").and_then(|rest| rest.split_once("::")) {
         Some((_, module)) => format!("roost::{module}").into(),
@@ -57,10 +63,12 @@ fn public_name(target: &str) -> Cow<'_, str> {
     }
 }
 
-/// Returns whether a filter lets anything of this program through. A mistyped level counts as the name of a module.
+/// Returns whether `filter` lets any of roost's messages through. A mistyped level is parsed as a
+/// module name, so it matches nothing.
 fn shows_roost(filter: &str) -> bool {
     filter.split(',').map(str::trim).any(|directive| {
-        let is_level = directive.parse::<LevelFilter>().is_ok_and(|it| it != LevelFilter::OFF);
+        let is_level =
+            directive.parse::<LevelFilter>().is_ok_and(|level| level != LevelFilter::OFF);
         is_level || directive.contains("roost") || directive.starts_with('[')
     })
 }
@@ -76,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_is_found_in_the_crate_that_has_it() {
+    fn module_names_match_across_crates() {
         for filter in ["info, roost::raft=debug", "info,roost_cluster::raft=debug"] {
             assert!(lets_through(filter, "roost_cluster::raft::failover", Level::DEBUG));
             assert!(!lets_through(filter, "roost_cluster::node", Level::DEBUG));
@@ -85,8 +93,9 @@ mod tests {
         assert!(lets_through("roost=debug", "roost_protocols::http", Level::DEBUG));
         assert!(!lets_through("warn,sled=off", "sled::pagecache", Level::ERROR));
         assert!(lets_through("info,[call]=trace", "roost::server", Level::INFO));
-        for wrong in ["roost::raft=loud", "=", "roost::raft="] {
-            assert!(parse(wrong).is_err(), "{wrong}");
+
+        for invalid in ["roost::raft=loud", "=", "roost::raft="] {
+            assert!(parse(invalid).is_err(), "{invalid}");
         }
     }
 }

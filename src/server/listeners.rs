@@ -1,4 +1,4 @@
-//! Opens the interfaces for clients of other registries.
+//! Opens the listeners for the protocols of other registries.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use crate::node::Node;
 use crate::threads::spawn;
 use crate::tls::{Listener, Port, Tls};
 
-/// Listens for the clients of all interfaces that the configuration opens. Browsers may use them under the names of these hosts.
+/// Binds the sockets of every protocol that `config` enables. `hosts` are the host names that
+/// browsers may use to reach them.
 pub(super) async fn bind<'a>(
     config: &'a Config,
     tls: &Option<Arc<Tls>>,
@@ -25,6 +26,7 @@ pub(super) async fn bind<'a>(
     for interface in config.interfaces() {
         let Some(address) = interface.listen else { continue };
         let name = interface.about.name;
+
         let mut sockets = Sockets::default();
         for (socket, address) in interface.about.sockets_at(address) {
             match socket {
@@ -33,7 +35,8 @@ pub(super) async fn bind<'a>(
                     port: Port::new(tls.clone(), name, interface.tls),
                     hosts: hosts.clone(),
                 }),
-                // A port of UDP is shared only by mistake, so its socket is opened as the system does by default.
+                // Use the system defaults for UDP. Address reuse would only allow sharing the port
+                // by mistake.
                 Socket::Udp => {
                     sockets.udp.push_back(UdpSocket::bind(address).await.map_err(|err| {
                         format!("{name}.listen: cannot listen on UDP {address}: {err}")
@@ -46,7 +49,8 @@ pub(super) async fn bind<'a>(
     Ok(bound)
 }
 
-/// Begins to serve the clients of these interfaces, and adds what they contribute to the HTTP interface.
+/// Starts serving the `bound` protocols, and adds their metrics and commands to the HTTP API's
+/// `extras`.
 pub(super) fn open(
     bound: Vec<(Configured<'_>, Sockets)>,
     node: &Node,
@@ -54,16 +58,20 @@ pub(super) fn open(
     stop: &CancellationToken,
     extras: &mut HttpExtras,
 ) -> Vec<Serving> {
-    let open = |(interface, sockets): (Configured<'_>, Sockets)| {
-        let (node, common, stop) = (node.clone(), common.clone(), stop.clone());
-        let opened = interface.section.open(Opening { node, sockets, stop, common });
+    let mut tasks = Vec::with_capacity(bound.len());
+    for (interface, sockets) in bound {
+        let opening =
+            Opening { node: node.clone(), sockets, stop: stop.clone(), common: common.clone() };
+        let opened = interface.section.open(opening);
+
         extras.gauges.push(opened.gauges);
         extras.commands = extras.commands.take().or(opened.commands);
-        (interface.about.title, spawn(opened.serving))
-    };
-    bound.into_iter().map(open).collect()
+        tasks.push((interface.about.title, spawn(opened.serving)));
+    }
+    tasks
 }
 
+/// Binds a TCP listener. `section` names the configuration section in the error message.
 pub(super) fn listen(section: &str, address: SocketAddr) -> Result<TcpListener, String> {
     let listening = || {
         let socket = match address {

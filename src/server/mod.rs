@@ -1,4 +1,5 @@
-//! Starts the program: reads the configuration, opens the ports, starts the node, and stops everything in order.
+//! Server startup and shutdown: loads the configuration, opens the listeners, starts the node, and
+//! stops everything in the right order.
 
 mod check;
 mod filter;
@@ -43,79 +44,93 @@ use options::{options, tls_files};
 pub use check::{check, is_running};
 pub use supervisor::is_notifying;
 
-/// The files in the data directory with credentials.
+/// The credential files in the data directory, by purpose.
 const CREDENTIALS: [(Purpose, &str); 3] = [
     (Purpose::Read, CREDENTIAL),
     (Purpose::Backup, BACKUP_CREDENTIAL),
     (Purpose::Metrics, METRICS_CREDENTIAL),
 ];
-/// The file in the data directory with the addresses of the node.
+/// The file in the data directory that holds the node's advertised addresses.
 const MEMBER: &str = "member";
-/// How long open HTTP requests may take to finish when the node stops.
+/// How long in-flight HTTP requests may take to finish during shutdown.
 const STOP_PATIENCE: Duration = Duration::from_millis(HTTP_DRAIN_MS_MAX + 1_000);
-/// How long a node that cannot go on may take to end its connections.
+/// The timeout for the whole shutdown after a fatal error.
 const FAILED_PATIENCE: Duration = Duration::from_secs(2);
-/// How often a node looks by which names it is reached.
+/// How often the node checks whether its advertised addresses have changed.
 const HOSTS_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval of signs that the threads for clients have time.
+/// How often the client threads signal that they are responsive.
 const HEARING_INTERVAL: Duration = Duration::from_millis(100);
-/// The maximum number of threads for consensus, the state and connections with other nodes. On a small machine there is one: two would
-/// often wake each other, which costs a lone write a tenth of its time.
+/// The maximum number of threads for consensus, the state machine and peer connections. Small
+/// machines get only one, because two would often wake each other, which makes an isolated write
+/// about 10% slower.
 const NODE_THREADS_MAX: usize = 2;
-/// How often a node looks whether something that it cannot do without has ended.
+/// How often the node checks whether an essential component has stopped.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs one node until SIGINT, SIGTERM or, with `stop_on_stdin_eof`, the end of standard input. If the store fails, the node ends with an
-/// error, because it must not acknowledge anything more. `adapt` can change what the configuration says.
+/// Runs a node until SIGINT or SIGTERM, or until stdin is closed if `stop_on_stdin_eof` is set.
+/// `adapt` can modify the configuration after it is loaded.
+///
+/// If storage fails, the node stops with an error, because it must not acknowledge any more writes.
 pub async fn run(
     config: &Path,
     adapt: impl FnOnce(&mut Config),
     stop_on_stdin_eof: bool,
     manual: Manual,
 ) -> Result<(), StartError> {
-    // A file that is missing now may be there after a restart, unlike a right value in a wrong one.
-    let is_there = std::fs::read(config).is_ok();
-    let mut config = Config::load(config).map_err(|why| StartError { why, is_final: is_there })?;
+    // A missing file may have appeared by the next restart, but an invalid one will not fix itself.
+    let is_readable = std::fs::read(config).is_ok();
+    let mut config =
+        Config::load(config).map_err(|why| StartError { why, is_final: is_readable })?;
     adapt(&mut config);
+
     let filter = filter::of(&config.log).map_err(StartError::finally)?;
     let is_terminal = std::io::stderr().is_terminal();
-    let lines =
+    let log_layer =
         tracing_subscriber::fmt::layer().with_ansi(is_terminal).with_writer(std::io::stderr);
-    // A second subscriber in one process is a test's business.
-    let _ = tracing_subscriber::registry().with(lines).with(filter::logged(filter)).try_init();
+    // A subscriber is only installed already in tests, so ignore the error.
+    let _ = tracing_subscriber::registry().with(log_layer).with(filter::logged(filter)).try_init();
 
     panics::end_the_process();
     if let Err(error) = process::raise_descriptors_max() {
         tracing::warn!(%error, "cannot raise the soft limit of open files");
     }
     let messenger = webhook::messenger(&config.incidents.webhook).map_err(StartError::finally)?;
+
+    // Bind all client ports before starting the node.
     let tls = tls_files(&config).map(Tls::start).transpose()?;
     let http_listener = listen("http", config.http.listen)?;
-    let hosts: Arc<[String]> = config.http.origins.iter().map(|it| it.host().to_owned()).collect();
+    let hosts: Arc<[String]> =
+        config.http.origins.iter().map(|origin| origin.host().to_owned()).collect();
     let bound = listeners::bind(&config, &tls, &hosts).await?;
     let peer_addr = config.peer.listen.to_string();
     let net = Arc::new(TcpNet::new(tls.clone(), config.peer.tls));
-    // When thousands of clients come or leave at once, their tasks queue up, and consensus must not wait behind them.
+
+    // Give the node its own threads. When thousands of clients connect or disconnect at once, their
+    // tasks queue up, and consensus must not wait behind them.
     let cores = available_parallelism().map_or(1, usize::from);
     let threads = Threads::start("node", (cores / 2).clamp(1, NODE_THREADS_MAX))?;
-    let (listening, address) = (net.clone(), peer_addr.clone());
-    let acceptor = on(&threads, async move { listening.listen(&address).await })
+    let (listen_net, address) = (net.clone(), peer_addr.clone());
+    let acceptor = on(&threads, async move { listen_net.listen(&address).await })
         .await
         .map_err(|err| format!("peer.listen: cannot listen on {peer_addr}: {err}"))?;
+
     let mut options = options(&config, net, acceptor);
     let is_for_nodes = config.peer.tls != TlsMode::Off;
-    // The interfaces need the node, which shows their metrics to the other nodes.
-    let interfaces: Arc<OnceLock<http::HttpServer>> = Arc::default();
-    let measured = interfaces.clone();
+
+    // The node reports the HTTP server's metrics to other nodes, but the server needs the node
+    // first, so it is filled in later.
+    let http_server: Arc<OnceLock<http::HttpServer>> = Arc::default();
+    let gauge_source = http_server.clone();
     options.surroundings.gauges =
-        Some(Arc::new(move || measured.get().map_or_else(Vec::new, http::HttpServer::gauges)));
+        Some(Arc::new(move || gauge_source.get().map_or_else(Vec::new, http::HttpServer::gauges)));
     if let Some(tls) = &tls {
-        let examined = tls.clone();
+        let checked_tls = tls.clone();
         options.surroundings.certificate = Some(Arc::new(move || {
-            let (authority, flaws, refused_files) = examined.examine(is_for_nodes);
+            let (authority, flaws, refused_files) = checked_tls.examine(is_for_nodes);
             Certificate { authority, flaws, refused_files }
         }));
     }
+
     warn_of_weaknesses(&options);
     parts::warn_of_original();
     let node = on(&threads, Node::start(options)).await?;
@@ -126,11 +141,13 @@ pub async fn run(
     write_credentials(&node, &config.node.data_dir);
     node.accompany(report_if_open(node.clone()));
     node.accompany(node.clone().look_for_problems());
-    let file = config.node.data_dir.join(MEMBER);
-    node.accompany(follow_addresses(node.clone(), tls.clone(), is_for_nodes, file));
+    let member_file = config.node.data_dir.join(MEMBER);
+    node.accompany(follow_addresses(node.clone(), tls.clone(), is_for_nodes, member_file));
     if let Some(tls) = &tls {
         tls.report_refusals(node.access().handshake_refusals());
     }
+
+    // Start serving clients.
     let closing = CancellationToken::new();
     let mut extras = HttpExtras {
         origins: config.http.origins.clone(),
@@ -142,13 +159,16 @@ pub async fn run(
         extras.gauges.push(Box::new(move || tls.gauges()));
     }
     let mut servers = listeners::open(bound, &node, &config.common(), &closing, &mut extras);
+
     let port = Port::new(tls.clone(), "http", config.http.tls);
     let listener = Listener { socket: http_listener, port, hosts };
     let server = http::HttpServer::new(node.clone(), Arc::new(extras), closing.clone());
-    let _ = interfaces.set(server.clone());
+    let _ = http_server.set(server.clone());
     node.accompany(server.clone().report_incidents(messenger));
     let mut serving = tokio::spawn(server.serve(listener));
-    // It may belong to no cluster yet: who initialises one needs it running.
+
+    // Report readiness even if the node has no cluster yet, because it must be running in order to
+    // be initialized.
     supervisor::notify("READY=1");
     let outcome = tokio::select! {
         reason = signals::told_to_stop(stop_on_stdin_eof, tls) => {
@@ -159,10 +179,13 @@ pub async fn run(
             Err(StartError { why: format!("the node cannot go on: {why}"), is_final: node.cluster().is_out() })
         }
     };
+
     supervisor::notify("STOPPING=1");
-    let stopping = async {
-        // First, while everything works: requests under way then go to the next leader.
+    let shutdown = async {
+        // Hand over leadership first, while everything still works, so that in-flight requests go
+        // to the next leader.
         node.cluster().hand_over().await;
+
         closing.cancel();
         if tokio::time::timeout(STOP_PATIENCE, wait(&mut serving)).await.is_err() {
             tracing::warn!("stopped before all HTTP requests had finished");
@@ -170,26 +193,28 @@ pub async fn run(
         for (_, serving) in &mut servers {
             wait(serving).await;
         }
+
         node.sessions().report_last().await;
         node.stop().await;
     };
     match &outcome {
-        Ok(()) => stopping.await,
-        // What it would wait for may be what has ended.
-        Err(_) => drop(tokio::time::timeout(FAILED_PATIENCE, stopping).await),
+        Ok(()) => shutdown.await,
+        // The shutdown might wait for the very component that has failed.
+        Err(_) => drop(tokio::time::timeout(FAILED_PATIENCE, shutdown).await),
     }
     outcome
 }
 
+/// Runs `task` on `threads` and returns its output.
 async fn on<T: Send + 'static>(
     threads: &Threads,
     task: impl Future<Output = T> + Send + 'static,
 ) -> T {
-    // The error is a panic, which ends the process.
+    // A join error means a panic, which exits the process.
     threads.spawn(task).await.expect("the task has not panicked")
 }
 
-/// Tells the node again and again that the threads which serve clients have time for them.
+/// Periodically tells the node that the threads that serve clients are responsive.
 async fn show_that_clients_are_heard(node: Node) {
     loop {
         node.monitoring().note_time_for_clients();
@@ -197,10 +222,11 @@ async fn show_that_clients_are_heard(node: Node) {
     }
 }
 
-/// The name of a protocol, and the task that serves its clients.
+/// The name of a protocol, and the task that serves it.
 type Serving = (&'static str, JoinHandle<()>);
 
-/// Returns the address at which programs on the machine of the node with this configuration reach it, and the files that they need for TLS.
+/// Returns the URL at which local clients can reach the node with this `config`, and the TLS files
+/// that they need.
 pub fn endpoint_of(config: Config) -> Option<(String, TlsFiles)> {
     let Config { http, tls, .. } = config;
     let port = http.listen.port();
@@ -209,25 +235,29 @@ pub fn endpoint_of(config: Config) -> Option<(String, TlsFiles)> {
         let address = SocketAddr::new(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port);
         return Some((format!("http://{address}"), TlsFiles::default()));
     }
+
+    // With TLS, the host must be a name in the node's certificate.
     let names = names_in(&tls.certificate).ok()?;
     let host = names.into_iter().find(|name| !name.contains('*'))?;
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let beside = tls.certificate.with_file_name("ca.crt");
-    let ca = if tls.ca.as_os_str().is_empty() { beside } else { tls.ca };
+
+    let sibling_ca = tls.certificate.with_file_name("ca.crt");
+    let ca = if tls.ca.as_os_str().is_empty() { sibling_ca } else { tls.ca };
     let ca = Some(ca).filter(|ca| ca.exists());
     let files = TlsFiles { ca, certificate: Some(tls.certificate), key: Some(tls.key) };
     Some((format!("https://{host}:{port}"), files))
 }
 
-/// Waits until a task has ended, if it has not been seen to end. Its error is a panic, which has ended the process.
+/// Waits for `task` unless it has already finished. A join error means a panic, which exits the
+/// process.
 async fn wait<T>(task: &mut JoinHandle<T>) {
     if !task.is_finished() {
         drop(task.await);
     }
 }
 
-/// Says what strangers can make use of and a running cluster must not fail for. Files that earlier versions left open to others are
-/// made private.
+/// Warns about insecure settings, which must not stop an existing cluster from running. Also
+/// tightens the permissions of files that older versions left readable by others.
 fn warn_of_weaknesses(options: &NodeOptions) {
     if let Some(weakness) = options.secret.weakness() {
         tracing::warn!(
@@ -235,11 +265,13 @@ fn warn_of_weaknesses(options: &NodeOptions) {
              `openssl rand -hex 32`, as docs/SECURITY.md says"
         );
     }
+
     if options.super_digest.as_ref().is_some_and(SuperDigest::is_of_an_example) {
         tracing::warn!(
             "access.super_digest has a password of an example, so anybody can become the superuser: choose another one on all nodes"
         );
     }
+
     if let Some(dir) = options.storage.directory()
         && let Err(err) = restrict_data(dir, options.audit.as_ref())
     {
@@ -247,14 +279,15 @@ fn warn_of_weaknesses(options: &NodeOptions) {
     }
 }
 
-/// Notes the addresses of this node whenever the cluster changes them: for TLS, and in a file for [`check`].
+/// Watches this node's advertised addresses. On every change, passes them to TLS and writes them to
+/// `file` for [`check`].
 async fn follow_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool, file: PathBuf) {
-    let mut noted = None;
+    let mut last_seen = None;
     loop {
         let mut members =
             node.cluster().local_status().members.into_iter().map(|status| status.member);
         let own = members.find(|member| member.node == node.id());
-        if let Some(member) = own.filter(|member| noted.as_ref() != Some(member)) {
+        if let Some(member) = own.filter(|member| last_seen.as_ref() != Some(member)) {
             if let Some(tls) = &tls {
                 tls.set_hosts(hosts_of(&member, is_for_nodes));
             }
@@ -262,13 +295,15 @@ async fn follow_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool,
             if let Err(err) = file_access::write(&file, &text) {
                 tracing::warn!(%err, "cannot write the addresses of this node to the data directory");
             }
-            noted = Some(member);
+            last_seen = Some(member);
         }
+
         tokio::time::sleep(HOSTS_INTERVAL).await;
     }
 }
 
-/// Returns the names by which clients reach a node, and with `is_for_nodes` other nodes, too.
+/// Returns the host names by which clients reach `member`. With `is_for_nodes`, also includes the
+/// one that other nodes use.
 fn hosts_of(member: &Member, is_for_nodes: bool) -> Vec<String> {
     let peer = is_for_nodes.then_some(&member.peer_addr);
     let addresses = [Some(&member.http_addr), member.zk_addr.as_ref(), peer].into_iter().flatten();
@@ -279,7 +314,8 @@ fn hosts_of(member: &Member, is_for_nodes: bool) -> Vec<String> {
     hosts
 }
 
-/// Logs that the cluster is open, once the node knows the present state.
+/// Waits until the node has the current state, then warns if the cluster does not require
+/// authentication.
 async fn report_if_open(node: Node) {
     while node.readiness().is_err() || node.access().founder().is_some() {
         tokio::time::sleep(HEALTH_INTERVAL).await;
@@ -291,7 +327,7 @@ async fn report_if_open(node: Node) {
     }
 }
 
-/// Writes the credentials for users who may read the data directory, one for each purpose.
+/// Writes one credential per purpose to the data directory, for use by anyone who can read it.
 fn write_credentials(node: &Node, dir: &Path) {
     for (purpose, name) in CREDENTIALS {
         if let Some(credential) = node.access().credential_for(purpose)
@@ -302,7 +338,7 @@ fn write_credentials(node: &Node, dir: &Path) {
     }
 }
 
-/// Makes private what the node keeps. The data directory itself may have been there before it.
+/// Restricts the node's files to their owner. The data directory itself may predate the node.
 fn restrict_data(dir: &Path, audit: Option<&AuditFile>) -> io::Result<()> {
     let audits = audit.map_or(Vec::new(), AuditFile::existing);
     let files = [dir.join("raft"), dir.join("snap")].into_iter().chain(audits.iter().cloned());
@@ -314,16 +350,19 @@ fn restrict_data(dir: &Path, audit: Option<&AuditFile>) -> io::Result<()> {
     }))
 }
 
-/// Returns why the node cannot go on, once that is so.
+/// Waits until the node hits a fatal error, and returns the reason.
 async fn failed<T>(node: &Node, http: &JoinHandle<T>, servers: &[Serving]) -> String {
     loop {
         tokio::time::sleep(HEALTH_INTERVAL).await;
-        // Without its data, another start would only hide what has happened.
-        if let Some(why) = node.fatal()
+
+        // Keep running if data files have disappeared, because a restart would only hide what
+        // happened.
+        if let Some(reason) = node.fatal()
             && node.monitoring().missing_file().is_none()
         {
-            return why;
+            return reason;
         }
+
         if http.is_finished() {
             return "the service for HTTP clients has ended".to_owned();
         }

@@ -1,4 +1,4 @@
-//! Turns the configuration into what the parts of the program need.
+//! Converts the configuration into the options of the individual components.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use crate::probe::{NetNodeFinder, NetProber, Prober};
 use crate::raft;
 use crate::tls::{Files, TlsFiles};
 
+/// Returns the node's TLS settings, or `None` if no certificate is configured.
 pub(super) fn tls_files(config: &Config) -> Option<Files> {
     let shared = secret(&config.cluster).code("TLS tickets");
     let config = &config.tls;

@@ -1,7 +1,9 @@
-//! Finds out whether this program was built with the replacement of a crate that [patch] in Cargo.toml names. Cargo ignores that
-//! section if roost is a dependency, or a package from a registry. Such a node works, but it needs more memory.
+//! Detects whether this binary was built with the replacement crate from the `[patch]` section of
+//! `Cargo.toml`. Cargo ignores that section when roost is built as a dependency or from a registry.
+//! The node still works, but uses more memory.
 
-/// Provides a constant that only the replacement has itself. Rust prefers the constant of a type to that of a trait.
+/// Provides a fallback for a constant that only the replacement defines. An inherent constant takes
+/// precedence over a trait's.
 #[allow(dead_code, reason = "used only with the original crate")]
 trait Original {
     const IS_SMALL: bool = false;
@@ -11,7 +13,7 @@ impl<T> Original for base2histogram::Histogram<T> {}
 
 const HISTOGRAMS_ARE_SMALL: bool = base2histogram::Histogram::<()>::IS_SMALL;
 
-/// Says in the log what the original crate costs.
+/// Warns about the extra memory if the original crate is in use.
 pub(super) fn warn_of_original() {
     if !HISTOGRAMS_ARE_SMALL {
         tracing::warn!(

@@ -1,4 +1,4 @@
-//! The settings that should be the same on all nodes of a cluster, so that `roost doctor` can compare them.
+//! The settings that should be identical on all nodes of a cluster, which `roost doctor` compares.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,8 @@ use crate::interface::About;
 use crate::types::map_of;
 use crate::values;
 
-/// Returns them by their keys in the configuration. Secrets are only told apart.
+/// Returns the shared settings by configuration key. Secrets are redacted or replaced by a
+/// fingerprint.
 pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
     let Config { raft, sessions, znodes, cluster, access, .. } = config;
     let mode = |mode: crate::tls::TlsMode| format!("{mode:?}").to_ascii_lowercase();
@@ -25,7 +26,7 @@ pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
         ("znodes.container_empty_ms", znodes.container_empty_ms.to_string()),
         ("probe.clients", config.probe.clients.to_string()),
         ("probe.networks", values::listed(&config.probe.networks)),
-        // The URL can contain a secret.
+        // The URL may contain a secret.
         (
             "incidents.webhook",
             if config.incidents.webhook.is_empty() { "unset" } else { "set" }.to_owned(),
@@ -33,20 +34,23 @@ pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
         ("http.tls", mode(config.http.tls)),
         ("peer.tls", mode(config.peer.tls)),
     ];
-    // While the cluster's secret is replaced, the nodes would show the same superuser in different ways.
+
+    // The fingerprint depends on the cluster secret, so nodes would disagree while that is being
+    // rotated.
     if cluster.other_secret.is_empty() {
-        let shown = access.super_digest.as_ref().map_or("unset".to_owned(), superuser);
-        settings.push(("access.super_digest", shown));
+        let fingerprint = access.super_digest.as_ref().map_or("unset".to_owned(), superuser);
+        settings.push(("access.super_digest", fingerprint));
     }
+
     let settings = settings.into_iter().map(|(key, value)| (key.to_owned(), value));
-    let of_interfaces = config.interfaces().into_iter().flat_map(|interface| {
+    let protocol_settings = config.interfaces().into_iter().flat_map(|interface| {
         let About { name, has_tls, .. } = *interface.about;
         let listen = interface.listen.map_or("unset", |_| "set").to_owned();
         let tls = has_tls.then(|| ("tls", mode(interface.tls)));
         let own = [("listen", listen)].into_iter().chain(tls).chain(interface.section.settings());
         own.map(move |(key, value)| (format!("{name}.{key}"), value))
     });
-    map_of(settings.chain(of_interfaces))
+    map_of(settings.chain(protocol_settings))
 }
 
 #[cfg(test)]
@@ -54,20 +58,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn superusers_are_compared_without_telling_their_passwords() {
-        let config = |digest: &str, more: &str| {
+    fn super_digest_is_compared_by_fingerprint() {
+        let config = |digest: &str, extra_config: &str| {
             let text = format!(
                 "[node]\nid = 1\ndata_dir = \"d\"\n[http]\nlisten = \"127.0.0.1:8081\"\n[peer]\nlisten = \"127.0.0.1:7081\"\n\
-                 [access]\nsuper_digest = \"{digest}\"\n[cluster]\nsecret = \"0123456789abcdef\"\n{more}"
+                 [access]\nsuper_digest = \"{digest}\"\n[cluster]\nsecret = \"0123456789abcdef\"\n{extra_config}"
             );
             shared(&Config::parse(&text).unwrap()).remove("access.super_digest")
         };
-        let (one, other) =
+        let (digest_a, digest_b) =
             ("super:D/InIHSb7yEEbrWz8b9l71RjZJU=", "super:2jmj7l5rSw0yVb/vlWAYkK/YBwk=");
-        let shown = config(one, "").unwrap();
+
+        let shown = config(digest_a, "").unwrap();
         assert!(shown.starts_with("set (") && !shown.contains("D/In"), "{shown}");
-        assert_ne!(config(other, ""), Some(shown));
+        assert_ne!(config(digest_b, ""), Some(shown));
         assert_eq!(config("", "").unwrap(), "unset");
-        assert_eq!(config(one, "other_secret = \"fedcba9876543210\""), None);
+        assert_eq!(config(digest_a, "other_secret = \"fedcba9876543210\""), None);
     }
 }

@@ -1,4 +1,4 @@
-//! The signals that an operator or a supervisor sends to a node.
+//! Handles the signals that an operator or a supervisor sends to a node.
 
 use std::future::pending;
 use std::io::{IsTerminal, stdin};
@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::tls::Tls;
 
-/// Waits until the node has to stop, and returns why.
+/// Waits for a request to shut down, and returns its cause.
 pub(super) async fn told_to_stop(stop_on_stdin_eof: bool, tls: Option<Arc<Tls>>) -> &'static str {
     let terminated = async {
         match signal(SignalKind::terminate()) {
@@ -17,7 +17,8 @@ pub(super) async fn told_to_stop(stop_on_stdin_eof: bool, tls: Option<Arc<Tls>>)
             Err(_) => pending().await,
         }
     };
-    let abandoned = async {
+
+    let stdin_closed = async {
         if !stop_on_stdin_eof {
             pending::<()>().await;
         }
@@ -25,19 +26,22 @@ pub(super) async fn told_to_stop(stop_on_stdin_eof: bool, tls: Option<Arc<Tls>>)
         let mut stdin = tokio::io::stdin();
         while stdin.read(&mut ignored).await.is_ok_and(|count| count > 0) {}
     };
+
     tokio::select! {
         _ = tokio::signal::ctrl_c() => "interrupted",
         () = terminated => "terminated",
-        () = abandoned => "standard input was closed",
+        () = stdin_closed => "standard input was closed",
         () = hung_up(tls) => "the terminal was closed",
     }
 }
 
-/// Waits until the terminal of the node is closed. To a node without a terminal, the same signal says that all clients trust the authority
-/// of its new certificate.
+/// Handles SIGHUP. If the node has a terminal, the signal means that the terminal was closed, and
+/// this returns. Otherwise, it confirms that all clients trust the CA of the node's new
+/// certificate.
 async fn hung_up(tls: Option<Arc<Tls>>) {
     let has_terminal = stdin().is_terminal();
     let Ok(mut signals) = signal(SignalKind::hangup()) else { return pending().await };
+
     while signals.recv().await.is_some() {
         match &tls {
             _ if has_terminal => return,

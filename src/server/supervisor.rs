@@ -1,5 +1,5 @@
-//! Tells the program that supervises this one how far it is, in the way of sd_notify(3): systemd does not take a unit of
-//! `Type=notify` for started before.
+//! Reports the node's state to a supervisor using the sd_notify(3) protocol. systemd waits for this
+//! before it considers a `Type=notify` unit started.
 
 use std::ffi::OsStr;
 use std::io;
@@ -7,14 +7,14 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Returns whether a supervisor has asked for reports.
+/// Returns whether a supervisor expects notifications.
 pub fn is_notifying() -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some_and(|socket| !socket.is_empty())
 }
 
-/// Reports a state if a supervisor has asked for it.
+/// Sends `state` to the supervisor, if there is one.
 pub(super) fn notify(state: &str) {
-    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|it| !it.is_empty()) else {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|value| !value.is_empty()) else {
         return;
     };
     if let Err(error) = send(&socket, state) {
@@ -22,7 +22,8 @@ pub(super) fn notify(state: &str) {
     }
 }
 
-/// Sends a datagram to a socket: a path, or `@` and an abstract name.
+/// Sends `state` as a datagram to `socket`, which is either a path or `@` followed by an abstract
+/// name.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let address = match socket.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -36,11 +37,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_arrives_at_a_path_and_at_an_abstract_name() {
+    fn state_is_sent_to_paths_and_abstract_names() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("roost-test-{}", std::process::id());
         let abstract_address = SocketAddr::from_abstract_name(&name).unwrap();
+
         for (supervisor, address) in [
             (UnixDatagram::bind(&path).unwrap(), path.into_os_string()),
             (UnixDatagram::bind_addr(&abstract_address).unwrap(), format!("@{name}").into()),

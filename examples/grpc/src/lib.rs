@@ -1,4 +1,4 @@
-//! A tonic channel that follows the providers of a service in the registry.
+//! A tonic channel that tracks the providers of a service in the registry.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -14,9 +14,9 @@
 //! # }
 //! ```
 //!
-//! The channel picks a provider at random for each call. It ignores weights other than 0. A crashed provider is called until its
-//! session has expired: such calls fail with `Unavailable` and can be repeated. While there is no provider, calls wait, so set a
-//! timeout.
+//! The channel picks a provider at random for each call, and ignores weights other than 0. A
+//! crashed provider keeps receiving calls until its session expires. Those calls fail with
+//! `Unavailable` and can be retried. Calls wait while there are no providers, so set a timeout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,13 +27,13 @@ use tokio::sync::mpsc::Sender;
 use tonic::transport::channel::Change;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a connection may take to be made.
+/// The timeout for connecting to a provider.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Changes that wait until the channel takes them.
+/// The number of endpoint changes that can be queued for the channel.
 const CHANGES_MAX: usize = 16;
 
-/// Returns a channel that balances calls over the callable providers of a service, until its last clone is dropped. Must be called
-/// within a runtime.
+/// Returns a channel that load-balances across the callable providers of `service`, and stays up to
+/// date until its last clone is dropped. Must be called within a tokio runtime.
 pub fn channel(subscription: &Subscription, service: &str) -> Channel {
     subscription.want(service);
     let (channel, changes) = Channel::balance_channel(CHANGES_MAX);
@@ -41,7 +41,8 @@ pub fn channel(subscription: &Subscription, service: &str) -> Channel {
     channel
 }
 
-/// Passes each change to the channel. While the list is unknown, the channel keeps its providers.
+/// Forwards changes of the instance list to the channel. While the list is unknown, the channel
+/// keeps its current endpoints.
 async fn resolve(
     subscription: Subscription,
     service: String,
@@ -63,14 +64,14 @@ async fn resolve(
         }
         tokio::select! {
             _ = news.changed() => {}
-            // The channel is gone.
+            // The channel has been dropped.
             () = changes.closed() => return,
         }
     }
 }
 
-/// Returns what has to happen to what is known, by address, to become the present list; it is known then. Another process at
-/// the same address gets a connection of its own.
+/// Returns the changes that turn `known` (incarnations by address) into the list `now`, and updates
+/// `known`. A new process at the same address gets a new connection.
 fn differences(
     known: &mut BTreeMap<String, u64>,
     now: &[Arc<Instance>],
@@ -80,7 +81,7 @@ fn differences(
     let gone = known.keys().filter(|addr| !now.contains_key(*addr));
     let mut changes: Vec<_> = gone.map(|addr| Change::Remove(addr.clone())).collect();
     for (addr, incarnation) in &now {
-        // An instance without a valid host cannot be called.
+        // Skip instances whose host is not valid in a URL.
         if known.get(addr) != Some(incarnation)
             && let Ok(endpoint) = Endpoint::from_shared(format!("http://{addr}"))
         {

@@ -1,4 +1,5 @@
-//! Reads `snapshot.<zxid>`. Source of the format: ZooKeeper `FileSnap`, `SerializeUtils` and `DataTree`.
+//! Reads `snapshot.<zxid>` files. For the format, see `FileSnap`, `SerializeUtils` and `DataTree`
+//! in ZooKeeper.
 
 use std::collections::HashMap;
 use std::io;
@@ -10,28 +11,30 @@ use super::stream::{Stream, damaged};
 use crate::types::{Acl, AclId, Data, Perms};
 
 pub(super) const MAGIC: &[u8; 4] = b"ZKSN";
-/// The number of the access control list that is open to everybody. No snapshot contains that list.
+/// The id of the ACL that is open to everyone, which snapshots never store.
 const OPEN: u64 = u64::MAX;
-/// The path that marks the end of the tree, and the end of the file.
+/// The path that marks the end of the tree, and again the end of the file.
 const END: &str = "/";
 
 pub(super) fn read(path: &Path) -> Result<Contents, String> {
     read_stream(path).map_err(|err| {
-        let why = match err.kind() {
+        let reason = match err.kind() {
             io::ErrorKind::UnexpectedEof => "it is incomplete".to_owned(),
             _ => err.to_string(),
         };
-        format!("{}: {why}", path.display())
+        format!("{}: {reason}", path.display())
     })
 }
 
 fn read_stream(path: &Path) -> io::Result<Contents> {
     let mut stream = Stream::open_as(path, MAGIC, "snapshot")?;
+
     for _ in 0..stream.int()? {
-        // A session and its timeout.
+        // Skip the id and timeout of each session.
         stream.long()?;
         stream.int()?;
     }
+
     let acls = read_acls(&mut stream)?;
     let mut contents = Contents::default();
     loop {
@@ -39,23 +42,27 @@ fn read_stream(path: &Path) -> io::Result<Contents> {
         if path == END {
             break;
         }
+
         let data = stream.buffer()?.map(|data| Data::new(&data));
-        let number = stream.long()?;
-        let acl = acls.get(&number).cloned();
-        let lacks_acl = acl.is_none() && number != OPEN;
+        let acl_id = stream.long()?;
+        let acl = acls.get(&acl_id).cloned();
+        let lacks_acl = acl.is_none() && acl_id != OPEN;
+
         for _ in 0..4 {
-            // When it was created and changed, as zxids and times.
+            // Skip `czxid`, `mzxid`, `ctime` and `mtime`.
             stream.long()?;
         }
-        stream.int()?;
+        stream.int()?; // version
         let created = stream.int()?;
-        stream.int()?;
+        stream.int()?; // aversion
         let owner = stream.long()?;
-        stream.long()?;
+        stream.long()?; // pzxid
+
         let acl = acl.unwrap_or_default();
         contents
             .insert(&path, Stored { data, acl, lacks_acl, owner, created, ..Stored::default() });
     }
+
     let expected = stream.checksum();
     if stream.long()? != expected {
         return Err(damaged("its checksum is wrong, so it is damaged"));
@@ -63,17 +70,17 @@ fn read_stream(path: &Path) -> io::Result<Contents> {
     Ok(contents)
 }
 
-/// Reads the access control lists, which znodes refer to by number. ZooKeeper writes them before the znodes, so lists that are newer
-/// are only in the log.
+/// Reads the ACL table, which znodes refer to by id. ZooKeeper writes it before the znodes, so ACLs
+/// created during the snapshot are only in the log.
 fn read_acls(stream: &mut Stream) -> io::Result<HashMap<u64, Arc<[Acl]>>> {
     let mut acls = HashMap::new();
     for _ in 0..stream.int()? {
-        let (number, mut acl) = (stream.long()?, Vec::new());
+        let (acl_id, mut acl) = (stream.long()?, Vec::new());
         for _ in 0..stream.int()? {
             let perms = Perms(stream.int()?.cast_unsigned());
             acl.push(Acl { perms, id: AclId { scheme: stream.text()?, id: stream.text()? } });
         }
-        acls.insert(number, acl.into());
+        acls.insert(acl_id, acl.into());
     }
     Ok(acls)
 }

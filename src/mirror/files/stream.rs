@@ -1,4 +1,4 @@
-//! A file as a stream of values, which computes the checksum of what was read and unpacks compressed files.
+//! Reads Jute values from a file, decompressing it if necessary and computing a running checksum.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -7,16 +7,16 @@ use std::path::Path;
 use adler2::Adler32;
 use flate2::read::MultiGzDecoder;
 
-/// The format of snapshots and logs.
+/// The format version of snapshots and logs.
 const VERSION: i32 = 2;
-/// The first bytes of a file that is compressed with gzip, and of one that snappy-java has compressed.
+/// The magic bytes of files compressed with gzip and with snappy-java.
 const GZIP: &[u8] = b"\x1f\x8b";
 const SNAPPY: &[u8] = b"\x82SNAPPY\0";
-/// Bytes before the first block of the latter.
+/// The size of the snappy-java header that precedes the first block.
 const SNAPPY_HEAD_BYTES: usize = 16;
-/// Largest string or buffer in a file, in bytes. A file with a larger one is damaged.
+/// The maximum size of a string or buffer. A larger one means that the file is corrupt.
 const VALUE_BYTES_MAX: usize = 256 << 20;
-/// Largest compressed block, in bytes. A file with a larger one is damaged.
+/// The maximum size of a compressed block. A larger one means that the file is corrupt.
 const BLOCK_BYTES_MAX: usize = 16 << 20;
 
 pub(super) struct Stream {
@@ -26,11 +26,12 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// Opens a file. Its first bytes tell how it is compressed.
+    /// Opens a file, detecting its compression from the first bytes.
     pub(super) fn open(path: &Path) -> io::Result<Stream> {
         let mut file = BufReader::with_capacity(1 << 20, File::open(path)?);
-        let begin = file.fill_buf()?;
-        let (is_gzip, is_snappy) = (begin.starts_with(GZIP), begin.starts_with(SNAPPY));
+        let prefix = file.fill_buf()?;
+        let (is_gzip, is_snappy) = (prefix.starts_with(GZIP), prefix.starts_with(SNAPPY));
+
         let from: Box<dyn Read> = if is_gzip {
             Box::new(BufReader::new(MultiGzDecoder::new(file)))
         } else if is_snappy {
@@ -41,17 +42,21 @@ impl Stream {
         Ok(Stream { from, checksum: Adler32::default(), position: 0 })
     }
 
-    /// Opens a file that must be of this kind, and reads its header.
+    /// Opens a file and validates its header against `magic`. `kind` names the expected file type
+    /// in error messages.
     pub(super) fn open_as(path: &Path, magic: &[u8; 4], kind: &str) -> io::Result<Stream> {
         let mut stream = Stream::open(path)?;
         if stream.int()?.to_be_bytes() != *magic {
             return Err(damaged(&format!("it is not a {kind} of ZooKeeper")));
         }
+
         let version = stream.int()?;
         if version != VERSION {
-            let why = "which this version of roost does not know";
-            return Err(damaged(&format!("it has the format {version}, {why}")));
+            let hint = "which this version of roost does not know";
+            return Err(damaged(&format!("it has the format {version}, {hint}")));
         }
+
+        // Skip the database id.
         stream.long()?;
         Ok(stream)
     }
@@ -85,7 +90,7 @@ impl Stream {
         Ok(u64::from_be_bytes(bytes))
     }
 
-    /// Returns a buffer or the bytes of a string; `None` for null.
+    /// Reads a length-prefixed buffer or string. Returns `None` for null.
     pub(super) fn buffer(&mut self) -> io::Result<Option<Vec<u8>>> {
         let length = self.int()?;
         if length == -1 {
@@ -93,18 +98,20 @@ impl Stream {
         }
         let length = usize::try_from(length).ok().filter(|length| *length <= VALUE_BYTES_MAX);
         let length = length.ok_or_else(|| damaged("a length is impossible"))?;
+
         let mut bytes = Vec::new();
-        // Memory grows only with what is there.
+        // Grow the buffer as data arrives, instead of trusting the length.
         let read = (&mut self.from).take(length as u64).read_to_end(&mut bytes)?;
         if read < length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         self.checksum.write_slice(&bytes);
         self.position += length as u64;
         Ok(Some(bytes))
     }
 
-    /// Reads the rest of the file. Returns whether it has only zeros.
+    /// Consumes the rest of the file, and returns whether it is all zeros.
     pub(super) fn has_only_zeros(&mut self) -> io::Result<bool> {
         let mut bytes = vec![0; 1 << 16];
         loop {
@@ -122,11 +129,11 @@ impl Stream {
     }
 }
 
-pub(super) fn damaged(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+pub(super) fn damaged(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
-/// Unpacks the format of snappy-java: a head, then blocks with their lengths.
+/// A decoder for the snappy-java stream format: a header followed by length-prefixed blocks.
 struct Snappy<R> {
     from: R,
     block: Vec<u8>,
@@ -139,20 +146,22 @@ impl<R: Read> Snappy<R> {
         Ok(Snappy { from, block: Vec::new(), used: 0 })
     }
 
-    /// Reads the next block. Returns whether there is one.
+    /// Reads and decompresses the next block. Returns `false` at the end of the file.
     fn next(&mut self) -> io::Result<bool> {
         let mut length = [0; 4];
         match self.from.read(&mut length[..1])? {
             0 => return Ok(false),
             _ => self.from.read_exact(&mut length[1..])?,
         }
+
         let length = usize::try_from(i32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > BLOCK_BYTES_MAX {
             return Err(damaged("a compressed block is impossibly long"));
         }
-        let mut packed = vec![0; length];
-        self.from.read_exact(&mut packed)?;
-        self.block = unpack(&packed).ok_or_else(|| damaged("a compressed block is damaged"))?;
+
+        let mut compressed = vec![0; length];
+        self.from.read_exact(&mut compressed)?;
+        self.block = unpack(&compressed).ok_or_else(|| damaged("a compressed block is damaged"))?;
         self.used = 0;
         Ok(true)
     }
@@ -165,6 +174,7 @@ impl<R: Read> Read for Snappy<R> {
                 return Ok(0);
             }
         }
+
         let count = buffer.len().min(self.block.len() - self.used);
         buffer[..count].copy_from_slice(&self.block[self.used..][..count]);
         self.used += count;
@@ -172,12 +182,15 @@ impl<R: Read> Read for Snappy<R> {
     }
 }
 
-/// Unpacks one block: its length, then pieces that are either bytes or copies of earlier ones. `None` if it is damaged.
-fn unpack(packed: &[u8]) -> Option<Vec<u8>> {
-    let (mut rest, mut length, mut shift) = (packed, 0usize, 0);
+/// Decompresses one Snappy block, which holds the uncompressed length followed by literals and
+/// back-references. Returns `None` if the block is corrupt.
+fn unpack(compressed: &[u8]) -> Option<Vec<u8>> {
+    let (mut rest, mut length, mut shift) = (compressed, 0usize, 0);
+
+    // The length is a varint.
     loop {
-        let (&byte, behind) = rest.split_first()?;
-        rest = behind;
+        let (&byte, tail) = rest.split_first()?;
+        rest = tail;
         length |= usize::from(byte & 0x7f) << shift;
         shift += 7;
         if byte & 0x80 == 0 {
@@ -187,33 +200,37 @@ fn unpack(packed: &[u8]) -> Option<Vec<u8>> {
             return None;
         }
     }
+
     let mut out = Vec::new();
-    // Returns a number of so many bytes, least significant first.
-    let number =
+    let little_endian =
         |bytes: &[u8]| bytes.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
-    while let Some((&tag, behind)) = rest.split_first() {
-        rest = behind;
+
+    while let Some((&tag, tail)) = rest.split_first() {
+        rest = tail;
         let high = usize::from(tag >> 2);
         if tag & 3 == 0 {
+            // A literal. Long ones store their length in extra bytes.
             let extra = high.saturating_sub(59);
-            let (more, behind) = rest.split_at_checked(extra)?;
-            let count = if extra == 0 { high } else { number(more) } + 1;
-            let (bytes, behind) = behind.split_at_checked(count)?;
+            let (extra_bytes, tail) = rest.split_at_checked(extra)?;
+            let count = if extra == 0 { high } else { little_endian(extra_bytes) } + 1;
+            let (bytes, tail) = tail.split_at_checked(count)?;
             out.extend_from_slice(bytes);
-            rest = behind;
+            rest = tail;
         } else {
+            // A back-reference, with an offset of 1, 2 or 4 bytes.
             let extra = [0, 1, 2, 4][usize::from(tag & 3)];
-            let (more, behind) = rest.split_at_checked(extra)?;
-            rest = behind;
-            let (count, back) = match tag & 3 {
-                1 => ((high & 7) + 4, usize::from(tag >> 5) << 8 | number(more)),
-                _ => (high + 1, number(more)),
+            let (extra_bytes, tail) = rest.split_at_checked(extra)?;
+            rest = tail;
+            let (count, offset) = match tag & 3 {
+                1 => ((high & 7) + 4, usize::from(tag >> 5) << 8 | little_endian(extra_bytes)),
+                _ => (high + 1, little_endian(extra_bytes)),
             };
-            let start = out.len().checked_sub(back).filter(|_| back > 0)?;
-            for at in start..start + count {
-                out.push(out[at]);
+            let start = out.len().checked_sub(offset).filter(|_| offset > 0)?;
+            for index in start..start + count {
+                out.push(out[index]);
             }
         }
+
         if out.len() > length {
             return None;
         }
@@ -226,7 +243,7 @@ mod tests {
     use super::unpack;
 
     #[test]
-    fn a_snappy_block_is_unpacked() {
+    fn snappy_block_is_decompressed() {
         // "abc", then nine bytes from three bytes back, then "xy".
         let packed = [14, 2 << 2, b'a', b'b', b'c', (5 << 2) | 1, 3, 1 << 2, b'x', b'y'];
         assert_eq!(unpack(&packed).as_deref(), Some(&b"abcabcabcabcxy"[..]));
