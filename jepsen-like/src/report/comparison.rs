@@ -1,47 +1,48 @@
-//! The page of a comparison over several seeds, with all that a reader needs to check and to repeat it.
+//! Renders a comparison over several seeds, with everything that a reader needs to verify and
+//! reproduce it.
 //!
-//! Its conclusions (`spread`) are computed from the runs. Written by hand are the question, the method and the
-//! limitations.
+//! The conclusions are computed from the runs (`spread`). Only the question, the method and the
+//! limitations are written by hand.
 
 use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
-use super::spread::{QUESTIONS, Spreads};
+use super::spread::{QUESTIONS, Rank, Spreads};
 use super::svg::{Figure, LEFT};
 use super::{STYLE, escape, words};
 use crate::run::RunResult;
 
-/// What was compared, beside the results.
+/// The metadata of a comparison: everything other than the results.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// The command that repeats it.
+    /// The command that reproduces the comparison.
     pub command: String,
-    /// Where it ran.
+    /// A description of the machine that it ran on.
     pub machine: String,
-    /// The systems.
+    /// The systems that were compared.
     pub systems: Vec<About>,
-    /// The schedules, as text.
+    /// The schedule of each seed, in text form.
     pub schedules: Vec<String>,
-    /// Runs that failed, and why.
+    /// The runs that failed, with the reasons.
     pub failed: Vec<String>,
 }
 
-/// What a reader needs to know about a system.
+/// The description of a system in a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct About {
-    /// Its name in the results.
+    /// The target name, as used in the results.
     pub name: String,
-    /// Its version.
+    /// The system's version.
     pub version: String,
-    /// How it was configured.
+    /// How the system was configured.
     pub settings: String,
-    /// Whether it accepts writes only with a majority of the nodes.
+    /// Whether the system needs a quorum to accept writes.
     pub needs_majority: bool,
 }
 
-/// If timers of the clients are later than this, ms, the page warns that the machine was too busy. Its figures are seconds, so less does
-/// not matter.
+/// If the clients' timers lag by more than this, the page warns that the machine was overloaded.
+/// The page's figures are in seconds, so a smaller lag does not matter.
 const LAG_MS_MAX: f64 = 200.0;
 
 const QUESTION: &str = "<p class=\"lead\">What do callers of a service notice if its registry chooses consistency (CP), and what if it chooses \
@@ -65,13 +66,14 @@ may cache, retry and balance differently.</li>\
 after at least 15 s without a sign of life.</li>\
 <li>The faults are much more frequent than in production, and a few seeds are no proof. Ranges are not confidence intervals.</li></ul>\n";
 
-/// Returns the page of a comparison with the results of all of its runs.
+/// Renders the comparison page from the results of all its runs.
 pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     let spreads = Spreads::of(&about.systems, results);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width\">\
          <title>CP against AP</title><style>{STYLE}</style></head>\n<body><h1>Service registries under faults: CP against AP</h1>\n{QUESTION}"
     );
+
     page += "<h2>Conclusions</h2>\n<ul class=\"words\">";
     let left_out = spreads.left_out(&about.failed);
     for sentence in
@@ -79,11 +81,13 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));
     }
+
     page += "</ul>\n<h2>Results</h2>\n";
     page += &table(&about.systems, &spreads);
-    for question in 0..QUESTIONS.len() {
-        page += &picture(&about.systems, &spreads, question);
+    for metric in 0..QUESTIONS.len() {
+        page += &picture(&about.systems, &spreads, metric);
     }
+
     page += "<h2>Systems</h2>\n<table class=\"text\"><tr><th>system</th><th>version</th><th>writes need</th><th>configuration</th></tr>";
     for About { name, version, settings, needs_majority } in &about.systems {
         let needs = if *needs_majority { "a majority (CP)" } else { "one node (AP)" };
@@ -94,6 +98,7 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
         );
     }
     page += "</table>\n";
+
     page += METHOD;
     if let Some(RunResult { frame, .. }) = results.first() {
         let _ = writeln!(
@@ -106,6 +111,7 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
             escape(&about.machine),
         );
     }
+
     page += THREATS;
     page += "<h2>Repeat it</h2>\n";
     let _ = writeln!(page, "<pre>{}</pre>", escape(&about.command));
@@ -122,59 +128,66 @@ fn table(systems: &[About], spreads: &Spreads) -> String {
         let _ = write!(out, "<th>{}</th>", escape(name));
     }
     out += "</tr>";
-    for (at, question) in QUESTIONS.iter().enumerate() {
-        let _ = write!(out, "<tr><td>{}, {}</td>", question.name, question.unit);
+
+    for (index, metric) in QUESTIONS.iter().enumerate() {
+        let _ = write!(out, "<tr><td>{}, {}</td>", metric.name, metric.unit);
         for system in 0..systems.len() {
-            let class = match spreads.rank(at, system) {
-                Some(true) => " class=\"best\"",
-                Some(false) => " class=\"worst\"",
+            let class = match spreads.rank(index, system) {
+                Some(Rank::Best) => " class=\"best\"",
+                Some(Rank::Worst) => " class=\"worst\"",
                 None => "",
             };
-            let _ = write!(out, "<td{class}>{}</td>", spreads.shown(at, system));
+            let _ = write!(out, "<td{class}>{}</td>", spreads.shown(index, system));
         }
         out += "</tr>";
     }
+
     out + "</table>\n"
 }
 
-/// Draws the values of all seeds, and their median.
-fn picture(systems: &[About], spreads: &Spreads, at: usize) -> String {
-    let question = &QUESTIONS[at];
-    let all = (0..systems.len()).flat_map(|system| &spreads.get(at, system).values);
-    let top = all.copied().fold(0.0, f64::max);
-    if top == 0.0 {
+/// Plots each system's values for the metric at `index`, with their range and median.
+fn picture(systems: &[About], spreads: &Spreads, index: usize) -> String {
+    let metric = &QUESTIONS[index];
+    let all = (0..systems.len()).flat_map(|system| &spreads.get(index, system).values);
+    let max = all.copied().fold(0.0, f64::max);
+    if max == 0.0 {
         return String::new();
     }
-    // The scale of the figure is one of at least 1.
-    let scale = 100.0 / top;
+
+    // A figure's axis spans at least 1, so normalize the values to 0 to 100.
+    let scale = 100.0 / max;
     let mut figure = Figure::new(100.0);
     for (system, About { name, .. }) in systems.iter().enumerate() {
         let y = figure.height + 12.0;
         figure.text((LEFT - 8.0, y + 4.0), "end", name);
-        let values = spreads.get(at, system);
+
+        let values = spreads.get(index, system);
         let x = |figure: &Figure, value: f64| figure.x(value * scale);
         if let (Some(low), Some(high)) = (values.quantile(0.0), values.quantile(1.0)) {
             let ends = [(x(&figure, low), y), (x(&figure, high), y)];
             figure.line(&ends, "#5b6670");
         }
         for value in &values.values {
-            let title = format!("{value:.1} {}", question.unit);
+            let title = format!("{value:.1} {}", metric.unit);
             figure.circle((x(&figure, *value), y), "#5b7fff", &title);
         }
         if let Some(median) = values.median() {
-            let at = x(&figure, median);
-            figure.line(&[(at, y - 8.0), (at, y + 8.0)], "#b3261e");
+            let median_x = x(&figure, median);
+            figure.line(&[(median_x, y - 8.0), (median_x, y + 8.0)], "#b3261e");
         }
         figure.height += 22.0;
     }
-    for part in 0..=4 {
-        let x = figure.x(f64::from(part) * 25.0);
-        let value = top * f64::from(part) / 4.0;
-        let anchor = if part == 4 { "end" } else { "middle" };
+
+    // Label the axis.
+    for tick in 0..=4 {
+        let x = figure.x(f64::from(tick) * 25.0);
+        let value = max * f64::from(tick) / 4.0;
+        let anchor = if tick == 4 { "end" } else { "middle" };
         figure.text((x, figure.height + 14.0), anchor, &format!("{value:.1}"));
     }
     figure.height += 20.0;
-    let name = format!("{}, {}", question.name, question.unit);
+
+    let name = format!("{}, {}", metric.name, metric.unit);
     format!("<h3>{name}</h3>\n{}", figure.finish(&name))
 }
 
@@ -182,20 +195,22 @@ fn every_run(systems: &[About], spreads: &Spreads) -> String {
     let mut out = String::from(
         "<table class=\"text\"><tr><th></th><th>system</th><th>values, in order</th></tr>",
     );
-    for (at, question) in QUESTIONS.iter().enumerate() {
+
+    for (index, metric) in QUESTIONS.iter().enumerate() {
         for (system, About { name, .. }) in systems.iter().enumerate() {
-            let values = &spreads.get(at, system).values;
+            let values = &spreads.get(index, system).values;
             let values: Vec<String> = values.iter().map(|value| format!("{value:.2}")).collect();
             let _ = write!(
                 out,
                 "<tr><td>{}, {}</td><td>{}</td><td>{}</td></tr>",
-                question.name,
-                question.unit,
+                metric.name,
+                metric.unit,
                 escape(name),
                 values.join("; ")
             );
         }
     }
+
     out + "</table>\n"
 }
 
@@ -215,7 +230,7 @@ mod tests {
         }
     }
 
-    /// Returns a run in which crashed providers stayed listed for so many seconds.
+    /// Returns a run in which crashed providers stayed listed for `seconds`.
     fn run(name: &str, seconds: f64) -> RunResult {
         let mut run = result(name, 10, &[]);
         let measures = run.measures.as_mut().unwrap();
@@ -230,24 +245,30 @@ mod tests {
     }
 
     #[test]
-    fn who_is_better_follows_from_the_runs() {
-        let of = |roost: &[f64], rnacos: &[f64]| {
+    fn the_ranking_follows_from_the_runs() {
+        let page_for = |roost: &[f64], rnacos: &[f64]| {
             let runs = |name, values: &[f64]| -> Vec<RunResult> {
                 values.iter().map(|value| run(name, *value)).collect()
             };
             page(&[runs("roost", roost), runs("rnacos", rnacos)].concat())
         };
+
         let (short, long) = ([0.1, 0.2, 0.3], [7.0, 7.5, 8.0]);
         let figures =
             "with rnacos (0.2 s, from 0.1 to 0.3), worst with roost (7.5 s, from 7.0 to 8.0).";
         let better = format!("A crashed provider stays listed: best {figures}");
-        assert!(of(&long, &short).contains(&better), "{}", of(&long, &short));
-        assert!(of(&short, &long).contains("A crashed provider stays listed: best with roost"));
+        assert!(page_for(&long, &short).contains(&better), "{}", page_for(&long, &short));
+        assert!(
+            page_for(&short, &long).contains("A crashed provider stays listed: best with roost")
+        );
+
         let kind = "Every AP registry was better than every CP registry in this: “A crashed provider stays listed”.";
-        assert!(of(&long, &short).contains(kind) && !of(&short, &long).contains(kind));
-        let equal = of(&[1.0, 2.0, 3.0], &[2.0, 3.0, 4.0]);
+        assert!(page_for(&long, &short).contains(kind) && !page_for(&short, &long).contains(kind));
+
+        let equal = page_for(&[1.0, 2.0, 3.0], &[2.0, 3.0, 4.0]);
         assert!(equal.contains("in this: “A crashed provider stays listed”, “"), "{equal}");
-        let few = of(&long, &short[..2]);
+
+        let few = page_for(&long, &short[..2]);
         assert!(few.contains("<li>Too few runs: a comparison needs 3 seeds.</li>"), "{few}");
     }
 
@@ -266,17 +287,19 @@ mod tests {
         ] {
             assert!(page.contains(part), "{part} is missing");
         }
-        for outside in ["http:", "https:", "<script", "src=", "NaN", "inf"] {
-            assert!(!page.contains(outside), "{outside} is in it");
+
+        for forbidden in ["http:", "https:", "<script", "src=", "NaN", "inf"] {
+            assert!(!page.contains(forbidden), "{forbidden} is in it");
         }
     }
 
     #[test]
-    fn runs_that_prove_nothing_are_left_out_and_named() {
-        let mut void = run("rnacos", 0.0);
+    fn inconclusive_runs_are_left_out_and_listed() {
+        let mut inconclusive = run("rnacos", 0.0);
         let unseen = crate::check::Verdict::Unknown("unseen".into());
-        void.verdicts.insert(crate::judge::ACTED.into(), unseen);
-        let page = page(&[run("roost", 7.0), run("rnacos", 9.0), void]);
+        inconclusive.verdicts.insert(crate::judge::ACTED.into(), unseen);
+
+        let page = page(&[run("roost", 7.0), run("rnacos", 9.0), inconclusive]);
         assert!(
             page.contains("1 of 3 runs proves nothing and is left out: rnacos with seed 7."),
             "{page}"

@@ -1,12 +1,18 @@
-//! One self-contained HTML page about some runs: no script, no network, every figure an inline SVG.
+//! Renders the results of runs as a single self-contained HTML page, with no scripts or external
+//! resources. Every figure is an inline SVG.
 //!
-//! First what it means (`words`: sentences computed from the measures, nothing else), then the table of systems and
-//! measures, then for each run a timeline on which the faults are bands, with the availability of each node, the failed
-//! calls, the ghosts and the missing; then the distributions; then what the checkers say; last the words explained and
-//! the schedule. Colours are never the only sign: cells have titles, and the table has the numbers.
+//! The page has these sections:
 //!
-//! What it deliberately lacks: interaction, and anything that would have to be trusted beyond the summary it is made
-//! from.
+//! 1. Conclusions, which `words` generates purely from the measurements.
+//! 2. A table of systems and measurements.
+//! 3. A timeline for each run, with the faults as bands, the availability of each node, failed
+//!    calls, and ghost and missing providers.
+//! 4. Latency distributions.
+//! 5. The checkers' verdicts.
+//! 6. A glossary.
+//!
+//! Colour is never the only cue: cells have tooltips, and the table has the numbers. The page is
+//! deliberately not interactive, and shows nothing that does not follow from the run summary.
 
 mod comparison;
 mod sides;
@@ -34,19 +40,22 @@ th:first-child,td:first-child,.text th,.text td{text-align:left}td.worst{color:#
 pre{background:#f4f6f8;padding:.8em;overflow:auto;font-size:13px}svg{display:block;max-width:100%}\
 svg text{font:12px system-ui,sans-serif;fill:#1c2530}.quiet{color:#5b6670;font-size:.92em}";
 
-/// Replaces what has a meaning in HTML.
+/// Escapes `text` for HTML.
 fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// Returns the report of some runs. Of each system the registry runs are compared, the others are judged.
+/// Renders the report. Runs of the registry workload are compared side by side, while other runs
+/// only show their verdicts.
 pub fn html(results: &[RunResult]) -> String {
     let compared: Vec<&RunResult> =
         results.iter().filter(|result| result.measures.is_some()).collect();
+
     let mut page =
         String::from("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">");
     page += "<meta name=\"viewport\" content=\"width=device-width\"><title>Registries under faults</title>";
     let _ = write!(page, "<style>{STYLE}</style></head>\n<body><h1>Registries under faults</h1>\n");
+
     if let Some(first) = results.first() {
         let frame = &first.frame;
         let _ = writeln!(
@@ -60,11 +69,13 @@ pub fn html(results: &[RunResult]) -> String {
             frame.consumers
         );
     }
+
     page += "<h2>What it shows</h2>\n<ul class=\"words\">";
     for sentence in words::conclusion(results) {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));
     }
     page += "</ul>\n";
+
     if !compared.is_empty() {
         page += "<h2>Side by side</h2>\n";
         page += &table::table(&compared, results);
@@ -77,6 +88,7 @@ pub fn html(results: &[RunResult]) -> String {
         page += "<h2>How long things took</h2>\n";
         page += &timeline::distributions(&compared);
     }
+
     page += "<h2>What the checkers say</h2>\n";
     page += &verdicts(results);
     page += EXPLAINED;
@@ -88,13 +100,14 @@ fn verdicts(results: &[RunResult]) -> String {
     let mut out = String::from(
         "<table><tr><th>run</th><th>promise</th><th>verdict</th><th>requests answered / failed / unknown</th></tr>",
     );
+
     for result in results {
         let (answered, failed, unknown) = result.requests;
         for (name, verdict) in &result.verdicts {
             let (class, text) = match verdict {
                 Verdict::Ok => ("ok", "kept".to_owned()),
                 Verdict::Violated(lines) => ("bad", format!("broken: {}", lines.join("; "))),
-                Verdict::Unknown(why) => ("open", format!("not known: {why}")),
+                Verdict::Unknown(reason) => ("open", format!("not known: {reason}")),
             };
             let is_promised = !result.unpromised.contains(name);
             let (class, promise) = match is_promised {
@@ -110,6 +123,7 @@ fn verdicts(results: &[RunResult]) -> String {
                 escape(&text),
             );
         }
+
         for (name, figure) in &result.figures {
             let _ = write!(
                 out,
@@ -120,6 +134,7 @@ fn verdicts(results: &[RunResult]) -> String {
             );
         }
     }
+
     out + "</table>\n"
 }
 

@@ -1,4 +1,4 @@
-//! What callers notice, over several seeds, and which system is better at it.
+//! Aggregates the impact on callers over several seeds, and ranks the systems by it.
 
 use super::comparison::About;
 use super::sides::{Side, sides};
@@ -6,9 +6,9 @@ use super::words::{list, strs};
 use crate::check::registry::{Distribution, Measures};
 use crate::run::RunResult;
 
-/// One thing that callers notice.
+/// One aspect of the impact on callers, by which systems are compared.
 pub(super) struct Question {
-    /// What it is, as the beginning of a sentence.
+    /// The metric's name, phrased as the start of a sentence.
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
     is_more_better: bool,
@@ -27,12 +27,12 @@ const fn more(name: &'static str, value: fn(&RunResult, &Measures) -> Option<f64
     Question { name, unit: "%", is_more_better: true, value }
 }
 
-fn seconds(times: &Distribution, share: f64) -> Option<f64> {
-    times.quantile(share).map(|ms| ms / 1e3)
+fn seconds(times: &Distribution, fraction: f64) -> Option<f64> {
+    times.quantile(fraction).map(|ms| ms / 1e3)
 }
 
-fn percent(part: u64, all: u64) -> Option<f64> {
-    (all > 0).then(|| part as f64 * 100.0 / all as f64)
+fn percent(part: u64, total: u64) -> Option<f64> {
+    (total > 0).then(|| part as f64 * 100.0 / total as f64)
 }
 
 fn cut_off((cut_off, _): (Side, Side)) -> Option<f64> {
@@ -43,102 +43,132 @@ fn majority((_, majority): (Side, Side)) -> Option<f64> {
     majority.share()
 }
 
-/// What is compared, in the order of the page.
+/// The metrics that are compared, in page order.
 pub(super) const QUESTIONS: [Question; 15] = [
-    less("A crashed provider stays listed", "s", |_, one| seconds(&one.callers.crashed_ms, 0.5)),
-    less("A hung provider stays listed", "s", |_, one| seconds(&one.callers.hung_ms, 0.5)),
-    less("Living providers are missing from a list", "s per consumer", |_, one| {
-        Some(one.missing_provider_seconds)
+    less("A crashed provider stays listed", "s", |_, measures| {
+        seconds(&measures.callers.crashed_ms, 0.5)
     }),
-    less("The longest time for which a living provider is missing", "s", |_, one| {
-        Some(seconds(&one.callers.missing_ms, 1.0).unwrap_or(0.0))
+    less("A hung provider stays listed", "s", |_, measures| {
+        seconds(&measures.callers.hung_ms, 0.5)
     }),
-    less("Two consumers have different lists", "% of the time", |_, one| {
-        Some(one.callers.different_percent)
+    less("Living providers are missing from a list", "s per consumer", |_, measures| {
+        Some(measures.missing_provider_seconds)
     }),
-    less("Two consumers disagree for", "s (p99)", |_, one| {
-        Some(seconds(&one.callers.different_ms, 0.99).unwrap_or(0.0))
+    less("The longest time for which a living provider is missing", "s", |_, measures| {
+        Some(seconds(&measures.callers.missing_ms, 1.0).unwrap_or(0.0))
     }),
-    less("Calls fail at first because the list is wrong", "%", |_, one| {
-        percent(one.callers.calls_to_dead + one.callers.calls_without_living, one.calls)
+    less("Two consumers have different lists", "% of the time", |_, measures| {
+        Some(measures.callers.different_percent)
     }),
-    less("Calls fail although two others are tried", "%", |_, one| {
-        percent(one.failed_all, one.calls)
+    less("Two consumers disagree for", "s (p99)", |_, measures| {
+        Some(seconds(&measures.callers.different_ms, 0.99).unwrap_or(0.0))
     }),
-    less("Confirmed registrations are lost", "in a run", |_, one| Some(one.lost.len() as f64)),
-    more("Clients that are cut off from the majority can write", |run, one| {
-        cut_off(sides(run, &one.site_writes))
+    less("Calls fail at first because the list is wrong", "%", |_, measures| {
+        percent(
+            measures.callers.calls_to_dead + measures.callers.calls_without_living,
+            measures.calls,
+        )
     }),
-    more("Clients that are cut off from the majority can read lists", |run, one| {
-        cut_off(sides(run, &one.site_lists))
+    less("Calls fail although two others are tried", "%", |_, measures| {
+        percent(measures.failed_all, measures.calls)
     }),
-    more("Clients that are cut off from the majority can subscribe", |run, one| {
-        cut_off(sides(run, &one.site_subscribes))
+    less("Confirmed registrations are lost", "in a run", |_, measures| {
+        Some(measures.lost.len() as f64)
     }),
-    more("Clients with the majority can write", |run, one| majority(sides(run, &one.site_writes))),
-    more("Clients with the majority can read lists", |run, one| {
-        majority(sides(run, &one.site_lists))
+    more("Clients that are cut off from the majority can write", |run, measures| {
+        cut_off(sides(run, &measures.site_writes))
     }),
-    more("Clients with the majority can subscribe", |run, one| {
-        majority(sides(run, &one.site_subscribes))
+    more("Clients that are cut off from the majority can read lists", |run, measures| {
+        cut_off(sides(run, &measures.site_lists))
+    }),
+    more("Clients that are cut off from the majority can subscribe", |run, measures| {
+        cut_off(sides(run, &measures.site_subscribes))
+    }),
+    more("Clients with the majority can write", |run, measures| {
+        majority(sides(run, &measures.site_writes))
+    }),
+    more("Clients with the majority can read lists", |run, measures| {
+        majority(sides(run, &measures.site_lists))
+    }),
+    more("Clients with the majority can subscribe", |run, measures| {
+        majority(sides(run, &measures.site_subscribes))
     }),
 ];
 
-/// Fewer runs of a system allow no conclusion.
+/// The minimum number of runs per system for drawing a conclusion.
 const RUNS_MIN: usize = 3;
 
-fn quoted(question: &Question) -> String {
-    format!("“{}”", question.name)
+/// Where a system stands on one metric.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rank {
+    /// It beats some other system, and none beats it.
+    Best,
+    /// Some other system beats it, and it beats none.
+    Worst,
 }
 
-/// Joins texts to an enumeration.
+fn quoted(metric: &Question) -> String {
+    format!("“{}”", metric.name)
+}
+
+/// Joins `texts` into an English list.
 fn enumerated(texts: &[String]) -> String {
     list(&strs(texts))
 }
 
-/// The values of all seeds, by question and system.
+/// The values from all seeds, by metric and system.
 pub(super) struct Spreads<'a> {
     systems: &'a [About],
     values: Vec<Vec<Distribution>>,
     runs: usize,
+
+    /// Descriptions of the inconclusive runs, which are not counted.
     void: Vec<String>,
 }
 
 impl<'a> Spreads<'a> {
     pub(super) fn of(systems: &'a [About], results: &[RunResult]) -> Spreads<'a> {
-        let (void, counted): (Vec<_>, Vec<_>) = results.iter().partition(|run| run.is_void());
-        let of = |question: &Question, system: &About| {
+        let (inconclusive, counted): (Vec<_>, Vec<_>) =
+            results.iter().partition(|run| run.is_void());
+
+        let distribution = |metric: &Question, system: &About| {
             let runs = counted.iter().filter(|run| run.target == system.name);
-            let values = runs.filter_map(|run| (question.value)(run, run.measures.as_ref()?));
+            let values = runs.filter_map(|run| (metric.value)(run, run.measures.as_ref()?));
             Distribution::of(values.collect())
         };
-        let row = |question| systems.iter().map(|system| of(question, system)).collect();
-        let void = void.iter().map(|run| format!("{} with seed {}", run.target, run.seed));
-        let (values, void) = (QUESTIONS.iter().map(row).collect(), void.collect());
-        Spreads { systems, values, runs: results.len(), void }
+        let values = QUESTIONS
+            .iter()
+            .map(|metric| systems.iter().map(|system| distribution(metric, system)).collect())
+            .collect();
+
+        let inconclusive =
+            inconclusive.iter().map(|run| format!("{} with seed {}", run.target, run.seed));
+        Spreads { systems, values, runs: results.len(), void: inconclusive.collect() }
     }
 
-    pub(super) fn get(&self, question: usize, system: usize) -> &Distribution {
-        &self.values[question][system]
+    pub(super) fn get(&self, metric: usize, system: usize) -> &Distribution {
+        &self.values[metric][system]
     }
 
-    /// Returns a sentence about the runs that do not count.
+    /// Returns sentences about the runs that do not count, because they were inconclusive or
+    /// `failed`.
     pub(super) fn left_out(&self, failed: &[String]) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut sentences = Vec::new();
         if !self.void.is_empty() {
             let (runs, count) = (self.runs, self.void.len());
-            let what = if count == 1 { "proves nothing and is" } else { "prove nothing and are" };
+            let predicate =
+                if count == 1 { "proves nothing and is" } else { "prove nothing and are" };
             let which = enumerated(&self.void);
-            said.push(format!("{count} of {runs} runs {what} left out: {which}."));
+            sentences.push(format!("{count} of {runs} runs {predicate} left out: {which}."));
         }
-        said.extend(failed.iter().map(|why| format!("A run failed: {why}.")));
-        said
+        sentences.extend(failed.iter().map(|reason| format!("A run failed: {reason}.")));
+        sentences
     }
 
-    /// Returns the median and the range as text.
-    pub(super) fn shown(&self, question: usize, system: usize) -> String {
-        let values = self.get(question, system);
-        let quantile = |share| values.quantile(share).unwrap_or(0.0);
+    /// Formats the median and the range of a system's values.
+    pub(super) fn shown(&self, metric: usize, system: usize) -> String {
+        let values = self.get(metric, system);
+        let quantile = |fraction| values.quantile(fraction).unwrap_or(0.0);
         match (values.median(), values.values.len()) {
             (None, _) => "—".to_owned(),
             (Some(median), 1) => format!("{median:.1}"),
@@ -148,109 +178,141 @@ impl<'a> Spreads<'a> {
         }
     }
 
-    /// Returns whether there are enough runs of these systems to say anything.
-    fn is_known(&self, question: usize, systems: &[usize]) -> bool {
-        systems.iter().all(|system| self.get(question, *system).values.len() >= RUNS_MIN)
+    /// Returns whether each of `systems` has enough runs to draw a conclusion.
+    fn is_known(&self, metric: usize, systems: &[usize]) -> bool {
+        systems.iter().all(|system| self.get(metric, *system).values.len() >= RUNS_MIN)
     }
 
-    /// Returns whether one system is better in every run than another in any.
-    fn is_better(&self, question: usize, one: usize, other: usize) -> bool {
-        let ends = |system| {
-            let values = self.get(question, system);
+    /// Returns whether the worst run of `system` is better than the best run of `other`.
+    fn is_better(&self, metric: usize, system: usize, other: usize) -> bool {
+        let range = |system| {
+            let values = self.get(metric, system);
             Some((values.quantile(0.0)?, values.quantile(1.0)?))
         };
-        let (Some(one_ends), Some(other_ends)) = (ends(one), ends(other)) else { return false };
-        self.is_known(question, &[one, other])
-            && match QUESTIONS[question].is_more_better {
-                true => one_ends.0 > other_ends.1,
-                false => one_ends.1 < other_ends.0,
-            }
-    }
-
-    /// Returns `true` for a system that is among the best, `false` among the worst, if there is a difference.
-    pub(super) fn rank(&self, question: usize, system: usize) -> Option<bool> {
-        let others = || (0..self.systems.len()).filter(|other| *other != system);
-        let beats = others().any(|other| self.is_better(question, system, other));
-        let is_beaten = others().any(|other| self.is_better(question, other, system));
-        (beats != is_beaten).then_some(beats)
-    }
-
-    /// Returns the systems of a rank, with their figures.
-    fn of_rank(&self, question: usize, rank: bool) -> Vec<String> {
-        let unit = QUESTIONS[question].unit.split(' ').next().unwrap_or_default();
-        let found =
-            (0..self.systems.len()).filter(|system| self.rank(question, *system) == Some(rank));
-        let figures = |system: usize| {
-            let values = self.get(question, system);
-            let quantile = |share| values.quantile(share).unwrap_or(0.0);
-            let (low, half, high) = (quantile(0.0), values.median().unwrap_or(0.0), quantile(1.0));
-            let unit = if unit == "in" { "" } else { unit };
-            let half = format!("{half:.1} {unit}");
-            let range =
-                if low < high { format!(", from {low:.1} to {high:.1}") } else { String::new() };
-            format!("{} ({}{range})", self.systems[system].name, half.trim_end())
+        let (Some((low, high)), Some((other_low, other_high))) = (range(system), range(other))
+        else {
+            return false;
         };
-        found.map(figures).collect()
+        if !self.is_known(metric, &[system, other]) {
+            return false;
+        }
+
+        if QUESTIONS[metric].is_more_better { low > other_high } else { high < other_low }
     }
 
-    /// Returns the conclusions from the runs.
+    /// Returns the rank of `system`, or `None` if it is neither among the best nor among the worst.
+    pub(super) fn rank(&self, metric: usize, system: usize) -> Option<Rank> {
+        let others = || (0..self.systems.len()).filter(|other| *other != system);
+        let beats = others().any(|other| self.is_better(metric, system, other));
+        let is_beaten = others().any(|other| self.is_better(metric, other, system));
+        match (beats, is_beaten) {
+            (true, false) => Some(Rank::Best),
+            (false, true) => Some(Rank::Worst),
+            _ => None,
+        }
+    }
+
+    /// Describes each system that has `rank`, with its values.
+    fn of_rank(&self, metric: usize, rank: Rank) -> Vec<String> {
+        (0..self.systems.len())
+            .filter(|system| self.rank(metric, *system) == Some(rank))
+            .map(|system| self.describe_system(metric, system))
+            .collect()
+    }
+
+    /// Formats the name of `system` with its median and range.
+    fn describe_system(&self, metric: usize, system: usize) -> String {
+        // Use only the first word of the unit. "in a run" is a plain count, which has none.
+        let unit = QUESTIONS[metric].unit.split(' ').next().unwrap_or_default();
+        let unit = if unit == "in" { "" } else { unit };
+
+        let values = self.get(metric, system);
+        let low = values.quantile(0.0).unwrap_or(0.0);
+        let high = values.quantile(1.0).unwrap_or(0.0);
+        let median = values.median().unwrap_or(0.0);
+
+        let median = format!("{median:.1} {unit}");
+        let range =
+            if low < high { format!(", from {low:.1} to {high:.1}") } else { String::new() };
+        format!("{} ({}{range})", self.systems[system].name, median.trim_end())
+    }
+
+    /// Returns the conclusions from the runs, as sentences.
     pub(super) fn conclusions(&self) -> Vec<String> {
-        let mut said = self.by_kind();
-        let (mut equal, mut open) = (Vec::new(), Vec::new());
-        for (at, question) in QUESTIONS.iter().enumerate() {
-            let known = (0..self.systems.len()).filter(|system| self.is_known(at, &[*system]));
-            let [best, worst] = [true, false].map(|rank| self.of_rank(at, rank));
+        let mut sentences = self.by_kind();
+
+        let (mut equal, mut undecided) = (Vec::new(), Vec::new());
+        for (index, metric) in QUESTIONS.iter().enumerate() {
+            let known = (0..self.systems.len()).filter(|system| self.is_known(index, &[*system]));
+            let [best, worst] = [Rank::Best, Rank::Worst].map(|rank| self.of_rank(index, rank));
             if !best.is_empty() {
                 let (best, worst) = (enumerated(&best), enumerated(&worst));
-                said.push(format!("{}: best with {best}, worst with {worst}.", question.name));
+                sentences.push(format!("{}: best with {best}, worst with {worst}.", metric.name));
             } else if known.count() > 1 {
-                equal.push(quoted(question));
+                equal.push(quoted(metric));
             } else {
-                open.push(quoted(question));
+                undecided.push(quoted(metric));
             }
         }
-        if open.len() == QUESTIONS.len() {
+
+        if undecided.len() == QUESTIONS.len() {
             return vec![format!("Too few runs: a comparison needs {RUNS_MIN} seeds.")];
         }
-        for (what, which) in [
+
+        for (prefix, metrics) in [
             ("No system differs from another by more than the spread of the seeds in this", equal),
-            ("There are too few runs to compare this", open),
+            ("There are too few runs to compare this", undecided),
         ] {
-            said.extend((!which.is_empty()).then(|| format!("{what}: {}.", enumerated(&which))));
+            if !metrics.is_empty() {
+                sentences.push(format!("{prefix}: {}.", enumerated(&metrics)));
+            }
         }
-        said
+        sentences
     }
 
-    /// Returns in which questions each AP registry was better than each CP registry, and the reverse.
+    /// Returns sentences about the metrics on which every AP registry beat every CP registry, and
+    /// vice versa.
     fn by_kind(&self) -> Vec<String> {
-        let of = |needs_majority| -> Vec<usize> {
-            let all = self.systems.iter().enumerate();
-            all.filter(|(_, one)| one.needs_majority == needs_majority).map(|(at, _)| at).collect()
+        let systems_with = |needs_majority: bool| -> Vec<usize> {
+            (0..self.systems.len())
+                .filter(|index| self.systems[*index].needs_majority == needs_majority)
+                .collect()
         };
-        let (cp, ap) = (of(true), of(false));
-        let is_known =
-            |question: &usize| self.is_known(*question, &cp) && self.is_known(*question, &ap);
-        let known: Vec<usize> = (0..QUESTIONS.len()).filter(is_known).collect();
+        let cp = systems_with(true);
+        let ap = systems_with(false);
+
+        let known: Vec<usize> = (0..QUESTIONS.len())
+            .filter(|metric| self.is_known(*metric, &cp) && self.is_known(*metric, &ap))
+            .collect();
         if cp.is_empty() || ap.is_empty() || known.is_empty() {
             return Vec::new();
         }
-        let compare = |(winners, losers, kind, other): (&[usize], &[usize], &str, &str)| {
-            let wins = |question: &&usize| {
-                let beats = |one| losers.iter().all(|two| self.is_better(**question, one, *two));
-                winners.iter().all(|one| beats(*one))
-            };
-            let won = known.iter().filter(wins).map(|at| quoted(&QUESTIONS[*at]));
-            let won: Vec<String> = won.collect();
-            match won.is_empty() {
-                true => format!(
+
+        let mut sentences = Vec::new();
+        for (winners, losers, kind, other) in [(&ap, &cp, "AP", "CP"), (&cp, &ap, "CP", "AP")] {
+            let won: Vec<String> = known
+                .iter()
+                .filter(|metric| self.all_beat(**metric, winners, losers))
+                .map(|metric| quoted(&QUESTIONS[*metric]))
+                .collect();
+            if won.is_empty() {
+                sentences.push(format!(
                     "In nothing was every {kind} registry better than every {other} registry."
-                ),
-                false => format!(
+                ));
+            } else {
+                sentences.push(format!(
                     "Every {kind} registry was better than every {other} registry in this: {}.",
                     enumerated(&won)
-                ),
+                ));
             }
-        };
-        [(&ap[..], &cp[..], "AP", "CP"), (&cp, &ap, "CP", "AP")].map(compare).into()
+        }
+        sentences
+    }
+
+    /// Returns whether each of `winners` is better than each of `losers`.
+    fn all_beat(&self, metric: usize, winners: &[usize], losers: &[usize]) -> bool {
+        winners
+            .iter()
+            .all(|winner| losers.iter().all(|loser| self.is_better(metric, *winner, *loser)))
     }
 }

@@ -1,19 +1,19 @@
-//! The few shapes that the figures are made of.
+//! SVG drawing primitives for the report's figures.
 
 use std::fmt::Write;
 
 use super::escape;
 
-/// Width of every figure, px.
+/// The width of every figure, in pixels.
 pub(super) const WIDTH: f64 = 1_000.0;
-/// Where the plot begins, px: names stand before it.
+/// The left edge of the plot area, in pixels. Labels go to its left.
 pub(super) const LEFT: f64 = 150.0;
-/// Where it ends.
+/// The right edge of the plot area, in pixels.
 pub(super) const RIGHT: f64 = 985.0;
 
-/// A figure that grows downwards.
+/// A figure that grows downwards as rows are added.
 pub(super) struct Figure {
-    /// Behind everything else.
+    /// The elements that are drawn behind `body`.
     ground: String,
     body: String,
     pub(super) height: f64,
@@ -21,7 +21,7 @@ pub(super) struct Figure {
 }
 
 impl Figure {
-    /// Returns an empty figure over so many seconds.
+    /// Creates an empty figure whose x axis spans `seconds`.
     pub(super) fn new(seconds: f64) -> Figure {
         Figure {
             ground: String::new(),
@@ -31,7 +31,7 @@ impl Figure {
         }
     }
 
-    /// Returns where a moment is, px.
+    /// Returns the x coordinate of `second`.
     pub(super) fn x(&self, second: f64) -> f64 {
         LEFT + (RIGHT - LEFT) * (second / self.seconds).clamp(0.0, 1.0)
     }
@@ -47,7 +47,7 @@ impl Figure {
         );
     }
 
-    /// Draws behind everything, so faintly that all of it is seen.
+    /// Draws a translucent rectangle in the background.
     pub(super) fn shade(&mut self, (x, y): (f64, f64), (w, h): (f64, f64), fill: &str) {
         let _ = write!(
             self.ground,
@@ -80,14 +80,15 @@ impl Figure {
         );
     }
 
-    /// Draws the seconds below everything.
+    /// Draws the time axis at the bottom.
     pub(super) fn axis(&mut self) {
         let y = self.height + 14.0;
         let step = match self.seconds {
-            all if all <= 20.0 => 2.0,
-            all if all <= 70.0 => 5.0,
+            total if total <= 20.0 => 2.0,
+            total if total <= 70.0 => 5.0,
             _ => 30.0,
         };
+
         let mut second = 0.0;
         while second <= self.seconds {
             let x = self.x(second);
@@ -98,7 +99,7 @@ impl Figure {
         self.height += 22.0;
     }
 
-    /// Returns the element.
+    /// Returns the finished `<svg>` element.
     pub(super) fn finish(self, label: &str) -> String {
         let (height, label) = (self.height + 4.0, escape(label));
         format!(

@@ -1,4 +1,4 @@
-//! The figures.
+//! Draws the timeline of each run and the latency distributions.
 
 use std::fmt::Write;
 
@@ -14,31 +14,32 @@ const BAND_COLOURS: [&str; 4] = ["#5b7fff", "#b06ad6", "#e08e2b", "#4aa3a3"];
 const TARGET_COLOURS: [&str; 6] =
     ["#00695c", "#b3261e", "#3949ab", "#8a5a00", "#6a1b9a", "#37474f"];
 
-/// Returns the colour of a second in which so many of all requests were answered.
-fn colour((answered, all): Answers) -> &'static str {
-    match (answered, all) {
+/// Returns the colour of a second in which `answered` of `total` requests got a response.
+fn colour((answered, total): Answers) -> &'static str {
+    match (answered, total) {
         (_, 0) => "#e6eaee",
-        (answered, all) if answered == all => "#3aa76d",
+        (answered, total) if answered == total => "#3aa76d",
         (0, _) => "#c9352b",
-        (answered, all) if answered * 2 >= all => "#f0c14b",
+        (answered, total) if answered * 2 >= total => "#f0c14b",
         _ => "#e07b39",
     }
 }
 
-/// Returns the figure of one run with its heading.
+/// Renders the timeline of one run, with its heading and a legend of the faults.
 pub(super) fn timeline(result: &RunResult) -> String {
     let Some(measures) = &result.measures else { return String::new() };
     let seconds = result.frame.end_us as f64 / 1e6;
     let mut figure = Figure::new(seconds);
     bands(&mut figure, result);
+
     let kinds = [
         ("writes", &measures.writes, &measures.site_writes),
         ("lists", &measures.lists, &measures.site_lists),
         ("subscribe", &measures.subscribes, &measures.site_subscribes),
     ];
     for (kind, by_node, by_site) in kinds {
-        for (node, answers) in by_node {
-            strip(&mut figure, seconds, &format!("n{node} {kind}"), answers);
+        for (node, counts) in by_node {
+            strip(&mut figure, seconds, &format!("n{node} {kind}"), counts);
         }
         let (cut_off, majority) = sides(result, by_site);
         for (side, name) in [(cut_off, "cut off"), (majority, "majority")] {
@@ -46,19 +47,23 @@ pub(super) fn timeline(result: &RunResult) -> String {
         }
         figure.height += 5.0;
     }
+
     calls(&mut figure, measures);
     curves(&mut figure, measures);
+
+    // Shade each fault over the full height of the figure.
     let height = figure.height;
-    for (at, band) in result.bands.iter().enumerate() {
+    for (index, band) in result.bands.iter().enumerate() {
         let (from, width) = span(&figure, band);
-        figure.shade((from, 0.0), (width, height), BAND_COLOURS[at % BAND_COLOURS.len()]);
+        figure.shade((from, 0.0), (width, height), BAND_COLOURS[index % BAND_COLOURS.len()]);
     }
     figure.axis();
+
     let mut out = format!("<h3>{}</h3>\n", escape(&result.target));
     out += &figure.finish(&format!("{} over time", result.target));
     out += "<p class=\"quiet\">";
-    for (at, band) in result.bands.iter().enumerate() {
-        let colour = BAND_COLOURS[at % BAND_COLOURS.len()];
+    for (index, band) in result.bands.iter().enumerate() {
+        let colour = BAND_COLOURS[index % BAND_COLOURS.len()];
         let _ = write!(
             out,
             "<span style=\"color:{colour}\">■</span> {:.1}–{:.1} s {} &nbsp; ",
@@ -70,46 +75,51 @@ pub(super) fn timeline(result: &RunResult) -> String {
     out + "</p>\n"
 }
 
-/// Draws what came of the requests of each second.
+/// Draws a row with one cell per second, coloured by the share of requests that got a response.
 fn strip(figure: &mut Figure, seconds: f64, name: &str, strip: &[Answers]) {
     let y = figure.height;
     figure.text((LEFT - 8.0, y + STRIP - 2.0), "end", name);
-    for (second, answers) in strip.iter().enumerate().filter(|(at, _)| (*at as f64) < seconds) {
+    for (second, counts) in strip.iter().enumerate().filter(|(index, _)| (*index as f64) < seconds)
+    {
         let (from, to) = (figure.x(second as f64), figure.x(second as f64 + 1.0));
-        let title = format!("{name}, {second} s: {} of {}", answers.0, answers.1);
-        figure.rect((from, y), ((to - from - 0.6).max(0.5), STRIP), colour(*answers), &title);
+        let title = format!("{name}, {second} s: {} of {}", counts.0, counts.1);
+        figure.rect((from, y), ((to - from - 0.6).max(0.5), STRIP), colour(*counts), &title);
     }
     figure.height += STRIP + 2.0;
 }
 
-/// Returns where a fault begins, and how wide it is.
+/// Returns the x coordinate and the width of a fault's band.
 fn span(figure: &Figure, band: &Band) -> (f64, f64) {
     let (from, to) = (figure.x(band.from_ms as f64 / 1e3), figure.x(band.until_ms as f64 / 1e3));
     (from, (to - from).max(1.5))
 }
 
 fn bands(figure: &mut Figure, result: &RunResult) {
-    // Faults that overlap lie on rows of their own above the strips.
+    // Overlapping faults get separate rows above the strips. `rows` has the time until which each
+    // row is occupied.
     let mut rows: Vec<u64> = Vec::new();
-    for (at, band) in result.bands.iter().enumerate() {
+    for (index, band) in result.bands.iter().enumerate() {
         let row = rows.iter().position(|until| *until <= band.from_ms);
         let row = row.unwrap_or_else(|| {
             rows.push(0);
             rows.len() - 1
         });
         rows[row] = band.until_ms;
+
         let (from, width) = span(figure, band);
-        let colour = BAND_COLOURS[at % BAND_COLOURS.len()];
+        let colour = BAND_COLOURS[index % BAND_COLOURS.len()];
         let y = row as f64 * 10.0;
         figure.rect((from, y), (width, 8.0), colour, &band.fault);
     }
+
     if !rows.is_empty() {
         figure.text((LEFT - 8.0, 9.0), "end", "faults");
     }
     figure.height = rows.len() as f64 * 10.0 + 6.0;
 }
 
-/// Draws a frame for curves up to a value, and returns where values are.
+/// Draws the axes of a plot whose values go up to `top`. Returns a function that maps a value to
+/// its y coordinate.
 fn plot(figure: &mut Figure, name: &str, top: f64) -> impl Fn(f64) -> f64 + use<> {
     let (y, base) = (figure.height, figure.height + PLOT);
     figure.text((LEFT - 8.0, y + 12.0), "end", &format!("{top:.0}"));
@@ -121,15 +131,17 @@ fn plot(figure: &mut Figure, name: &str, top: f64) -> impl Fn(f64) -> f64 + use<
 }
 
 fn calls(figure: &mut Figure, measures: &Measures) {
-    let most = measures.calls_by_second.iter().map(|(_, first, _)| *first).max().unwrap_or(0);
-    let y = plot(figure, "failed calls/s", f64::from(most.max(1)));
-    for (second, (all, first, good)) in measures.calls_by_second.iter().enumerate() {
+    let max = measures.calls_by_second.iter().map(|(_, first, _)| *first).max().unwrap_or(0);
+    let y = plot(figure, "failed calls/s", f64::from(max.max(1)));
+
+    for (second, (total, first, failed_all)) in measures.calls_by_second.iter().enumerate() {
         let (from, to) = (figure.x(second as f64), figure.x(second as f64 + 1.0));
         let width = (to - from - 1.0).max(0.5);
-        for (count, fill) in [(first, "#f0b7a6"), (good, "#b3261e")] {
+        for (count, fill) in [(first, "#f0b7a6"), (failed_all, "#b3261e")] {
             let top = y(f64::from(*count));
-            let title =
-                format!("{second} s: {all} calls, {first} failed at first, {good} for good");
+            let title = format!(
+                "{second} s: {total} calls, {first} failed at first, {failed_all} for good"
+            );
             if *count > 0 {
                 figure.rect((from, top), (width, y(0.0) - top), fill, &title);
             }
@@ -138,54 +150,59 @@ fn calls(figure: &mut Figure, measures: &Measures) {
 }
 
 fn curves(figure: &mut Figure, measures: &Measures) {
-    let most = measures.ghosts.iter().chain(&measures.missing).copied().fold(1.0, f64::max);
-    let y = plot(figure, "ghosts, missing", most.ceil());
+    let max = measures.ghosts.iter().chain(&measures.missing).copied().fold(1.0, f64::max);
+    let y = plot(figure, "ghosts, missing", max.ceil());
+
     for (curve, stroke) in [(&measures.ghosts, "#6a1b9a"), (&measures.missing, "#e07b39")] {
         let step = CURVE_STEP_US as f64 / 1e6;
         let points: Vec<(f64, f64)> = curve
             .iter()
             .enumerate()
-            .map(|(at, value)| (figure.x(at as f64 * step), y(*value)))
+            .map(|(index, value)| (figure.x(index as f64 * step), y(*value)))
             .collect();
         figure.line(&points, stroke);
     }
 }
 
-/// Returns figures of the measures that have many values, on a logarithmic axis.
+/// Renders the latency and staleness distributions on a logarithmic axis.
 pub(super) fn distributions(results: &[&RunResult]) -> String {
     type Pick = fn(&Measures) -> &Distribution;
     let all: [(&str, Pick); 3] = [
-        ("from a registration to a consumer's list", |one| &one.notification_ms),
-        ("from a crash to a consumer's list", |one| &one.detection_ms),
-        ("age of stale lists", |one| &one.staleness_ms),
+        ("from a registration to a consumer's list", |measures| &measures.notification_ms),
+        ("from a crash to a consumer's list", |measures| &measures.detection_ms),
+        ("age of stale lists", |measures| &measures.staleness_ms),
     ];
+
     let mut out = String::new();
     for (name, pick) in all {
-        // Decades from 1 ms to 100 s.
+        // The axis spans five decades, from 1 ms to 100 s.
         let mut figure = Figure::new(5.0);
-        let place = |figure: &Figure, ms: f64| figure.x(ms.max(1.0).log10());
+        let x_of = |figure: &Figure, ms: f64| figure.x(ms.max(1.0).log10());
         figure.height = 6.0;
-        for (at, result) in results.iter().enumerate() {
+
+        for (index, result) in results.iter().enumerate() {
             let Some(measures) = &result.measures else { continue };
             let distribution = pick(measures);
             let y = figure.height + 10.0;
             figure.text((LEFT - 8.0, y + 4.0), "end", &result.target);
-            let fill = TARGET_COLOURS[at % TARGET_COLOURS.len()];
+            let fill = TARGET_COLOURS[index % TARGET_COLOURS.len()];
+
             let ends = (distribution.quantile(0.0), distribution.quantile(1.0));
             if let (Some(low), Some(high)) = ends {
-                let ends = [(place(&figure, low), y), (place(&figure, high), y)];
+                let ends = [(x_of(&figure, low), y), (x_of(&figure, high), y)];
                 figure.line(&ends, fill);
-                for (share, said) in [(0.5, "p50"), (0.9, "p90"), (0.99, "p99")] {
-                    let Some(value) = distribution.quantile(share) else { continue };
+                for (fraction, percentile) in [(0.5, "p50"), (0.9, "p90"), (0.99, "p99")] {
+                    let Some(value) = distribution.quantile(fraction) else { continue };
                     let count = distribution.values.len();
-                    let title = format!("{said} {value:.0} ms of {count}");
-                    figure.circle((place(&figure, value), y), fill, &title);
+                    let title = format!("{percentile} {value:.0} ms of {count}");
+                    figure.circle((x_of(&figure, value), y), fill, &title);
                 }
             } else {
                 figure.text((LEFT, y + 4.0), "start", "none");
             }
             figure.height += 22.0;
         }
+
         for (decade, label) in
             ["1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s"].iter().enumerate()
         {
@@ -193,6 +210,7 @@ pub(super) fn distributions(results: &[&RunResult]) -> String {
             figure.text((x, figure.height + 12.0), "middle", label);
         }
         figure.height += 16.0;
+
         let _ = write!(
             out,
             "<h3>{name}</h3>\n<p class=\"quiet\">Line: all of them; dots: p50, p90, p99.</p>\n"

@@ -1,4 +1,5 @@
-//! The conclusion: sentences that follow from the measures, and say when nothing follows.
+//! Generates the report's conclusions from the measurements, and says so when no conclusion can be
+//! drawn.
 
 use super::sides::{Side, sides};
 use super::table::share;
@@ -8,53 +9,60 @@ use crate::judge;
 use crate::run::RunResult;
 use crate::workload::Workload;
 
-/// Systems whose numbers of failed calls are within this share of each other are called equal.
+/// Systems whose call failure rates differ by at most this fraction are considered equal.
 const EQUAL_SHARE: f64 = 0.1;
 
-/// Beyond this lag of the clients' own timers (p99, ms), times are not those of the registries.
+/// If the clients' own timers lag by more than this (p99), the timings reflect the machine rather
+/// than the registries.
 const LAG_MS_MAX: f64 = 50.0;
 
-/// Returns what can be said of some runs, the most important first.
+/// Returns the conclusions from `results` as sentences, most important first.
 pub(super) fn conclusion(results: &[RunResult]) -> Vec<String> {
-    // What says nothing is not compared with what does.
-    let counting = results.iter().filter(|result| !result.is_void());
+    // Only conclusive runs are compared.
+    let conclusive = results.iter().filter(|result| !result.is_void());
     let compared: Vec<(&RunResult, &Measures)> =
-        counting.filter_map(|result| Some((result, result.measures.as_ref()?))).collect();
-    let mut said = Vec::new();
-    let empty = results.iter().filter(|one| one.is_empty()).map(run_of);
+        conclusive.filter_map(|result| Some((result, result.measures.as_ref()?))).collect();
+
+    // Start with the runs that are left out, and why.
+    let mut sentences = Vec::new();
+    let empty = results.iter().filter(|run| run.is_empty()).map(run_of);
     let empty: Vec<String> = empty.collect();
     if !empty.is_empty() {
-        said.push(format!(
+        sentences.push(format!(
             "Too little happened in the runs of {} to conclude anything about them.",
             list(&strs(&empty))
         ));
     }
-    let unseen = results.iter().filter(|one| one.is_void() && !one.is_empty()).map(run_of);
-    let unseen: Vec<String> = unseen.collect();
-    if !unseen.is_empty() {
-        said.push(format!(
+
+    let ineffective = results.iter().filter(|run| run.is_void() && !run.is_empty()).map(run_of);
+    let ineffective: Vec<String> = ineffective.collect();
+    if !ineffective.is_empty() {
+        sentences.push(format!(
             "In the runs of {} a fault was not seen to act, so nothing is concluded about them.",
-            list(&strs(&unseen))
+            list(&strs(&ineffective))
         ));
     }
-    said.extend(busy(results, LAG_MS_MAX));
-    said.extend(failed_calls(&compared));
-    said.extend(lost(&compared));
-    said.extend(results.iter().filter_map(otherwise));
-    said.extend(availability(&compared));
-    said.extend(by_side(&compared));
-    said.extend(wrong_lists(&compared));
-    said.extend(stale(&compared));
-    said.extend(converged(&compared));
-    said.extend(notified(&compared));
-    said.extend(stronger(results));
-    if said.is_empty() {
-        said.push("There were no runs to compare.".into());
+
+    sentences.extend(busy(results, LAG_MS_MAX));
+    sentences.extend(failed_calls(&compared));
+    sentences.extend(lost(&compared));
+    sentences.extend(results.iter().filter_map(otherwise));
+    sentences.extend(availability(&compared));
+    sentences.extend(by_side(&compared));
+    sentences.extend(wrong_lists(&compared));
+    sentences.extend(stale(&compared));
+    sentences.extend(converged(&compared));
+    sentences.extend(notified(&compared));
+    sentences.extend(stronger(results));
+
+    if sentences.is_empty() {
+        sentences.push("There were no runs to compare.".into());
     }
-    said
+    sentences
 }
 
-/// A machine that was too busy measures itself: says so if timers of the clients were later than this (p99).
+/// Returns a warning if the clients' timers lagged by more than `lag_ms_max` (p99), which means
+/// that the machine was overloaded.
 pub(super) fn busy(results: &[RunResult], lag_ms_max: f64) -> Option<String> {
     let lag = |result: &RunResult| result.timer_lag_ms.quantile(0.99).unwrap_or(0.0);
     let worst = results.iter().map(lag).fold(0.0, f64::max);
@@ -70,7 +78,7 @@ fn name(result: &RunResult) -> &str {
     &result.target
 }
 
-/// Says whose run it is, and of what unless that is the comparison.
+/// Returns the run's target, followed by its workload unless that is the registry workload.
 fn run_of(result: &RunResult) -> String {
     match result.workload {
         Workload::Registry => result.target.clone(),
@@ -82,46 +90,53 @@ pub(super) fn strs(texts: &[String]) -> Vec<&str> {
     texts.iter().map(String::as_str).collect()
 }
 
-/// Says names as a person lists them.
+/// Joins `names` into an English list, such as "a, b and c".
 pub(super) fn list(names: &[&str]) -> String {
     match names {
         [] => "none".into(),
-        [one] => (*one).into(),
+        [only] => (*only).into(),
         [first @ .., last] => format!("{} and {last}", first.join(", ")),
     }
 }
 
-fn percent(part: u64, all: u64) -> f64 {
-    part as f64 * 100.0 / all.max(1) as f64
+fn percent(part: u64, total: u64) -> f64 {
+    part as f64 * 100.0 / total.max(1) as f64
 }
 
 fn failed_calls(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let rate = |measures: &Measures| percent(measures.failed_first, measures.calls);
     let (best, least) = compared.iter().min_by(|a, b| rate(a.1).total_cmp(&rate(b.1)))?;
     let (worst, most) = compared.iter().max_by(|a, b| rate(a.1).total_cmp(&rate(b.1)))?;
-    let all: Vec<String> = compared
+
+    let rates: Vec<String> = compared
         .iter()
-        .map(|(result, one)| {
-            let good = percent(one.failed_all, one.calls);
-            format!("{} {:.1} % ({good:.2} % after retries)", result.target, rate(one))
+        .map(|(result, measured)| {
+            let after_retries = percent(measured.failed_all, measured.calls);
+            format!(
+                "{} {:.1} % ({after_retries:.2} % after retries)",
+                result.target,
+                rate(measured)
+            )
         })
         .collect();
-    let all = list(&all.iter().map(String::as_str).collect::<Vec<_>>());
+    let rates = list(&rates.iter().map(String::as_str).collect::<Vec<_>>());
+
     let lead = if rate(most) - rate(least) <= EQUAL_SHARE * rate(most) {
         "What users feel was about the same with all of them".to_owned()
     } else {
         format!("Users felt it least with {} and most with {}", best.target, worst.target)
     };
-    Some(format!("{lead}: of the consumers' calls the first attempt failed for {all}."))
+    Some(format!("{lead}: of the consumers' calls the first attempt failed for {rates}."))
 }
 
 fn lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
     let (lost, kept): (Vec<_>, Vec<_>) =
         compared.iter().partition(|(_, measures)| !measures.lost.is_empty());
-    let mut said = Vec::new();
+
+    let mut sentences = Vec::new();
     for (result, measures) in &lost {
         let ids: Vec<&str> = measures.lost.iter().map(String::as_str).collect();
-        said.push(format!(
+        sentences.push(format!(
             "{} lost registrations that it had acknowledged: at the end {} of providers that worked and renewed were \
              missing from some consumer's list ({}).",
             result.target,
@@ -129,31 +144,40 @@ fn lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
             list(&ids)
         ));
     }
+
     if !kept.is_empty() {
         let names: Vec<&str> = kept.iter().map(|(result, _)| name(result)).collect();
-        said.push(format!("No acknowledged registration was lost by {}.", list(&names)));
+        sentences.push(format!("No acknowledged registration was lost by {}.", list(&names)));
     }
-    said
+    sentences
 }
 
-/// What a registry run showed beside its lists: a node that ended or came to another state is no matter of figures.
+/// Reports the remaining verdicts of a registry run that did not pass, such as a node that exited
+/// or diverged. The measurements do not show those.
 fn otherwise(result: &RunResult) -> Option<String> {
-    let rest = result.verdicts.iter().filter(|(name, _)| {
-        ![judge::LOST, judge::ENOUGH, judge::ACTED].contains(&name.as_str())
-            && !result.unpromised.contains(*name)
-    });
-    let rest = || rest.clone().filter(|_| result.workload == Workload::Registry);
-    let broken: Vec<&str> = rest()
-        .filter(|(_, verdict)| verdict.is_violated())
-        .map(|(name, _)| name.as_str())
-        .collect();
-    let is_open = |verdict: &Verdict| matches!(verdict, Verdict::Unknown(_));
-    let open: Vec<&str> =
-        rest().filter(|(_, verdict)| is_open(verdict)).map(|(name, _)| name.as_str()).collect();
+    if result.workload != Workload::Registry {
+        return None;
+    }
+
+    let mut broken = Vec::new();
+    let mut unknown = Vec::new();
+    for (name, verdict) in &result.verdicts {
+        let is_reported_elsewhere =
+            [judge::LOST, judge::ENOUGH, judge::ACTED].contains(&name.as_str());
+        if is_reported_elsewhere || result.unpromised.contains(name) {
+            continue;
+        }
+        match verdict {
+            Verdict::Ok => {}
+            Verdict::Violated(_) => broken.push(name.as_str()),
+            Verdict::Unknown(_) => unknown.push(name.as_str()),
+        }
+    }
+
     let target = &result.target;
-    match (&broken[..], &open[..]) {
+    match (&broken[..], &unknown[..]) {
         ([], []) => None,
-        ([], open) => Some(format!("Of {target} this could not be judged: {}.", list(open))),
+        ([], unknown) => Some(format!("Of {target} this could not be judged: {}.", list(unknown))),
         (broken, _) => Some(format!("{target} BROKE this in the registry run: {}.", list(broken))),
     }
 }
@@ -161,113 +185,126 @@ fn otherwise(result: &RunResult) -> Option<String> {
 fn availability(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let shares: Vec<(&str, f64, f64)> = compared
         .iter()
-        .filter_map(|(result, one)| Some((name(result), share(&one.writes)?, share(&one.lists)?)))
+        .filter_map(|(result, measures)| {
+            Some((name(result), share(&measures.writes)?, share(&measures.lists)?))
+        })
         .collect();
-    let all: Vec<String> = shares
+
+    let phrases: Vec<String> = shares
         .iter()
         .map(|(name, writes, lists)| {
             format!("{name} {writes:.1} % of writes and {lists:.1} % of lists")
         })
         .collect();
+
     let best = shares.iter().max_by(|a, b| a.1.total_cmp(&b.1))?;
-    let all = list(&all.iter().map(String::as_str).collect::<Vec<_>>());
-    Some(format!("Answered under these faults: {all}. {} took the most writes.", best.0))
+    let phrases = list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
+    Some(format!("Answered under these faults: {phrases}. {} took the most writes.", best.0))
 }
 
 fn wrong_lists(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let wrong = |one: &Measures| one.ghost_provider_seconds + one.missing_provider_seconds;
-    let (best, _) = compared.iter().min_by(|a, b| wrong(a.1).total_cmp(&wrong(b.1)))?;
-    let all: Vec<String> = compared
+    let wrong_seconds =
+        |measures: &Measures| measures.ghost_provider_seconds + measures.missing_provider_seconds;
+    let (best, _) =
+        compared.iter().min_by(|a, b| wrong_seconds(a.1).total_cmp(&wrong_seconds(b.1)))?;
+
+    let phrases: Vec<String> = compared
         .iter()
-        .map(|(result, one)| {
+        .map(|(result, measures)| {
             format!(
                 "{} {:.1} s of ghosts and {:.1} s of missing providers",
-                result.target, one.ghost_provider_seconds, one.missing_provider_seconds
+                result.target, measures.ghost_provider_seconds, measures.missing_provider_seconds
             )
         })
         .collect();
-    let all = list(&all.iter().map(String::as_str).collect::<Vec<_>>());
+
+    let phrases = list(&phrases.iter().map(String::as_str).collect::<Vec<_>>());
     Some(format!(
-        "Lists were wrong, per consumer: {all}. They were nearest to the truth with {}.",
+        "Lists were wrong, per consumer: {phrases}. They were nearest to the truth with {}.",
         best.target
     ))
 }
 
-/// Says something of each, as a person lists it; `None` if there is nothing to say of any.
+/// Describes each run with `describe` and joins the results into an English list. Returns `None` if
+/// there are none.
 fn each(
     compared: &[(&RunResult, &Measures)],
-    say: impl Fn(&RunResult, &Measures) -> Option<String>,
+    describe: impl Fn(&RunResult, &Measures) -> Option<String>,
 ) -> Option<String> {
-    let said: Vec<String> = compared.iter().filter_map(|(run, one)| say(run, one)).collect();
-    let all: Vec<&str> = said.iter().map(String::as_str).collect();
-    (!all.is_empty()).then(|| list(&all))
+    let phrases: Vec<String> =
+        compared.iter().filter_map(|(run, measures)| describe(run, measures)).collect();
+    let phrase_refs: Vec<&str> = phrases.iter().map(String::as_str).collect();
+    (!phrase_refs.is_empty()).then(|| list(&phrase_refs))
 }
 
 fn by_side(compared: &[(&RunResult, &Measures)]) -> Option<String> {
     let share = |side: &Side| side.share().map(|share| format!("{share:.0} %"));
-    let all = each(compared, |result, one| {
-        let (write_off, write_on) = sides(result, &one.site_writes);
-        let (list_off, list_on) = sides(result, &one.site_lists);
+    let phrases = each(compared, |result, measures| {
+        let (writes_cut_off, writes_majority) = sides(result, &measures.site_writes);
+        let (lists_cut_off, lists_majority) = sides(result, &measures.site_lists);
         Some(format!(
             "{} {} of writes and {} of lists against {} and {}",
             result.target,
-            share(&write_off)?,
-            share(&list_off)?,
-            share(&write_on)?,
-            share(&list_on)?
+            share(&writes_cut_off)?,
+            share(&lists_cut_off)?,
+            share(&writes_majority)?,
+            share(&lists_majority)?
         ))
     });
-    let all = all?;
+
+    let phrases = phrases?;
     Some(format!(
         "While a partition had left a majority, clients that were cut off from it were answered, against those on its \
-         side: {all}."
+         side: {phrases}."
     ))
 }
 
 fn stale(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let all = each(compared, |result, one| {
-        let (count, reads) = (one.staleness_ms.values.len() as u64, one.reads);
+    let phrases = each(compared, |result, measures| {
+        let (count, reads) = (measures.staleness_ms.values.len() as u64, measures.reads);
         let share = percent(count, reads);
         let target = &result.target;
-        (reads > 0).then(|| match one.staleness_ms.quantile(0.99) {
+        (reads > 0).then(|| match measures.staleness_ms.quantile(0.99) {
             Some(age) => format!("{target} {share:.1} %, up to {:.1} s (p99)", age / 1e3),
             None => format!("{target} none"),
         })
     });
+
     Some(format!(
         "Lists that were out of date when they were given out, and by how much: {}.",
-        all?
+        phrases?
     ))
 }
 
 fn converged(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let all = each(compared, |result, one| {
+    let phrases = each(compared, |result, measures| {
         let target = &result.target;
-        Some(match one.converged_ms {
+        Some(match measures.converged_ms {
             Some(ms) => format!("{target} after {:.1} s", ms / 1e3),
             None => format!("{target} never within the run"),
         })
     });
-    Some(format!("After the last fault every node listed the truth: {}.", all?))
+    Some(format!("After the last fault every node listed the truth: {}.", phrases?))
 }
 
 fn notified(compared: &[(&RunResult, &Measures)]) -> Option<String> {
-    let all = each(compared, |result, one| {
-        let (half, most) =
-            (one.notification_ms.quantile(0.5)?, one.notification_ms.quantile(0.99)?);
-        let never = match one.never_notified {
+    let phrases = each(compared, |result, measures| {
+        let (p50, p99) =
+            (measures.notification_ms.quantile(0.5)?, measures.notification_ms.quantile(0.99)?);
+        let never = match measures.never_notified {
             0 => String::new(),
             count => format!(", and {count} times never"),
         };
-        Some(format!("{} after {half:.0} ms (p50) and {most:.0} ms (p99){never}", result.target))
+        Some(format!("{} after {p50:.0} ms (p50) and {p99:.0} ms (p99){never}", result.target))
     });
+
     Some(format!(
         "A consumer held a new provider, after its registration was acknowledged: {}.",
-        all?
+        phrases?
     ))
 }
 
-/// What was promised beyond a list, by the name of the workload that asked for it.
+/// Describes the guarantee that `workload` tests.
 fn promise(workload: Workload) -> &'static str {
     match workload {
         Workload::Registry => "its list",
@@ -282,6 +319,7 @@ fn promise(workload: Workload) -> &'static str {
     }
 }
 
+/// Summarizes each run of a workload other than the registry workload.
 fn stronger(results: &[RunResult]) -> Vec<String> {
     let judged = results.iter().filter(|result| result.workload != Workload::Registry);
     judged.map(verdict_on).collect()
@@ -289,17 +327,19 @@ fn stronger(results: &[RunResult]) -> Vec<String> {
 
 fn verdict_on(result: &RunResult) -> String {
     let (target, promise) = (&result.target, promise(result.workload));
+
     let is_promised = |name: &String| !result.unpromised.contains(name);
-    let count = |is: &dyn Fn(&String, &Verdict) -> bool| {
-        result.verdicts.iter().filter(|(name, verdict)| is(name, verdict)).count()
+    let count = |predicate: &dyn Fn(&String, &Verdict) -> bool| {
+        result.verdicts.iter().filter(|(name, verdict)| predicate(name, verdict)).count()
     };
     let broken = count(&|name, verdict| verdict.is_violated() && is_promised(name));
     let unpromised = count(&|name, verdict| verdict.is_violated() && !is_promised(name));
-    let is_open = |verdict: &Verdict| matches!(verdict, Verdict::Unknown(_));
-    let open = count(&|name, verdict| is_open(verdict) && is_promised(name));
+    let is_undecided = |verdict: &Verdict| matches!(verdict, Verdict::Unknown(_));
+    let undecided = count(&|name, verdict| is_undecided(verdict) && is_promised(name));
+
     let (answered, _, unknown) = result.requests;
     let workload = result.workload.name();
-    match (broken, open) {
+    match (broken, undecided) {
         (0, 0) if unpromised > 0 => format!(
             "{target} does not promise {promise}, and under the workload {workload} that was seen: {unpromised} of its \
              checkers found what is no such thing. What it does promise was kept."
@@ -313,8 +353,8 @@ fn verdict_on(result: &RunResult) -> String {
         (0, 0) => format!(
             "{target} promised {promise}, and kept it ({answered} answered, {unknown} of unknown outcome)."
         ),
-        (0, open) => format!(
-            "Of what {target} promises {open} could not be judged under the workload {workload}."
+        (0, undecided) => format!(
+            "Of what {target} promises {undecided} could not be judged under the workload {workload}."
         ),
         (broken, _) => format!(
             "{target} BROKE {broken} of its stronger promises under the workload {workload}."

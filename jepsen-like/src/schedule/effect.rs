@@ -1,4 +1,4 @@
-//! What the faults that are active at a moment mean for each link: a pure function from them to a table.
+//! Computes the state of every link from the set of active faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,40 +7,41 @@ use super::{Fault, Group, Party, Who};
 /// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// A node, from 1.
+    /// A node, starting at 1.
     Node(u8),
-    /// All clients near the node of this number.
+    /// All clients at the site of the node with this number.
     Site(u8),
 }
 
-/// What happens to bytes on their way from one end to another.
+/// The faults on one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Link {
-    /// None pass.
+    /// Whether all traffic is blocked.
     pub is_cut: bool,
-    /// They arrive so much later, ms.
+    /// The fixed delay.
     pub delay_ms: u64,
-    /// And up to so much more, ms.
+    /// The maximum additional random delay.
     pub jitter_ms: u64,
-    /// So many percent of the segments are lost, and sent again by who sent them.
+    /// The percentage of segments that are lost and must be retransmitted.
     pub loss_percent: u8,
-    /// So many kB pass in a second, 0: as many as there are.
+    /// The bandwidth limit, or 0 for unlimited.
     pub kb_per_second: u32,
-    /// Of the frames so many are handed on twice.
+    /// The percentage of frames that are duplicated.
     pub duplicate_percent: u8,
-    /// And so many are held back alone.
+    /// The percentage of frames that are held back, so that later ones overtake them.
     pub reorder_percent: u8,
-    /// For so long, ms.
+    /// How long those frames are held back.
     pub reorder_ms: u64,
 }
 
-/// The state of all links, each with a direction. Links that are well are not in it.
+/// The state of all directed links. Healthy links are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Network {
     links: BTreeMap<(End, End), Link>,
 }
 
-/// Puts numbers in the place of roles.
+/// Returns `fault` with its roles replaced by node numbers, given the current `leader` and the
+/// number of `nodes`.
 pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
     let number = |who: Who| match who {
         Who::Number(node) => Who::Number(node),
@@ -48,12 +49,13 @@ pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
         Who::Follower => Who::Number(leader % nodes + 1),
         Who::Last => Who::Number(if leader > 1 { leader - 1 } else { nodes }),
     };
-    let numbers = |all: &[Who]| all.iter().map(|who| number(*who)).collect::<Vec<_>>();
+    let numbers = |list: &[Who]| list.iter().map(|who| number(*who)).collect::<Vec<_>>();
     let party = |party: Party| match party {
         Party::Node(who) => Party::Node(number(who)),
         Party::Clients(who) => Party::Clients(number(who)),
     };
-    let parties = |all: &[Party]| all.iter().map(|one| party(*one)).collect::<Vec<_>>();
+    let parties = |list: &[Party]| list.iter().map(|member| party(*member)).collect::<Vec<_>>();
+
     match fault {
         Fault::Kill(nodes) => Fault::Kill(numbers(nodes)),
         Fault::KillAll => Fault::KillAll,
@@ -61,14 +63,15 @@ pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
         Fault::Pause(nodes) => Fault::Pause(numbers(nodes)),
         Fault::Partition(groups) => {
             let group = |group: &Group| match group {
-                Group::Of(all) => Group::Of(parties(all)),
+                Group::Of(list) => Group::Of(parties(list)),
                 Group::Rest => Group::Rest,
             };
             Fault::Partition(groups.iter().map(group).collect())
         }
         Fault::OneWay { from, to } => {
             let (from, to) = (party(*from), party(*to));
-            // Two roles may be one node, which has no link to itself: the one after it, then.
+            // Both ends may resolve to the same node, which has no link to itself. Use the next
+            // node instead.
             let to = match to {
                 Party::Node(Who::Number(node)) if from == to => {
                     Party::Node(Who::Number(node % nodes + 1))
@@ -79,14 +82,14 @@ pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
         }
         Fault::Bridge(who) => Fault::Bridge(number(*who)),
         Fault::Ring => Fault::Ring,
-        Fault::Delay { parties: all, ms, jitter_ms } => {
-            Fault::Delay { parties: parties(all), ms: *ms, jitter_ms: *jitter_ms }
+        Fault::Delay { parties: list, ms, jitter_ms } => {
+            Fault::Delay { parties: parties(list), ms: *ms, jitter_ms: *jitter_ms }
         }
-        Fault::Loss { parties: all, percent } => {
-            Fault::Loss { parties: parties(all), percent: *percent }
+        Fault::Loss { parties: list, percent } => {
+            Fault::Loss { parties: parties(list), percent: *percent }
         }
-        Fault::Slow { parties: all, kb_per_second } => {
-            Fault::Slow { parties: parties(all), kb_per_second: *kb_per_second }
+        Fault::Slow { parties: list, kb_per_second } => {
+            Fault::Slow { parties: parties(list), kb_per_second: *kb_per_second }
         }
         Fault::Duplicate { nodes, percent } => {
             Fault::Duplicate { nodes: numbers(nodes), percent: *percent }
@@ -110,17 +113,19 @@ pub fn resolve(fault: &Fault, leader: u8, nodes: u8) -> Fault {
 }
 
 impl Fault {
-    /// Returns the nodes whose processes, disks or clocks it is about, when it is resolved; none for those of links.
+    /// Returns the nodes whose processes, disks or clocks this fault affects, in a cluster of
+    /// `nodes` nodes. The fault must be resolved. Link faults return an empty set.
     pub fn nodes(&self, nodes: u8) -> BTreeSet<u8> {
-        let numbers = |all: &[Who]| {
+        let numbers = |list: &[Who]| {
             let number = |who: &Who| match who {
                 Who::Number(node) => Some(*node),
                 Who::Leader | Who::Follower | Who::Last => None,
             };
-            all.iter().filter_map(number).collect()
+            list.iter().filter_map(number).collect()
         };
+
         match self {
-            Fault::Kill(all) | Fault::Pause(all) | Fault::PowerCut(all) => numbers(all),
+            Fault::Kill(list) | Fault::Pause(list) | Fault::PowerCut(list) => numbers(list),
             Fault::KillAll | Fault::PowerCutAll => (1..=nodes).collect(),
             Fault::Wipe(who)
             | Fault::FsyncFail(who)
@@ -146,7 +151,7 @@ impl Fault {
     }
 }
 
-/// Returns the end that a resolved party is.
+/// Converts `party` to a link end, or returns `None` if it is an unresolved role.
 fn end(party: Party) -> Option<End> {
     match party {
         Party::Node(Who::Number(node)) => Some(End::Node(node)),
@@ -155,28 +160,38 @@ fn end(party: Party) -> Option<End> {
     }
 }
 
+/// Returns the index of the group that `member` belongs to, if any.
+fn find_group(groups: &[Group], member: End) -> Option<usize> {
+    let listed = groups.iter().position(|group| match group {
+        Group::Of(parties) => parties.iter().any(|party| end(*party) == Some(member)),
+        Group::Rest => false,
+    });
+    listed.or_else(|| groups.iter().position(|group| *group == Group::Rest))
+}
+
 impl Network {
-    /// Returns the state of all links of so many nodes and sites while these resolved faults are active.
+    /// Returns the state of a network with `nodes` nodes and sites while the resolved `faults` are
+    /// active.
     pub fn under<'a>(faults: impl IntoIterator<Item = &'a Fault>, nodes: u8) -> Network {
-        let all: Vec<End> = (1..=nodes).map(End::Node).chain((1..=nodes).map(End::Site)).collect();
+        let ends: Vec<End> = (1..=nodes).map(End::Node).chain((1..=nodes).map(End::Site)).collect();
         let mut network = Network::default();
         for fault in faults {
-            network.add(fault, &all, nodes);
+            network.add(fault, &ends, nodes);
         }
         network
     }
 
-    /// Returns the link from one end to another.
+    /// Returns the state of the link from `from` to `to`.
     pub fn link(&self, from: End, to: End) -> Link {
         self.links.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    /// Returns the links that are not well, each with its direction.
+    /// Iterates over the links that have faults, with their source and destination.
     pub fn ill(&self) -> impl Iterator<Item = (End, End, Link)> {
         self.links.iter().map(|((from, to), link)| (*from, *to, *link))
     }
 
-    /// Returns whether bytes pass both ways.
+    /// Returns whether traffic passes in both directions between `a` and `b`.
     pub fn is_open(&self, a: End, b: End) -> bool {
         !self.link(a, b).is_cut && !self.link(b, a).is_cut
     }
@@ -185,19 +200,19 @@ impl Network {
         self.links.entry((from, to)).or_default().is_cut = true;
     }
 
-    /// Changes the links from and to one of these nodes that lead from node to node, each once.
-    fn worsen_between(&mut self, nodes: &[Who], all: &[End], change: impl Fn(&mut Link)) {
+    /// Applies `change` once to each node-to-node link from or to one of `nodes`.
+    fn worsen_between(&mut self, nodes: &[Who], ends: &[End], change: impl Fn(&mut Link)) {
         let is_node = |end: &End| matches!(end, End::Node(_));
-        let all: Vec<End> = all.iter().copied().filter(is_node).collect();
+        let ends: Vec<End> = ends.iter().copied().filter(is_node).collect();
         let parties: Vec<Party> = nodes.iter().map(|who| Party::Node(*who)).collect();
-        self.worsen(&parties, &all, change);
+        self.worsen(&parties, &ends, change);
     }
 
-    /// Changes all links from and to one of these parties, each once.
-    fn worsen(&mut self, parties: &[Party], all: &[End], change: impl Fn(&mut Link)) {
+    /// Applies `change` once to each link from or to one of `parties`.
+    fn worsen(&mut self, parties: &[Party], ends: &[End], change: impl Fn(&mut Link)) {
         let named: Vec<End> = parties.iter().filter_map(|party| end(*party)).collect();
-        for &from in all {
-            for &to in all {
+        for &from in ends {
+            for &to in ends {
                 if from != to && (named.contains(&from) || named.contains(&to)) {
                     change(self.links.entry((from, to)).or_default());
                 }
@@ -205,26 +220,9 @@ impl Network {
         }
     }
 
-    fn add(&mut self, fault: &Fault, all: &[End], nodes: u8) {
+    fn add(&mut self, fault: &Fault, ends: &[End], nodes: u8) {
         match fault {
-            Fault::Partition(groups) => {
-                let side = |one: &End| {
-                    let has = |group: &Group| match group {
-                        Group::Of(parties) => parties.iter().any(|party| end(*party) == Some(*one)),
-                        Group::Rest => false,
-                    };
-                    let named = groups.iter().position(has);
-                    named.or_else(|| groups.iter().position(|group| *group == Group::Rest))
-                };
-                for from in all {
-                    for to in all {
-                        let (a, b) = (side(from), side(to));
-                        if a.is_some() && b.is_some() && a != b {
-                            self.cut(*from, *to);
-                        }
-                    }
-                }
-            }
+            Fault::Partition(groups) => self.partition(groups, ends),
             Fault::OneWay { from, to } => {
                 if let (Some(from), Some(to)) = (end(*from), end(*to)) {
                     self.cut(from, to);
@@ -235,34 +233,48 @@ impl Network {
                 self.cut_nodes(nodes, |a, b| Some(a) != bridge && Some(b) != bridge);
             }
             Fault::Ring => {
-                let next = |a: End, b: End| match (a, b) {
+                let is_adjacent = |a: End, b: End| match (a, b) {
                     (End::Node(a), End::Node(b)) => a % nodes + 1 == b || b % nodes + 1 == a,
                     _ => true,
                 };
-                self.cut_nodes(nodes, |a, b| !next(a, b));
+                self.cut_nodes(nodes, |a, b| !is_adjacent(a, b));
             }
-            Fault::Delay { parties, ms, jitter_ms } => self.worsen(parties, all, |link| {
+            Fault::Delay { parties, ms, jitter_ms } => self.worsen(parties, ends, |link| {
                 link.delay_ms += ms;
                 link.jitter_ms += jitter_ms;
             }),
-            Fault::Loss { parties, percent } => self.worsen(parties, all, |link| {
+            Fault::Loss { parties, percent } => self.worsen(parties, ends, |link| {
                 link.loss_percent = link.loss_percent.max(*percent);
             }),
-            Fault::Slow { parties, kb_per_second } => self.worsen(parties, all, |link| {
+            Fault::Slow { parties, kb_per_second } => self.worsen(parties, ends, |link| {
                 link.kb_per_second = match link.kb_per_second {
                     0 => *kb_per_second,
                     other => other.min(*kb_per_second),
                 };
             }),
-            Fault::Duplicate { nodes, percent } => self.worsen_between(nodes, all, |link| {
+            Fault::Duplicate { nodes, percent } => self.worsen_between(nodes, ends, |link| {
                 link.duplicate_percent = link.duplicate_percent.max(*percent);
             }),
-            Fault::Reorder { nodes, percent, ms } => self.worsen_between(nodes, all, |link| {
+            Fault::Reorder { nodes, percent, ms } => self.worsen_between(nodes, ends, |link| {
                 link.reorder_percent = link.reorder_percent.max(*percent);
                 link.reorder_ms = link.reorder_ms.max(*ms);
             }),
-            // Faults of processes, disks and clocks do not change links.
+            // Process, disk and clock faults do not affect links.
             _ => {}
+        }
+    }
+
+    /// Cuts every link between ends that are in different `groups`.
+    fn partition(&mut self, groups: &[Group], ends: &[End]) {
+        for &from in ends {
+            for &to in ends {
+                if let Some(from_group) = find_group(groups, from)
+                    && let Some(to_group) = find_group(groups, to)
+                    && from_group != to_group
+                {
+                    self.cut(from, to);
+                }
+            }
         }
     }
 
@@ -295,6 +307,7 @@ mod tests {
         assert!(!network.is_open(End::Site(2), End::Site(3)));
         assert!(network.is_open(End::Site(2), End::Node(2)));
         assert!(network.is_open(End::Node(1), End::Node(3)));
+
         let network = under("partition n1 | n2", 3);
         assert!(!network.is_open(End::Node(1), End::Node(2)));
         assert!(network.is_open(End::Node(1), End::Node(3)));
@@ -302,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn with_three_nodes_the_roles_are_all_of_them() {
+    fn with_three_nodes_the_roles_cover_all_nodes() {
         for leader in 1..=3 {
             let fault: Fault = "kill leader follower last".parse().unwrap();
             let nodes = resolve(&fault, leader, 3).nodes(3);
@@ -311,11 +324,12 @@ mod tests {
     }
 
     #[test]
-    fn one_way_is_one_way() {
+    fn a_one_way_cut_affects_one_direction() {
         let network = under("one-way n1 -> follower", 3);
         assert!(network.link(End::Node(1), End::Node(3)).is_cut);
         assert!(!network.link(End::Node(3), End::Node(1)).is_cut);
-        // Node 2 leads: it is not its own neighbour.
+
+        // Node 2 is the leader, so the cut goes to the next node instead.
         let network = under("one-way n2 -> leader", 3);
         let cut: Vec<_> = network.ill().map(|(from, to, _)| (from, to)).collect();
         assert_eq!(cut, [(End::Node(2), End::Node(3))]);
@@ -326,6 +340,7 @@ mod tests {
         let network = under("bridge n2", 3);
         assert!(network.is_open(End::Node(1), End::Node(2)));
         assert!(!network.is_open(End::Node(1), End::Node(3)));
+
         let network = under("ring", 5);
         assert!(network.is_open(End::Node(5), End::Node(1)));
         assert!(!network.is_open(End::Node(5), End::Node(2)));
@@ -344,6 +359,7 @@ mod tests {
         .map(|text| text.parse().unwrap())
         .into();
         let network = Network::under(&faults, 3);
+
         let link = network.link(End::Node(2), End::Node(1));
         assert_eq!((link.delay_ms, link.jitter_ms, link.loss_percent), (57, 5, 9));
         let slow = |a, b| network.link(End::Node(a), End::Node(b)).kb_per_second;
@@ -353,10 +369,11 @@ mod tests {
     }
 
     #[test]
-    fn packets_come_twice_or_late_between_nodes_only() {
+    fn duplication_and_reordering_affect_only_links_between_nodes() {
         let network = under("reorder leader 30% 12ms", 3);
         let link = network.link(End::Node(2), End::Node(3));
         assert_eq!((link.reorder_percent, link.reorder_ms, link.duplicate_percent), (30, 12, 0));
+
         let network = under("duplicate n1 7%", 3);
         assert_eq!(network.link(End::Node(3), End::Node(1)).duplicate_percent, 7);
         assert_eq!(network.ill().count(), 4, "each of two links both ways");

@@ -1,40 +1,43 @@
+//! Groups faults into families by what they require.
+
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use super::{Fault, Schedule};
 
-/// Faults that need the same of the machine and of the target. The text form is the name in small letters.
+/// A group of faults that have the same requirements of the machine and the target. Its text form
+/// is the name in lowercase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
-    /// Links that are cut, slow or lossy.
+    /// Cut, delayed or lossy links.
     Network,
-    /// Links that carry little.
+    /// Links with low bandwidth.
     Slow,
-    /// Packets that come twice or in another order.
+    /// Duplicated or reordered packets.
     Packet,
-    /// Processes that are killed and paused.
+    /// Killed or paused processes.
     Process,
-    /// Wall clocks that jump.
+    /// Wall clock jumps.
     Clock,
-    /// Clocks that run too fast or too slowly, monotonic ones too.
+    /// Clocks that run too fast or too slow, including the monotonic clock.
     Rate,
-    /// Syncs that fail or are slow.
+    /// Failing or slow syncs.
     Fsync,
-    /// Disks without room.
+    /// Full disks.
     Full,
     /// Power cuts.
     Power,
-    /// Stores that are torn, damaged or lost.
+    /// Truncated, corrupted or lost stores.
     Damage,
-    /// Members that go and come, and leadership that is handed over.
+    /// Membership changes and leadership transfers.
     Member,
-    /// Copies of a node's data that somebody starts.
+    /// A second process that is started from a copy of a node's data.
     Copy,
 }
 
 impl Family {
-    /// All of them.
+    /// Every family.
     pub const ALL: [Family; 12] = [
         Family::Network,
         Family::Slow,
@@ -50,12 +53,12 @@ impl Family {
         Family::Copy,
     ];
 
-    /// Returns what schedules are drawn from unless something else is said: what needs nothing.
+    /// Returns the default families, which work on any machine.
     pub fn usual() -> BTreeSet<Family> {
         [Family::Network, Family::Process].into()
     }
 
-    /// Returns its name.
+    /// Returns the family's name in the text form.
     pub fn name(self) -> &'static str {
         match self {
             Family::Network => "network",
@@ -93,7 +96,7 @@ impl FromStr for Family {
 }
 
 impl Fault {
-    /// Returns the family that it belongs to.
+    /// Returns the family that this fault belongs to.
     pub fn family(&self) -> Family {
         match self {
             Fault::Kill(_) | Fault::KillAll | Fault::Pause(_) => Family::Process,
@@ -118,7 +121,7 @@ impl Fault {
 }
 
 impl Schedule {
-    /// Returns it without the faults of some families.
+    /// Returns a copy of the schedule without the faults of `families`.
     pub fn without(&self, families: &[Family]) -> Schedule {
         let mut schedule = self.clone();
         schedule.families.retain(|family| !families.contains(family));
@@ -126,7 +129,7 @@ impl Schedule {
         schedule
     }
 
-    /// Returns the families of the faults that are in it.
+    /// Returns the families that the schedule's steps actually use.
     pub fn needed(&self) -> BTreeSet<Family> {
         self.steps.iter().map(|step| step.fault.family()).collect()
     }

@@ -1,4 +1,4 @@
-//! Schedules from a seed.
+//! Generates schedules from a seed.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -9,15 +9,18 @@ use rand::{Rng, SeedableRng};
 
 use super::{Family, Fault, Group, Party, Schedule, Step, Who};
 
-/// The run begins and ends without faults: this share of it each.
+/// The fraction of a run at its start, and again at its end, that has no faults.
 const QUIET_SHARE: f64 = 0.2;
-/// Shortest run that leaves room for faults, ms.
+/// The shortest run that gets any faults.
 const DURATION_MS_MIN: u64 = 5_000;
 
 impl Schedule {
-    /// Returns the schedule of a seed, with faults of these families: after a quiet fifth, if links may be cut, one long
-    /// partition that takes the leader away with its clients; then a stream of faults for each family, which overlap;
-    /// then a quiet fifth, in which things must become right again. Runs shorter than 5 s have no faults.
+    /// Generates the schedule for `seed`, with faults from `families`.
+    ///
+    /// The first fifth of the run is quiet. If network faults are enabled, one long partition then
+    /// isolates the leader together with its clients. Next, each family gets its own stream of
+    /// faults, and the streams overlap. The last fifth is quiet again, so that the system can
+    /// recover. Runs that are shorter than 5 s or have a single node get no faults.
     pub fn generate(
         seed: u64,
         nodes: u8,
@@ -29,45 +32,51 @@ impl Schedule {
         if duration_ms < DURATION_MS_MIN || nodes < 2 {
             return schedule;
         }
+
         let quiet = (duration_ms as f64 * QUIET_SHARE) as u64;
         let (mut from, until) = (quiet, duration_ms - quiet);
         if schedule.families.contains(&Family::Network) {
-            let long = (until - from) / 3;
-            let alone = [Party::Node(Who::Leader), Party::Clients(Who::Leader)];
-            let partition = Fault::Partition(vec![Group::Of(alone.to_vec()), Group::Rest]);
-            schedule.steps.push(Step { at_ms: from, for_ms: long, fault: partition });
-            from += long + 1_000.min(quiet / 2);
+            let partition_ms = (until - from) / 3;
+            let isolated = [Party::Node(Who::Leader), Party::Clients(Who::Leader)];
+            let partition = Fault::Partition(vec![Group::Of(isolated.to_vec()), Group::Rest]);
+            schedule.steps.push(Step { at_ms: from, for_ms: partition_ms, fault: partition });
+            from += partition_ms + 1_000.min(quiet / 2);
         }
+
         for family in schedule.families.clone() {
-            // Each stream has its own source, so that one more fault of a kind does not change the other kinds.
+            // Each family has its own generator, so that adding a family does not change the
+            // others' faults.
             let mut random = StdRng::seed_from_u64(seed ^ salt(family));
             let fault = |random: &mut StdRng| fault(family, random, nodes);
             stream(&mut random, (from, until), rhythm(family), fault, &mut schedule);
         }
+
         schedule.steps.sort_by_key(|step| step.at_ms);
         schedule
     }
 }
 
-/// Returns what makes a family's stream of faults differ from the others'.
+/// Returns a per-family value to mix into the seed: the first eight bytes of the family's name.
 fn salt(family: Family) -> u64 {
     let name = family.name().bytes().chain([0; 8]).take(8);
     name.fold(0, |salt, byte| salt << 8 | u64::from(byte))
 }
 
-/// Returns how long faults of a family last at most, and the pauses between them, ms.
+/// Returns the ranges, in milliseconds, of a family's fault durations and of the pauses between its
+/// faults.
 fn rhythm(family: Family) -> (RangeInclusive<u64>, RangeInclusive<u64>) {
     match family {
         Family::Network | Family::Slow | Family::Packet | Family::Process => {
             (500..=4_000, 500..=4_000)
         }
-        // A clock that is wrong is noticed within a second.
+        // A node takes up to a second to notice a clock change.
         Family::Clock => (2_500..=6_000, 500..=4_000),
         Family::Rate => (5_000..=9_000, 500..=4_000),
         Family::Fsync | Family::Full => (1_500..=4_000, 1_000..=4_000),
         Family::Power => (500..=2_000, 1_500..=5_000),
         Family::Copy => (2_000..=8_000, 1_000..=5_000),
-        // A node that comes back with an empty disk needs some time until the next may lose its own.
+        // A node that rejoins with an empty disk needs time to catch up before another one loses
+        // its disk.
         Family::Damage | Family::Member => (500..=2_500, 6_000..=10_000),
     }
 }
@@ -126,17 +135,17 @@ fn clock_fault(random: &mut StdRng, nodes: u8) -> Fault {
     Fault::Clock { node, ms: if random.random_bool(0.5) { ms } else { -ms } }
 }
 
-/// Adds faults with pauses between them as they fit.
+/// Fills the period from `from` to `until` with faults that are separated by pauses.
 fn stream(
     random: &mut StdRng,
     (from, until): (u64, u64),
-    (lasting, pause): (RangeInclusive<u64>, RangeInclusive<u64>),
+    (duration, pause): (RangeInclusive<u64>, RangeInclusive<u64>),
     mut fault: impl FnMut(&mut StdRng) -> Fault,
     schedule: &mut Schedule,
 ) {
     let mut at_ms = from + random.random_range(0..1_500);
-    while at_ms + lasting.start() <= until {
-        let for_ms = random.random_range(lasting.clone()).min(until - at_ms);
+    while at_ms + duration.start() <= until {
+        let for_ms = random.random_range(duration.clone()).min(until - at_ms);
         schedule.steps.push(Step { at_ms, for_ms, fault: fault(random) });
         at_ms += for_ms + random.random_range(pause.clone());
     }
@@ -174,7 +183,7 @@ fn network_fault(random: &mut StdRng, nodes: u8) -> Fault {
     }
 }
 
-/// Cuts the nodes, with their clients, into two sides of which neither is empty.
+/// Partitions the nodes, with their clients, into two non-empty sides.
 fn halves(random: &mut StdRng, nodes: u8) -> Fault {
     let first = random.random_range(1..=nodes);
     let count = random.random_range(1..=(nodes / 2).max(1));
@@ -203,13 +212,14 @@ mod tests {
     }
 
     #[test]
-    fn the_same_seed_is_the_same_schedule_and_another_is_another() {
+    fn the_seed_determines_the_schedule() {
         for families in [Family::usual(), Family::ALL.into()] {
             for seed in 0..50 {
                 let schedule = Schedule::generate(seed, 3, 60_000, &families);
                 assert_eq!(schedule, Schedule::generate(seed, 3, 60_000, &families));
                 let other = Schedule::generate(seed + 1, 3, 60_000, &families);
                 assert_ne!(schedule.steps, other.steps);
+
                 let text = schedule.to_string();
                 assert_eq!(text.parse::<Schedule>().unwrap(), schedule, "{text}");
             }
@@ -217,8 +227,8 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_of_a_seed_is_what_it_was() {
-        // Runs are named by their seeds: this changes only on purpose.
+    fn the_schedule_of_a_seed_is_stable() {
+        // Runs are identified by their seeds, so this output must only change on purpose.
         let text = usual(7, 30_000).to_string();
         assert_eq!(
             text,
@@ -243,6 +253,7 @@ mod tests {
                 *drawn.entry(step.fault.family()).or_default() += 1;
             }
         }
+
         assert!(
             drawn.len() == Family::ALL.len() && drawn.values().all(|count| *count > 40),
             "{drawn:?}"
@@ -251,19 +262,20 @@ mod tests {
     }
 
     #[test]
-    fn one_more_family_does_not_change_the_faults_of_another() {
-        let of = |families: &[Family], family| {
+    fn adding_a_family_does_not_change_the_faults_of_another() {
+        let steps_of = |families: &[Family], family| {
             let families: BTreeSet<Family> = families.iter().copied().collect();
             let schedule = Schedule::generate(3, 3, 60_000, &families);
             let steps = schedule.steps.into_iter().filter(|step| step.fault.family() == family);
             steps.collect::<Vec<_>>()
         };
-        let alone = of(&[Family::Power], Family::Power);
+
+        let alone = steps_of(&[Family::Power], Family::Power);
         assert!(!alone.is_empty());
-        assert_eq!(alone, of(&[Family::Power, Family::Clock], Family::Power));
+        assert_eq!(alone, steps_of(&[Family::Power, Family::Clock], Family::Power));
         assert_eq!(
-            of(&[Family::Network, Family::Process], Family::Process),
-            of(&Family::ALL, Family::Process)
+            steps_of(&[Family::Network, Family::Process], Family::Process),
+            steps_of(&Family::ALL, Family::Process)
         );
     }
 }

@@ -1,4 +1,5 @@
-//! What goes wrong, and when: a schedule of faults as a value with a text form, made from a seed or written by hand.
+//! Fault schedules: which faults happen, and when. A schedule has a text form, and is either
+//! generated from a seed or written by hand.
 //!
 //! ```text
 //! schedule seed 7 nodes 3 duration 60s
@@ -7,45 +8,49 @@
 //! at 26s for 4s one-way n1 -> n3
 //! ```
 //!
-//! A *party* is a node (`n1` … `n9`), the clients of a site (`c1` … `c9`: the clients near the node of that number),
-//! or a role: `leader`, `follower` and `last` are nodes and `c-leader` … their clients, resolved when the fault
-//! begins (a registry without leader has node 1 in that role); `rest` is everybody who is in no other group.
+//! A *party* is a node (`n1` to `n9`), the clients at a node's site (`c1` to `c9`), or a role. The
+//! roles `leader`, `follower` and `last` are nodes, and `c-leader` and so on are their clients.
+//! Roles are resolved when the fault starts. In a registry without a leader, node 1 has that role.
+//! `rest` is every party that is in no other group.
 //!
-//! | fault | what it does for so long |
+//! | fault | effect while it lasts |
 //! |---|---|
-//! | `kill a b` | kill -9 of these nodes; started again at the end, with their disks |
-//! | `kill-all` | all of them at once |
-//! | `wipe a` | as `kill`, and the disk is empty at the end: where that is not survived, it comes back as a new member |
-//! | `pause a b` | SIGSTOP, and SIGCONT at the end: the stand-in for a long garbage collection |
-//! | `partition a b \| c` | no bytes pass between parties of different groups; who is in no group is not affected |
-//! | `one-way a -> b` | no bytes pass from a to b; those from b to a do |
-//! | `bridge a` | nodes other than a do not see each other, all see a |
-//! | `ring` | each node sees only the two that are next to it by number |
-//! | `delay a 50ms jitter 20ms` | everything from and to these parties takes so much longer, each way |
-//! | `loss a 20%` | of the segments from and to these parties so many are lost, and sent again after 200 ms |
-//! | `slow a 64kB/s` | each link from and to these parties carries so much and no more, each way; 1 kB is 1,000 bytes |
-//! | `duplicate a b 10%` | so many of the packets between these nodes and others come twice |
-//! | `reorder a b 25% 20ms` | so many of them are held back for so long, and those behind overtake them |
-//! | `clock a +3600s` | its wall clock is so much ahead, or behind with `-`; its monotonic clock is not touched |
-//! | `rate a 150%` | killed and started again, its clocks running so fast, the monotonic one too; likewise at the end |
-//! | `fsync-fail a` | what it asks to be synced fails with EIO |
-//! | `fsync-slow a 50ms` | it takes so much longer |
-//! | `disk-full a` | the file system of its data has no room |
-//! | `power-cut a b` | what is not on the disk yet never will be; started again at the end |
-//! | `power-cut-all` | all of them at once |
-//! | `tear a 4096` | as `kill`, and at the end so many of the last bytes of its store are missing |
-//! | `flip a 3` | as `kill`, and at the end so many bits of its store are wrong, at places that the seed chooses |
-//! | `leave a` | removed from the cluster; at the end it comes back with an empty disk, as a new member |
-//! | `transfer a` | leadership is handed to it, once |
-//! | `copy a` | a copy of its data is started on other ports, and killed at the end |
+//! | `kill a b` | kills the nodes with SIGKILL, and restarts them with their disks at the end |
+//! | `kill-all` | kills all nodes simultaneously |
+//! | `wipe a` | like `kill`, but restarts with an empty disk, as a new member if the system requires that |
+//! | `pause a b` | SIGSTOP, and SIGCONT at the end, which simulates a long garbage collection pause |
+//! | `partition a b \| c` | blocks all traffic between the groups; parties in no group are unaffected |
+//! | `one-way a -> b` | blocks traffic from a to b, but not from b to a |
+//! | `bridge a` | all other nodes can reach only a |
+//! | `ring` | each node can reach only its two neighbours by number |
+//! | `delay a 50ms jitter 20ms` | delays all traffic from and to the parties, in each direction |
+//! | `loss a 20%` | drops this share of the segments from and to the parties; they are retransmitted after 200 ms |
+//! | `slow a 64kB/s` | limits the bandwidth of each link from and to the parties, in each direction; 1 kB is 1,000 bytes |
+//! | `duplicate a b 10%` | duplicates this share of the packets between these and other nodes |
+//! | `reorder a b 25% 20ms` | holds back this share of those packets, so that later ones overtake them |
+//! | `clock a +3600s` | sets the wall clock ahead, or back with `-`; the monotonic clock is unaffected |
+//! | `rate a 150%` | restarts the node with all its clocks running at this speed, and restarts it again at the end |
+//! | `fsync-fail a` | fails the node's syncs with EIO |
+//! | `fsync-slow a 50ms` | delays the node's syncs |
+//! | `disk-full a` | fills the file system that holds the node's data |
+//! | `power-cut a b` | discards all data that has not reached the disk, and restarts the nodes at the end |
+//! | `power-cut-all` | cuts the power of all nodes simultaneously |
+//! | `tear a 4096` | like `kill`, but removes this many bytes from the end of the store before the restart |
+//! | `flip a 3` | like `kill`, but flips this many bits of the store, chosen by the seed, before the restart |
+//! | `leave a` | removes the node from the cluster; at the end it rejoins as a new member with an empty disk |
+//! | `transfer a` | transfers leadership to the node, once |
+//! | `copy a` | starts a copy of the node's data on other ports, and kills it at the end |
 //!
-//! Faults may overlap; a node runs when no fault wants it down, and a link passes bytes when none cuts it. Healing is
-//! not a step: each fault ends by itself.
+//! Faults may overlap. A node runs unless some fault keeps it down, and a link is open unless some
+//! fault cuts it. There is no healing step, because each fault ends on its own.
 //!
-//! Faults come in [families](Family) by what they need of the machine and of the target. A schedule is drawn from a set
-//! of them, `network` and `process` unless its first line says `from …`. [`Schedule::generate`] is a pure function of
-//! its arguments: the same seed and set are the same schedule, for ever and for every registry that is compared. What it
-//! deliberately lacks: knowledge of what can be made where, and how; that is in `fault`.
+//! Faults are grouped into [families](Family) by what they require of the machine and the target. A
+//! schedule is generated from a set of families: `network` and `process`, unless its first line
+//! ends with `from` and a list. [`Schedule::generate`] is a pure function, so the same seed and
+//! families always give the same schedule, for every system that is compared.
+//!
+//! This module deliberately does not know how faults are injected or where they are supported. That
+//! is up to `fault`.
 
 mod effect;
 mod family;
@@ -59,40 +64,41 @@ pub use family::Family;
 
 use std::collections::BTreeSet;
 
-/// A plan of faults. Its text form is described above; [`std::fmt::Display`] and [`std::str::FromStr`] are inverse.
+/// A plan of faults. The module documentation describes its text form, which round-trips through
+/// [`std::fmt::Display`] and [`std::str::FromStr`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// What it was made from, and what workloads draw from.
+    /// The seed that the schedule was generated from. Workloads use it too.
     pub seed: u64,
-    /// Nodes, 1 to 9.
+    /// The number of nodes, from 1 to 9.
     pub nodes: u8,
-    /// Length of the run, ms.
+    /// The duration of the run.
     pub duration_ms: u64,
-    /// What faults were drawn from.
+    /// The families that the faults were drawn from.
     pub families: BTreeSet<Family>,
-    /// In the order of their beginnings.
+    /// The faults, ordered by start time.
     pub steps: Vec<Step>,
 }
 
-/// One fault.
+/// One fault with its timing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
-    /// When it begins, ms from the start of the workload.
+    /// When the fault starts, relative to the start of the workload.
     pub at_ms: u64,
-    /// How long it lasts, ms.
+    /// How long the fault lasts.
     pub for_ms: u64,
-    /// What it is.
+    /// The fault to inject.
     pub fault: Fault,
 }
 
 impl Step {
-    /// Returns when it ends, ms.
+    /// Returns when the fault ends.
     pub fn until_ms(&self) -> u64 {
         self.at_ms.saturating_add(self.for_ms)
     }
 }
 
-/// Something that goes wrong.
+/// A fault that the nemesis can inject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the table above explains them")]
 pub enum Fault {
@@ -123,33 +129,33 @@ pub enum Fault {
     Copy(Who),
 }
 
-/// A node, by number or by role.
+/// Refers to a node by number or by role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Who {
-    /// From 1.
+    /// The node with this number, starting at 1.
     Number(u8),
-    /// Who leads when the fault begins.
+    /// The node that is the leader when the fault starts.
     Leader,
-    /// The node after that.
+    /// The node after the leader.
     Follower,
-    /// The node before the leader: of three, the other follower.
+    /// The node before the leader. With three nodes, this is the other follower.
     Last,
 }
 
-/// A node, or the clients near it.
+/// A node, or the clients at its site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
-    /// The node.
+    /// The node itself.
     Node(Who),
-    /// The clients.
+    /// The clients at the node's site.
     Clients(Who),
 }
 
 /// One side of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// These.
+    /// The listed parties.
     Of(Vec<Party>),
-    /// Everybody who is in no other group.
+    /// Every party that is in no other group.
     Rest,
 }

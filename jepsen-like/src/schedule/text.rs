@@ -1,11 +1,11 @@
-//! The text form: printing and parsing.
+//! Formats and parses the text form of schedules.
 
 use std::fmt::{self, Display};
 use std::str::FromStr;
 
 use super::{Family, Fault, Group, Party, Schedule, Step, Who};
 
-/// Says ms as `2s`, `2.5s`.
+/// Formats milliseconds as seconds, such as `2s` or `2.5s`.
 fn seconds(ms: u64) -> String {
     match ms % 1_000 {
         0 => format!("{}s", ms / 1_000),
@@ -105,27 +105,38 @@ impl Display for Schedule {
         write!(f, "schedule seed {seed} nodes {nodes} duration {}", seconds(*duration_ms))?;
         if *families != Family::usual() {
             f.write_str(" from")?;
-            families.iter().try_for_each(|family| write!(f, " {family}"))?;
+            for family in families {
+                write!(f, " {family}")?;
+            }
         }
         writeln!(f)?;
-        steps.iter().try_for_each(|step| writeln!(f, "{step}"))
+
+        for step in steps {
+            writeln!(f, "{step}")?;
+        }
+        Ok(())
     }
 }
 
-/// Reads `2s`, `2.5s`, `250ms`.
+/// Parses a duration such as `2s`, `2.5s` or `250ms` into milliseconds.
 pub(crate) fn parse_ms(word: &str) -> Result<u64, String> {
-    let wrong = || format!("{word:?} is not a time: expected 2s, 2.5s or 250ms");
+    let invalid = || format!("{word:?} is not a time: expected 2s, 2.5s or 250ms");
     if let Some(ms) = word.strip_suffix("ms") {
-        return ms.parse().map_err(|_| wrong());
+        return ms.parse().map_err(|_| invalid());
     }
-    let text = word.strip_suffix('s').ok_or_else(wrong)?;
-    let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-    if part.is_empty() || part.len() > 3 || !part.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(wrong());
+
+    let text = word.strip_suffix('s').ok_or_else(invalid)?;
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+    if fraction.is_empty()
+        || fraction.len() > 3
+        || !fraction.bytes().all(|byte| byte.is_ascii_digit())
+    {
+        return Err(invalid());
     }
-    let whole: u64 = whole.parse().map_err(|_| wrong())?;
-    let part: u64 = format!("{part:0<3}").parse().map_err(|_| wrong())?;
-    whole.checked_mul(1_000).and_then(|ms| ms.checked_add(part)).ok_or_else(wrong)
+
+    let whole: u64 = whole.parse().map_err(|_| invalid())?;
+    let fraction: u64 = format!("{fraction:0<3}").parse().map_err(|_| invalid())?;
+    whole.checked_mul(1_000).and_then(|ms| ms.checked_add(fraction)).ok_or_else(invalid)
 }
 
 impl FromStr for Who {
@@ -157,6 +168,7 @@ impl FromStr for Party {
     }
 }
 
+/// Parses a non-empty list of nodes or parties.
 fn all<T: FromStr<Err = String>>(words: &[&str]) -> Result<Vec<T>, String> {
     match words {
         [] => Err("it names nobody".into()),
@@ -229,7 +241,7 @@ impl FromStr for Fault {
     }
 }
 
-/// Reads `20%`.
+/// Parses a percentage such as `20%`.
 fn share(word: &str) -> Result<u8, String> {
     let number = word.strip_suffix('%').and_then(|number| number.parse().ok());
     let percent = number.filter(|percent| *percent <= 100);
@@ -240,7 +252,8 @@ fn no_fault(text: &str) -> String {
     format!("{text:?} is no fault")
 }
 
-/// The faults that say of a node only which.
+/// Parses a fault whose only argument is a node. An unknown fault name takes precedence over an
+/// invalid `node`.
 fn of_one(word: &str, node: Result<Who, String>, text: &str) -> Result<Fault, String> {
     let fault = match word {
         "fsync-fail" => Fault::FsyncFail,
@@ -253,7 +266,7 @@ fn of_one(word: &str, node: Result<Who, String>, text: &str) -> Result<Fault, St
     node.map(fault)
 }
 
-/// Reads a fault of one node with an amount.
+/// Parses a fault whose arguments are a node and an amount.
 fn of_one_by(
     word: &str,
     node: Result<Who, String>,
@@ -261,24 +274,25 @@ fn of_one_by(
     text: &str,
 ) -> Result<Fault, String> {
     let number = || amount.parse::<u32>().ok().filter(|number| *number > 0);
-    let wrong = || format!("{amount:?}: expected a number from 1 on");
+    let invalid = || format!("{amount:?}: expected a number from 1 on");
+
     match word {
         "clock" => {
-            let wrong = || format!("{amount:?} is no jump: expected +10s or -10s");
+            let invalid = || format!("{amount:?} is no jump: expected +10s or -10s");
             let sign = if amount.starts_with('-') { -1 } else { 1 };
-            let ms = parse_ms(amount.strip_prefix(['+', '-']).ok_or_else(wrong)?)?;
-            Ok(Fault::Clock { node: node?, ms: sign * i64::try_from(ms).map_err(|_| wrong())? })
+            let ms = parse_ms(amount.strip_prefix(['+', '-']).ok_or_else(invalid)?)?;
+            Ok(Fault::Clock { node: node?, ms: sign * i64::try_from(ms).map_err(|_| invalid())? })
         }
         "rate" => {
             let percent = amount.strip_suffix('%').and_then(|number| number.parse().ok());
             let percent = percent.filter(|percent| (10..=1_000).contains(percent));
-            let wrong = || format!("{amount:?} is no rate: expected 10% to 1000%");
-            Ok(Fault::Rate { node: node?, percent: percent.ok_or_else(wrong)? })
+            let invalid = || format!("{amount:?} is no rate: expected 10% to 1000%");
+            Ok(Fault::Rate { node: node?, percent: percent.ok_or_else(invalid)? })
         }
         "fsync-slow" => Ok(Fault::FsyncSlow { node: node?, ms: parse_ms(amount)? }),
-        "tear" => Ok(Fault::Tear { node: node?, bytes: number().ok_or_else(wrong)? }),
+        "tear" => Ok(Fault::Tear { node: node?, bytes: number().ok_or_else(invalid)? }),
         "flip" => {
-            let bits = number().and_then(|bits| u8::try_from(bits).ok()).ok_or_else(wrong)?;
+            let bits = number().and_then(|bits| u8::try_from(bits).ok()).ok_or_else(invalid)?;
             Ok(Fault::Flip { node: node?, bits })
         }
         _ => Err(no_fault(text)),
@@ -288,20 +302,22 @@ fn of_one_by(
 impl FromStr for Schedule {
     type Err = String;
 
-    /// Reads a schedule. Empty lines and what follows a `#` are passed over. Error: the line, and what is wrong.
+    /// Parses a schedule, ignoring blank lines and `#` comments. An error includes the line number.
     fn from_str(text: &str) -> Result<Schedule, String> {
         let mut schedule: Option<Schedule> = None;
-        for (at, line) in text.lines().enumerate() {
+        for (index, line) in text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or(line).trim();
-            let wrong = |why: String| format!("line {}: {why}", at + 1);
+            let with_line = |reason: String| format!("line {}: {reason}", index + 1);
             if line.is_empty() {
                 continue;
             }
+
             match &mut schedule {
-                None => schedule = Some(head(line).map_err(wrong)?),
-                Some(schedule) => schedule.steps.push(step(line).map_err(wrong)?),
+                None => schedule = Some(head(line).map_err(with_line)?),
+                Some(schedule) => schedule.steps.push(step(line).map_err(with_line)?),
             }
         }
+
         let mut schedule = schedule.ok_or("it is empty: expected `schedule seed …`")?;
         schedule.steps.sort_by_key(|step| step.at_ms);
         Ok(schedule)
@@ -314,6 +330,7 @@ fn head(line: &str) -> Result<Schedule, String> {
     else {
         return Err("expected `schedule seed 7 nodes 3 duration 60s` first".into());
     };
+
     let families = match from {
         [] => Family::usual(),
         ["from", families @ ..] => {
@@ -321,6 +338,7 @@ fn head(line: &str) -> Result<Schedule, String> {
         }
         _ => return Err("after the duration: expected nothing, or `from` and families".into()),
     };
+
     let seed = seed.parse().map_err(|_| format!("{seed:?} is no seed"))?;
     let nodes = nodes.parse().ok().filter(|nodes| (1..=9).contains(nodes));
     let nodes = nodes.ok_or("nodes: expected 1 to 9")?;

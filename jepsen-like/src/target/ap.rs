@@ -1,4 +1,4 @@
-//! The AP registry of this suite.
+//! The suite's own AP registry as a target.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -17,9 +17,9 @@ use crate::workload::{REQUEST_TIMEOUT, Workload};
 /// Runs `roost-jepsen ap-serve`.
 #[derive(Clone, Debug)]
 pub struct ApRegistry {
-    /// The program: this one.
+    /// The path of the `roost-jepsen` binary.
     pub program: PathBuf,
-    /// Which replication.
+    /// The replication variant.
     pub form: Form,
 }
 
@@ -55,7 +55,7 @@ impl System for ApRegistry {
     }
 
     fn unpromised(&self) -> &'static [&'static str] {
-        // Two nodes that publish at the same time drop what the other published.
+        // Nodes that publish concurrently drop each other's changes.
         match self.form {
             Form::Described => &[LOST],
             Form::Careful => &[],

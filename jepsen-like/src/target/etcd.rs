@@ -1,4 +1,4 @@
-//! etcd as Debian packages it, with the settings that it comes with.
+//! etcd as a target, using the Debian package with its default settings.
 
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -20,23 +20,23 @@ const STATUS_PATIENCE: Duration = Duration::from_millis(500);
 pub struct Etcd;
 
 impl Etcd {
-    /// Returns what is missing to run it, if anything is.
+    /// Returns a message if etcd is not installed.
     pub fn missing() -> Option<String> {
         let mut version = Command::new(PROGRAM);
         version.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
-        let is_there = version.status().is_ok_and(|status| status.success());
-        (!is_there).then(|| "etcd is not there: scripts/install-etcd.sh installs it".to_owned())
+        let is_installed = version.status().is_ok_and(|status| status.success());
+        (!is_installed).then(|| "etcd is not there: scripts/install-etcd.sh installs it".to_owned())
     }
 }
 
-/// Returns a server's answer about itself.
-async fn ask(place: &Place, what: &str) -> Option<Value> {
+/// Calls `method` of a server's maintenance API.
+async fn ask(place: &Place, method: &str) -> Option<Value> {
     let http = reqwest::Client::builder().timeout(STATUS_PATIENCE).no_proxy().build().ok()?;
-    let url = format!("http://127.0.0.1:{}/v3/maintenance/{what}", place.client);
+    let url = format!("http://127.0.0.1:{}/v3/maintenance/{method}", place.client);
     http.post(url).json(&json!({})).send().await.ok()?.json().await.ok()
 }
 
-/// Reads a number: 64 bits are written as text.
+/// Parses an integer that may be a JSON number or, for 64 bits, a string.
 fn int(value: &Value) -> u64 {
     value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or(0)
 }
@@ -59,7 +59,7 @@ impl System for Etcd {
     }
 
     fn runs(&self, workload: Workload) -> bool {
-        // It has no sequential keys.
+        // etcd has no sequential keys.
         !matches!(workload, Workload::Set | Workload::Mixed)
     }
 
@@ -72,6 +72,7 @@ impl System for Etcd {
         let others = place.others.iter().map(|(node, addr)| (*node, addr));
         let members = others.chain([own]).map(|(node, addr)| format!("n{node}=http://{addr}"));
         let members: Vec<String> = members.collect();
+
         let client = format!("http://127.0.0.1:{}", place.client);
         let mut command = Command::new(PROGRAM);
         command
@@ -112,10 +113,10 @@ impl System for Etcd {
         async move {
             let mut digests = Vec::new();
             for place in places {
-                let Some(answer) = ask(place, "hash").await else { continue };
-                if answer.get("hash").is_some() {
-                    let revision = int(&answer["header"]["revision"]);
-                    digests.push((revision, answer["hash"].to_string()));
+                let Some(response) = ask(place, "hash").await else { continue };
+                if response.get("hash").is_some() {
+                    let revision = int(&response["header"]["revision"]);
+                    digests.push((revision, response["hash"].to_string()));
                 }
             }
             Some(digests)

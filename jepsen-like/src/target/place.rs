@@ -1,3 +1,5 @@
+//! Where a node runs: its directory, addresses and process environment.
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -7,35 +9,38 @@ use std::time::Duration;
 use ::roost::client::Client;
 use ::roost::client::model::Member;
 
-/// Where a node is.
+/// The directory and addresses of a node.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// From 1.
+    /// The node's number, starting at 1.
     pub node: u8,
-    /// Who it is in its cluster: its number, until it comes back as a new member.
+    /// The node's member id. This equals `node` until the node rejoins as a new member.
     pub id: u64,
-    /// What it may write to.
+    /// The directory for the node's files.
     pub dir: PathBuf,
-    /// The address that it listens on.
+    /// The address that the node listens on.
     pub host: Ipv4Addr,
-    /// Its port for clients.
+    /// The port for the workload's clients.
     pub client: u16,
-    /// Its port for roost's HTTP API: that for clients, unless these speak something else.
+    /// The port of the HTTP API. This equals `client` unless the clients use another protocol.
     pub http: u16,
-    /// Its ports for ZooKeeper and etcd clients, if it serves them in addition to HTTP clients.
+    /// The ports for ZooKeeper and etcd clients, if the node serves them in addition to HTTP
+    /// clients.
     pub zk_and_etcd: Option<[u16; 2]>,
-    /// Its port for other nodes; a system that needs one only uses that for clients.
+    /// The port for peers. A system with a single port uses `client` instead.
     pub peer: u16,
-    /// Where the other nodes reach it: a proxy.
+    /// The address at which peers reach this node, usually a proxy.
     pub peer_addr: String,
-    /// Where the other nodes are reached from here, by number: proxies.
+    /// The addresses at which this node reaches its peers, by node number.
     pub others: BTreeMap<u8, String>,
-    /// Of nodes that know each other by name: all of them, with the two ports on which each listens.
+    /// For systems whose nodes reach each other by host name: every node's number, peer port and
+    /// election port.
     pub named: Vec<(u8, u16, u16)>,
 }
 
 impl Place {
-    /// Returns the place of a node below a directory of nodes, as far as that decides it.
+    /// Returns the placement of `node` under the cluster directory `dir`, without any ports
+    /// assigned.
     pub fn below(dir: &Path, node: u8) -> Place {
         Place {
             node,
@@ -52,7 +57,7 @@ impl Place {
         }
     }
 
-    /// Returns what it is to its cluster, in the words of roost's HTTP API.
+    /// Describes the node as a cluster member for roost's HTTP API.
     pub fn member(&self) -> Member {
         Member {
             node: self.id,
@@ -62,47 +67,49 @@ impl Place {
         }
     }
 
-    /// Returns a client that reaches the node past all faults of the network, and does not wait for it.
+    /// Returns a client that bypasses all network faults, with a short timeout and no retries.
     pub fn observer(&self) -> Result<Client, String> {
         let client = Client::new(vec![self.addr()]).map_err(|err| err.to_string())?;
         Ok(client.with_timeout(Duration::from_millis(500)).impatient())
     }
 
-    /// Returns where roost's HTTP API is reached past all faults of the network.
+    /// Returns the address of the node's HTTP API, which bypasses all network faults.
     pub fn addr(&self) -> String {
         format!("{}:{}", self.host, self.http)
     }
 }
 
-/// What the processes of a node are started in.
+/// The environment in which a node's process is started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Surroundings {
-    /// Variables of the environment.
+    /// Additional environment variables.
     pub variables: Vec<(String, String)>,
-    /// A command that runs the one behind it in its own place.
+    /// A command prefix, such as `nsenter`, that runs the node's command in its namespace.
     pub prefix: Vec<String>,
-    /// The address where the node is reached, by the others directly; without it, it is on this machine, behind proxies.
+    /// The node's own address, at which peers reach it directly. If `None`, the node is on the
+    /// loopback interface, behind proxies.
     pub host: Option<Ipv4Addr>,
 }
 
 impl Surroundings {
-    /// Returns a command that does the same in here.
+    /// Returns `command` with this environment's prefix and variables applied.
     pub(super) fn around(&self, command: Command) -> Command {
-        let mut whole = match &self.prefix[..] {
+        let mut wrapped = match &self.prefix[..] {
             [] => command,
             [program, arguments @ ..] => {
-                let mut whole = Command::new(program);
-                whole.args(arguments).arg(command.get_program()).args(command.get_args());
+                let mut wrapped = Command::new(program);
+                wrapped.args(arguments).arg(command.get_program()).args(command.get_args());
                 for (name, value) in command.get_envs() {
                     match value {
-                        Some(value) => whole.env(name, value),
-                        None => whole.env_remove(name),
+                        Some(value) => wrapped.env(name, value),
+                        None => wrapped.env_remove(name),
                     };
                 }
-                whole
+                wrapped
             }
         };
-        whole.envs(self.variables.iter().map(|(name, value)| (name, value)));
-        whole
+
+        wrapped.envs(self.variables.iter().map(|(name, value)| (name, value)));
+        wrapped
     }
 }

@@ -1,5 +1,5 @@
-//! r-nacos, a registry with Nacos's protocols. It copies instances between nodes without consensus, and has Raft for the configuration
-//! and the membership.
+//! r-nacos as a target: a registry that implements the Nacos protocols. It replicates instances
+//! without consensus, and uses Raft only for configuration and membership.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,28 +17,31 @@ use crate::workload::{REQUEST_TIMEOUT, Workload};
 
 const PROGRAM: &str = "rnacos";
 const STATUS_PATIENCE: Duration = Duration::from_millis(500);
-/// How long a node may take to become a member.
+/// How long a node may take to join the cluster.
 const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Runs `rnacos` with its defaults.
+/// Runs `rnacos` with its default settings.
 #[derive(Clone, Debug)]
 pub struct Rnacos {
-    /// The program.
+    /// The path of the `rnacos` binary.
     pub program: PathBuf,
-    /// What the clients of a cluster have registered.
+    /// The instances that the cluster's clients have registered.
     registered: Registered,
 }
 
 impl Rnacos {
-    /// Finds the program: at this path, or else on the `PATH`. Error: it is not there.
+    /// Locates the binary at `program`, or else on the `PATH`. Fails if it does not exist.
     pub fn find(program: Option<&Path>) -> Result<Rnacos, String> {
         let found = match program {
             Some(program) => program.is_file().then(|| program.to_owned()),
             None => {
                 let path = std::env::var_os("PATH").unwrap_or_default();
-                std::env::split_paths(&path).map(|dir| dir.join(PROGRAM)).find(|at| at.is_file())
+                std::env::split_paths(&path)
+                    .map(|dir| dir.join(PROGRAM))
+                    .find(|candidate| candidate.is_file())
             }
         };
+
         let program = found.ok_or_else(|| match program {
             Some(program) => format!("{} is not there", program.display()),
             None => "the program rnacos, of the crate of that name, is not on the PATH: install it, or use --rnacos".into(),
@@ -47,18 +50,21 @@ impl Rnacos {
     }
 }
 
-/// Returns the version that cargo has noted when it installed a program. The program itself does not print it.
+/// Returns the version that Cargo recorded when it installed `program`. The binary itself does not
+/// print its version.
 fn installed_version(program: &Path) -> Option<String> {
-    let notes = std::fs::read_to_string(program.parent()?.parent()?.join(".crates.toml")).ok()?;
-    let line = notes.lines().find_map(|line| line.strip_prefix("\"rnacos "))?;
+    let manifest =
+        std::fs::read_to_string(program.parent()?.parent()?.join(".crates.toml")).ok()?;
+    let line = manifest.lines().find_map(|line| line.strip_prefix("\"rnacos "))?;
     line.split(' ').next().map(str::to_owned)
 }
 
-/// Sends a request to the API for operators. Returns the JSON of the answer.
-async fn ask(place: &Place, what: &str, body: Option<Value>) -> Option<Value> {
-    let patience = if body.is_some() { JOIN_PATIENCE } else { STATUS_PATIENCE };
-    let http = reqwest::Client::builder().timeout(patience).no_proxy().build().ok()?;
-    let url = format!("http://{}/nacos/v1/raft/{what}", place.addr());
+/// Calls `method` of the Raft admin API, and returns the JSON response.
+async fn ask(place: &Place, method: &str, body: Option<Value>) -> Option<Value> {
+    let request_timeout = if body.is_some() { JOIN_PATIENCE } else { STATUS_PATIENCE };
+    let http = reqwest::Client::builder().timeout(request_timeout).no_proxy().build().ok()?;
+    let url = format!("http://{}/nacos/v1/raft/{method}", place.addr());
+
     let request = match body {
         Some(body) => http.post(url).json(&body),
         None => http.get(url),
@@ -66,7 +72,8 @@ async fn ask(place: &Place, what: &str, body: Option<Value>) -> Option<Value> {
     request.send().await.ok()?.error_for_status().ok()?.json().await.ok()
 }
 
-/// Makes one cluster of the nodes, through the first one, which has begun alone. Returns whether all are members.
+/// Joins the other nodes to the first one, which starts as a single-node cluster. Returns
+/// `Some(true)` if all nodes were already members, and `None` if the caller should try again.
 async fn unite(places: &[Place]) -> Option<bool> {
     let (first, others) = places.split_first()?;
     let status = ask(first, "metrics", None).await?;
@@ -74,6 +81,7 @@ async fn unite(places: &[Place]) -> Option<bool> {
     if members.len() == places.len() {
         return Some(true);
     }
+
     if status["state"] != "Leader" {
         return None;
     }
@@ -114,7 +122,7 @@ impl System for Rnacos {
     }
 
     fn unpromised(&self) -> &'static [&'static str] {
-        // Its manual says nothing about faults.
+        // The r-nacos manual makes no guarantees under faults.
         &[LOST]
     }
 
@@ -125,7 +133,9 @@ impl System for Rnacos {
     fn command(&self, place: &Place) -> Result<Command, String> {
         let Place { id, dir, host, client, http, peer_addr, .. } = place;
         let mut command = Command::new(&self.program);
-        // It reads further settings from the environment, and from a file in its directory.
+
+        // r-nacos also reads settings from the environment and from its working directory, so
+        // control both.
         command.env_clear().current_dir(dir).env("RNACOS_DATA_DIR", self.data_dir(place));
         for (name, value) in [
             ("SDK_HOST", host.to_string()),
@@ -139,7 +149,8 @@ impl System for Rnacos {
         ] {
             command.env(format!("RNACOS_{name}"), value);
         }
-        // As its manual recommends for clusters.
+
+        // The manual recommends this level for clusters.
         command.env("RUST_LOG", "warn");
         Ok(command)
     }
@@ -150,8 +161,9 @@ impl System for Rnacos {
                 let serves = || async move { ask(place, "metrics", None).await.is_some() };
                 eventually(&format!("node {} serves", place.node), serves).await?;
             }
-            let is_one = || async move { unite(places).await == Some(true) };
-            eventually("all nodes are members", is_one).await
+
+            let is_joined = || async move { unite(places).await == Some(true) };
+            eventually("all nodes are members", is_joined).await
         }
         .boxed()
     }
@@ -172,7 +184,7 @@ mod tests {
     use super::{Rnacos, installed_version};
 
     #[test]
-    fn a_program_that_is_not_there_is_named() {
+    fn the_error_for_a_missing_binary_has_its_path() {
         let error = Rnacos::find(Some(Path::new("/nowhere/rnacos"))).unwrap_err();
         assert_eq!(error, "/nowhere/rnacos is not there");
     }
@@ -182,8 +194,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("bin/rnacos");
         assert_eq!(installed_version(&program), None);
-        let notes = "[v1]\n\"other 1.0.0 (registry)\" = [\"other\"]\n\"rnacos 0.8.8 (registry)\" = [\"rnacos\"]\n";
-        std::fs::write(dir.path().join(".crates.toml"), notes).unwrap();
+
+        let manifest = "[v1]\n\"other 1.0.0 (registry)\" = [\"other\"]\n\"rnacos 0.8.8 (registry)\" = [\"rnacos\"]\n";
+        std::fs::write(dir.path().join(".crates.toml"), manifest).unwrap();
         assert_eq!(installed_version(&program).as_deref(), Some("0.8.8"));
     }
 }

@@ -1,4 +1,4 @@
-//! roost, over HTTP or over ZooKeeper's protocol.
+//! roost as a target, accessed over HTTP, the ZooKeeper protocol or the etcd protocol.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,31 +13,31 @@ use super::{Place, System, eventually, first_line, until_ready};
 use crate::client::{EtcdClient, HttpClient, TargetClient, ZkClient};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
-/// How clients use roost.
+/// How the clients access roost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
     /// Over HTTP.
     Http,
-    /// Over ZooKeeper's protocol.
+    /// Over the ZooKeeper protocol.
     Zk,
-    /// Over ZooKeeper's protocol, and with a policy that removes crashed providers sooner.
+    /// Over the ZooKeeper protocol, with a policy that removes crashed providers sooner.
     Tuned,
-    /// Over etcd's protocol.
+    /// Over the etcd protocol.
     Etcd,
 }
 
 /// Runs `roost serve`.
 #[derive(Clone, Debug)]
 pub struct Roost {
-    /// The program.
+    /// The path of the `roost` binary.
     pub program: PathBuf,
-    /// How its clients use it.
+    /// How the clients access roost.
     pub used: Use,
-    /// The workload that it is configured for.
+    /// The workload that the nodes are configured for.
     pub workload: Workload,
 }
 
-/// How long a session lives after its client has closed the connection, ms, if roost is tuned.
+/// How long a session outlives its client's connection in the tuned configuration.
 const GRACE_MS: u32 = 500;
 
 impl System for Roost {
@@ -59,7 +59,7 @@ impl System for Roost {
         match workload {
             // etcd has no sequential keys.
             Workload::Set => self.used != Use::Etcd,
-            // It uses all protocols anyway.
+            // The mixed workload uses all protocols anyway.
             Workload::Mixed => self.used == Use::Http,
             _ => true,
         }
@@ -82,14 +82,14 @@ impl System for Roost {
     }
 
     fn settings(&self) -> String {
-        let all = "Default settings, including removal protection. Instances on loopback addresses \
+        let common = "Default settings, including removal protection. Instances on loopback addresses \
                    may be probed (`[probe] networks`), as those on other machines are by default.";
         match self.used {
             Use::Tuned => format!(
-                "{all} Clients speak ZooKeeper's protocol. A `disconnect` policy ends a session {GRACE_MS} ms after its client has closed the \
+                "{common} Clients speak ZooKeeper's protocol. A `disconnect` policy ends a session {GRACE_MS} ms after its client has closed the \
                  connection, as the manual recommends for crashed providers (docs/TRAFFIC.md)."
             ),
-            _ => all.into(),
+            _ => common.into(),
         }
     }
 
@@ -144,11 +144,12 @@ impl System for Roost {
                 };
                 eventually(&format!("node {} answers", place.node), probe).await?;
             }
+
             let members: Vec<Member> = places.iter().map(Place::member).collect();
             let first = places.first().ok_or("a cluster has a node")?.observer()?;
             let first = first.with_timeout(std::time::Duration::from_secs(30));
-            // A member that was too slow to answer an invitation refuses the whole; asking again does no harm, and is
-            // refused itself when an earlier attempt went through after all.
+            // Initialization fails if any member responds too slowly, so retry it. A retry is
+            // rejected if an earlier attempt succeeded after all, which the second check detects.
             let init = || {
                 let (first, members) = (first.clone(), members.clone());
                 async move {
@@ -160,17 +161,18 @@ impl System for Roost {
             for place in places {
                 until_ready(place).await?;
             }
+
             if self.used != Use::Tuned {
                 return Ok(());
             }
-            let quick = json!({
+            let policy = json!({
                 "pattern": "/services/**", "grace_ms": GRACE_MS, "reason": "remove crashed providers soon",
             });
-            let tuned = || {
-                let (first, quick) = (first.clone(), quick.clone());
-                async move { first.set_policy("disconnect", "suite", &quick).await.is_ok() }
+            let set_policy = || {
+                let (first, policy) = (first.clone(), policy.clone());
+                async move { first.set_policy("disconnect", "suite", &policy).await.is_ok() }
             };
-            eventually("crashed providers are removed soon", tuned).await
+            eventually("crashed providers are removed soon", set_policy).await
         }
         .boxed()
     }
@@ -187,8 +189,9 @@ impl System for Roost {
         async move {
             let mut digests = Vec::new();
             for place in places {
-                let answer = place.observer().ok()?.digest().await;
-                digests.extend(answer.ok().map(|answer| (answer.zxid, answer.digest)));
+                if let Ok(response) = place.observer().ok()?.digest().await {
+                    digests.push((response.zxid, response.digest));
+                }
             }
             Some(digests)
         }
@@ -196,7 +199,7 @@ impl System for Roost {
     }
 
     fn store_file(&self, place: &Place) -> Option<PathBuf> {
-        // The newest file of the log has the greatest number.
+        // The newest log file has the highest number.
         let dir = self.data_dir(place).join("raft/log");
         let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
         let numbers = files.filter_map(|file| file.file_name().to_str()?.parse::<u64>().ok());

@@ -1,8 +1,9 @@
-//! Apache ZooKeeper as Debian packages it, three servers or more.
+//! Apache ZooKeeper as a target, using the Debian package with three or more servers.
 //!
-//! A server sends the others the address at which it takes votes, and they connect to it, so they would bypass a proxy.
-//! Therefore the configuration has names, and each server has its own table of names: its own name is the address where it
-//! listens, and the other names are proxies on the same ports of another loopback address.
+//! A server advertises its election address to its peers, which would then connect directly and
+//! bypass the proxy. So the configuration uses host names, and each server gets its own hosts file.
+//! There, its own name resolves to its listen address, and the other names resolve to proxies that
+//! use the same ports on another loopback address.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,38 +24,39 @@ use crate::workload::REQUEST_TIMEOUT;
 const JAVA: &str = "/usr/bin/java";
 const CLASSES: &str = "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar";
 const JAR: &str = "/usr/share/java/zookeeper.jar";
-/// Ticks after which leader and followers give each other up.
+/// The number of ticks after which the leader and a follower consider each other dead.
 const SYNC_LIMIT: u64 = 4;
 const WORD_PATIENCE: Duration = Duration::from_millis(500);
 
-/// Runs ZooKeeper's server class.
+/// Runs ZooKeeper servers with Java.
 #[derive(Clone, Debug)]
 pub struct ZooKeeper {
-    /// Its unit of time, ms: sessions end at a multiple of it, and servers give each other up after four.
+    /// ZooKeeper's `tickTime`. Sessions expire at multiples of it, and servers consider a peer dead
+    /// after four ticks.
     pub tick_ms: u64,
 }
 
 impl ZooKeeper {
-    /// Returns what is missing to run it, if anything is.
+    /// Returns a message if Java or ZooKeeper is not installed.
     pub fn missing() -> Option<String> {
         let missing = [JAVA, JAR].into_iter().find(|file| !Path::new(file).exists())?;
         Some(format!("{missing} is not there: scripts/install-zookeeper.sh installs it"))
     }
 }
 
-/// Returns what a server answers to `srvr`.
+/// Returns a server's response to the `srvr` command, or `None` if it is not serving.
 async fn srvr(place: &Place) -> Option<String> {
-    let asking = async {
+    let request = async {
         let mut stream = TcpStream::connect(("127.0.0.1", place.client)).await.ok()?;
         stream.write_all(b"srvr").await.ok()?;
-        let mut said = String::new();
-        stream.read_to_string(&mut said).await.ok()?;
-        said.contains("Mode: ").then_some(said)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        response.contains("Mode: ").then_some(response)
     };
-    timeout(WORD_PATIENCE, asking).await.ok().flatten()
+    timeout(WORD_PATIENCE, request).await.ok().flatten()
 }
 
-/// Writes a file of a node, with the directory that it is in.
+/// Writes a file, creating its parent directories.
 fn write(path: &Path, text: &str) -> Result<(), String> {
     let failed = |err: std::io::Error| format!("{}: {err}", path.display());
     path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(failed)?;
@@ -87,7 +89,8 @@ impl System for ZooKeeper {
     }
 
     fn unpromised(&self) -> &'static [&'static str] {
-        // A `sync` asks no quorum, so a read behind it may be old. Writes alone are not looked at.
+        // `sync` does not consult a quorum, so the read after it may be stale. There is no separate
+        // check for writes alone.
         &[judge::WITNESS, judge::LINEARIZABLE]
     }
 
@@ -98,15 +101,17 @@ impl System for ZooKeeper {
     fn command(&self, place: &Place) -> Result<Command, String> {
         let data = place.dir.join("data");
         write(&data.join("myid"), &place.node.to_string())?;
+
         let mut names = "127.0.0.1 localhost\n".to_owned();
         let mut members = String::new();
         for (node, peer, election) in &place.named {
-            let at = if *node == place.node { "127.0.0.1" } else { NAMED_PROXIES };
-            names += &format!("{at} n{node}\n");
+            let ip = if *node == place.node { "127.0.0.1" } else { NAMED_PROXIES };
+            names += &format!("{ip} n{node}\n");
             members += &format!("server.{node}=n{node}:{peer}:{election}\n");
         }
         let hosts = place.dir.join("hosts");
         write(&hosts, &names)?;
+
         let config = format!(
             "tickTime={}\ninitLimit=40\nsyncLimit={SYNC_LIMIT}\nminSessionTimeout=1000\nmaxClientCnxns=0\n\
              admin.enableServer=false\n4lw.commands.whitelist=srvr\ndataDir={}\nclientPort={}\n\
@@ -117,10 +122,11 @@ impl System for ZooKeeper {
         );
         let file = place.dir.join("zoo.cfg");
         write(&file, &config)?;
+
         let mut command = Command::new(JAVA);
         command
             .args(["-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
-            // The proxies find the server of a connection in the kernel's table of IPv4 sockets.
+            // The proxies identify a connection's server through the kernel's IPv4 socket table.
             .arg("-Djava.net.preferIPv4Stack=true")
             .arg(format!("-Djdk.net.hosts.file={}", hosts.display()))
             .arg("-Dorg.slf4j.simpleLogger.defaultLogLevel=warn")
@@ -142,11 +148,11 @@ impl System for ZooKeeper {
 
     fn leads<'a>(&'a self, place: &'a Place) -> BoxFuture<'a, Option<u64>> {
         async move {
-            let said = srvr(place).await?;
-            let zxid = said.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
+            let response = srvr(place).await?;
+            let zxid = response.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
             let zxid = zxid.and_then(|zxid| u64::from_str_radix(zxid, 16).ok()).unwrap_or(0);
-            // Its terms are the epochs.
-            said.contains("Mode: leader").then_some(zxid >> 32)
+            // ZooKeeper's equivalent of a term is the epoch, which is the upper half of the zxid.
+            response.contains("Mode: leader").then_some(zxid >> 32)
         }
         .boxed()
     }

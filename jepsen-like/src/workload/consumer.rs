@@ -1,7 +1,9 @@
-//! A consumer: it holds a list, kept by a subscription and by asking on a timer, and calls who is on it.
+//! A consumer, which caches the provider list and calls the providers on it. It keeps the list
+//! current with a subscription and by polling.
 //!
-//! What any consumer should do, and these do: keep the list while no node answers; not let an empty list replace one
-//! that is not; take another node when the present one is silent; and if a call fails, call somebody else.
+//! It behaves as a well-written consumer should. It keeps its list while no node responds, does not
+//! replace a list of several providers with an empty one, switches nodes when its node is
+//! unresponsive, and retries a failed call with another provider.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,22 +23,23 @@ use crate::schedule::End;
 /// How often each consumer calls a provider.
 const CALL_EVERY: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_millis(300);
-/// Attempts of one call, each at another provider.
+/// The maximum number of attempts per call, each with a different provider.
 const ATTEMPTS: usize = 3;
-/// Calls of one consumer at the same time; when they hang for longer, calls wait.
+/// The maximum number of concurrent calls per consumer. Further calls wait.
 const CALLS_MAX: usize = 32;
-/// How often the list is asked for, subscription or not.
+/// How often a consumer polls the list, even while it is subscribed.
 const PULL_EVERY: Duration = Duration::from_secs(1);
-/// Pulls that fail in a row before another node is taken.
+/// How many consecutive polls must fail before the consumer switches nodes.
 const FAILURES_MAX: u32 = 2;
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+/// A consumer's cached list, and the node that it comes from.
 #[derive(Debug, Default)]
 struct Held {
     list: BTreeMap<String, Address>,
-    /// Which of the nodes is in use, by its place among the clients.
+    /// The index of the current node in `Consumer::clients`.
     at: usize,
-    /// The newest version told by this node.
+    /// The highest version that the current node has sent.
     zxid: u64,
 }
 
@@ -54,8 +57,9 @@ pub(super) async fn live(world: World, log: Log, number: u32, site: u8) -> Resul
     let clients = world.clients(site)?.all().to_vec();
     let end_ms = world.end_ms;
     let clock = world.clock;
-    let held = Mutex::default();
-    let consumer = Arc::new(Consumer { world, log, number, site, clients, held });
+    let cache = Mutex::default();
+    let consumer = Arc::new(Consumer { world, log, number, site, clients, held: cache });
+
     tokio::select! {
         () = consumer.subscribe() => {}
         () = consumer.pull() => {}
@@ -70,77 +74,81 @@ impl Consumer {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies a change from a node at a version, unless the same node has sent a newer one. The beginning of a subscription
-    /// always counts, because the versions of a node may start again after a restart.
+    /// Applies a `change` that the node at `index` sent at version `zxid`, unless that node is no
+    /// longer current or has sent a newer version. A subscription's snapshot always applies,
+    /// because a node's versions may start over after a restart.
     fn learn(
         &self,
-        at: usize,
+        index: usize,
         zxid: u64,
-        is_beginning: bool,
+        is_snapshot: bool,
         change: impl FnOnce(&mut BTreeMap<String, Address>),
     ) {
-        let mut held = self.held();
-        if at != held.at || (zxid < held.zxid && !is_beginning) {
+        let mut cache = self.held();
+        if index != cache.at || (zxid < cache.zxid && !is_snapshot) {
             return;
         }
-        held.zxid = zxid;
-        let mut list = held.list.clone();
+        cache.zxid = zxid;
+
+        let mut list = cache.list.clone();
         change(&mut list);
-        if list == held.list || (list.is_empty() && held.list.len() > 1) {
+        if list == cache.list || (list.is_empty() && cache.list.len() > 1) {
             return;
         }
-        held.list = list;
-        let providers = held.list.keys().cloned().collect();
+
+        cache.list = list;
+        let providers = cache.list.keys().cloned().collect();
         self.log.note(Event::Held { consumer: self.number, providers });
     }
 
-    /// Goes on to the next node, unless another has.
-    fn leave(&self, at: usize) {
-        let mut held = self.held();
-        if held.at == at {
-            held.at = (at + 1) % self.clients.len();
-            held.zxid = 0;
+    /// Switches away from the node at `index`, unless another task already has.
+    fn leave(&self, index: usize) {
+        let mut cache = self.held();
+        if cache.at == index {
+            cache.at = (index + 1) % self.clients.len();
+            cache.zxid = 0;
         }
     }
 
     async fn subscribe(&self) {
         loop {
-            let at = self.held().at;
-            let client = &self.clients[at];
+            let index = self.held().at;
+            let client = &self.clients[index];
             let start_us = self.world.clock.now_us();
             let mut subscription = client.subscribe(SERVICE);
             let first = timeout(SUBSCRIBE_TIMEOUT, subscription.next()).await;
             let result = first.as_ref().map_or(Answered::Failed, answered);
             self.log.asked((self.site, client.node()), Asked::Subscribe, "", start_us, result);
-            if let Ok(Ok(news)) = first {
-                self.tell(at, news);
-                self.follow(at, subscription).await;
+
+            if let Ok(Ok(update)) = first {
+                self.tell(index, update);
+                self.follow(index, subscription).await;
             } else {
-                self.leave(at);
+                self.leave(index);
                 sleep(CALL_EVERY).await;
             }
         }
     }
 
-    /// Takes what a subscription says until it breaks or another node is in use.
-    async fn follow(&self, at: usize, mut subscription: Subscription) {
+    /// Applies the updates of `subscription` until it fails or the consumer switches nodes.
+    async fn follow(&self, index: usize, mut subscription: Subscription) {
         loop {
             match timeout(PULL_EVERY, subscription.next()).await {
-                Ok(Ok(news)) => self.tell(at, news),
-                Ok(Err(_)) => return self.leave(at),
-                Err(_) if self.held().at != at => return,
+                Ok(Ok(update)) => self.tell(index, update),
+                Ok(Err(_)) => return self.leave(index),
+                Err(_) if self.held().at != index => return,
                 Err(_) => {}
             }
         }
     }
 
-    fn tell(&self, at: usize, news: News) {
-        match news {
+    fn tell(&self, index: usize, update: News) {
+        match update {
             News::Snapshot(state) => {
-                let told = Providers::from(state);
-                self.learn(at, told.zxid, true, |list| *list = told.list);
+                let providers = Providers::from(state);
+                self.learn(index, providers.zxid, true, |list| *list = providers.list);
             }
-            News::Change { zxid, changes } => self.learn(at, zxid, false, |list| {
+            News::Change { zxid, changes } => self.learn(index, zxid, false, |list| {
                 for (id, data) in changes {
                     match data {
                         None => {
@@ -158,84 +166,94 @@ impl Consumer {
         let mut ticks = interval(PULL_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut failures = 0;
+
         loop {
             ticks.tick().await;
-            let at = self.held().at;
-            let client = &self.clients[at];
+            let index = self.held().at;
+            let client = &self.clients[index];
             let start_us = self.world.clock.now_us();
             let reply = client.providers(SERVICE).await;
             self.log.asked((self.site, client.node()), Asked::List, "", start_us, answered(&reply));
-            let Ok(found) = reply else {
+
+            let Ok(response) = reply else {
                 failures += 1;
                 if failures >= FAILURES_MAX {
                     failures = 0;
-                    self.leave(at);
+                    self.leave(index);
                 }
                 continue;
             };
             failures = 0;
-            let providers: BTreeSet<String> = found.list.keys().cloned().collect();
+
+            let providers: BTreeSet<String> = response.list.keys().cloned().collect();
             let (consumer, node) = (Some(self.number), client.node());
             self.log.note(Event::Listed { node, consumer, start_us, providers });
-            self.learn(at, found.zxid, false, |list| *list = found.list);
+            self.learn(index, response.zxid, false, |list| *list = response.list);
         }
     }
 
+    /// Starts a call every `CALL_INTERVAL`, choosing providers round robin.
     async fn call(self: Arc<Self>) {
         let mut ticks = interval(CALL_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let under_way = Arc::new(Semaphore::new(CALLS_MAX));
+        let in_flight = Arc::new(Semaphore::new(CALLS_MAX));
         let mut turn = self.number as usize;
+
         loop {
             ticks.tick().await;
-            let Ok(place) = Arc::clone(&under_way).acquire_owned().await else { return };
+            let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { return };
             let list: Vec<(String, Address)> =
                 self.held().list.iter().map(|(id, addr)| (id.clone(), *addr)).collect();
             if list.is_empty() && self.world.clock.now_ms() < self.world.end_ms / 10 {
-                // Nobody has registered yet.
+                // The run has only just started, and no provider has registered yet.
                 continue;
             }
+
             turn = turn.wrapping_add(1);
-            let (consumer, turn) = (Arc::clone(&self), turn);
+            let consumer = Arc::clone(&self);
             tokio::spawn(async move {
-                let start_us = consumer.world.clock.now_us();
-                let (mut first, mut any) = (false, false);
-                let called = list.get(turn % list.len().max(1));
-                let provider = called.map(|(id, _)| id.clone()).unwrap_or_default();
-                for attempt in 0..ATTEMPTS.min(list.len()) {
-                    any = consumer.attempt(&list[(turn + attempt) % list.len()]).await;
-                    first |= any && attempt == 0;
-                    if any {
-                        break;
-                    }
-                }
-                if !consumer.world.is_over() {
-                    let consumer_number = consumer.number;
-                    consumer.log.note(Event::Called {
-                        consumer: consumer_number,
-                        start_us,
-                        first,
-                        any,
-                        provider,
-                    });
-                }
-                drop(place);
+                consumer.call_with_retries(&list, turn).await;
+                drop(permit);
             });
         }
     }
 
-    /// Calls one provider and returns whether it was who it should be.
+    /// Calls the provider at position `turn` of `list`, retries with the following ones, and
+    /// records the result.
+    async fn call_with_retries(&self, list: &[(String, Address)], turn: usize) {
+        let start_us = self.world.clock.now_us();
+        let called = list.get(turn % list.len().max(1));
+        let provider = called.map(|(id, _)| id.clone()).unwrap_or_default();
+
+        let mut first = false;
+        let mut any = false;
+        for attempt in 0..ATTEMPTS.min(list.len()) {
+            if self.attempt(&list[(turn + attempt) % list.len()]).await {
+                first = attempt == 0;
+                any = true;
+                break;
+            }
+        }
+
+        if !self.world.is_over() {
+            self.log.note(Event::Called { consumer: self.number, start_us, first, any, provider });
+        }
+    }
+
+    /// Calls one provider, and returns whether it responded with the expected id. A call across a
+    /// partition times out.
     async fn attempt(&self, (id, (port, site)): &(String, Address)) -> bool {
         let links = self.world.links.watch();
         if !links.borrow().is_open(End::Site(self.site), End::Site(*site)) {
             sleep(CALL_TIMEOUT).await;
             return false;
         }
+
         let exchange = async {
             let mut stream = TcpStream::connect(("127.0.0.1", *port)).await?;
-            let mut said = String::new();
-            stream.read_to_string(&mut said).await?;
-            Ok::<bool, std::io::Error>(said == *id)
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await?;
+            Ok::<bool, std::io::Error>(response == *id)
         };
         matches!(timeout(CALL_TIMEOUT, exchange).await, Ok(Ok(true)))
     }

@@ -1,8 +1,10 @@
-//! Locks made of ephemerals. Contenders at all sites open a session and try to create the lock's znode until they may;
-//! then they hold it for a while, renewing the session at whatever node answers, and release it, or die with it.
+//! The lock workload. Contenders at every site open a session and try to create a lock's ephemeral
+//! znode until they succeed. The holder keeps the lock for a while, renewing its session at any
+//! node that responds, and then either releases it or dies.
 //!
-//! What a contender believes is decided by the protocol: a renewal that promises the session for a whole timeout moves
-//! its lease, a ping of ZooKeeper's protocol does not, see [`TargetClient::renew`](crate::client::TargetClient::renew).
+//! How long a holder may rely on its lock depends on the protocol. A renewal that guarantees a full
+//! timeout extends the lease, but a ZooKeeper ping does not. See
+//! [`TargetClient::renew`](crate::client::TargetClient::renew).
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -21,37 +23,38 @@ use crate::history::kv::Refusal;
 
 const ROOT: &str = "/lock";
 const LOCKS: u32 = 2;
-/// Contenders at each site.
+/// The number of contenders per site.
 const CLIENTS: u32 = 3;
-/// How long somebody waits before the next attempt to get what somebody else has.
+/// How long a contender waits before it retries.
 const RETRY_MS: std::ops::RangeInclusive<u64> = 20..=150;
 const HOLD_MS: std::ops::RangeInclusive<u64> = 50..=1_000;
-/// So many hold it for longer than a session lasts without renewal, and up to twice as long.
+/// The fraction of holders that keep the lock for one to two session timeouts.
 const LONG_SHARE: f64 = 0.15;
-/// So many holders never release.
+/// The fraction of holders that never release the lock.
 const DEATHS_SHARE: f64 = 0.08;
 
-/// A time that somebody held a lock.
+/// An acquisition of one of the locks.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Held {
-    /// The path.
+    /// The path of the lock.
     pub lock: String,
-    /// Who, and from when to when.
+    /// Who held the lock, and when.
     pub holding: Holding,
 }
 
-/// What happened.
+/// The history of the lock workload.
 #[derive(Clone, Debug, Default)]
 pub struct Recorded {
-    /// All holdings.
+    /// All acquisitions.
     pub held: Vec<Held>,
     /// All requests.
     pub requests: Vec<Request>,
 }
 
-/// Runs the workload to its end.
+/// Runs the workload until the run ends.
 pub async fn run(world: &World) -> Result<Recorded, String> {
     world.begin(ROOT).await?;
+
     let recorded: Arc<Mutex<Recorded>> = Arc::default();
     let mut clients: JoinSet<Result<(), String>> = JoinSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
@@ -66,6 +69,7 @@ pub async fn run(world: &World) -> Result<Recorded, String> {
         };
         clients.spawn(contender.live());
     }
+
     all_of(clients).await?;
     let recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(recorded.clone())
@@ -81,7 +85,8 @@ struct Contender {
 }
 
 impl Contender {
-    /// Notes a request that was sent then, and goes on to the next node if this one did not answer.
+    /// Records a request that was sent at `start_us`, and switches nodes if the current one did not
+    /// respond.
     fn note<T>(&mut self, start_us: u64, reply: Reply<T>) -> Reply<T> {
         let request = Request { start_us, result: answered(&reply) };
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner).requests.push(request);
@@ -101,6 +106,7 @@ impl Contender {
                 self.pause().await;
                 continue;
             };
+
             let Some(holding) = self.acquire(&session, sent_us).await else { continue };
             if self.random.random_bool(DEATHS_SHARE) {
                 self.keep(holding);
@@ -117,10 +123,12 @@ impl Contender {
         recorded.held.push(Held { lock: self.lock.clone(), holding });
     }
 
-    /// Tries until it has the lock. A session of which it is not known whether it has it is left to its end.
+    /// Retries until the lock is acquired. Gives up if it is unknown whether the session got the
+    /// lock, and leaves that session to expire.
     async fn acquire(&mut self, session: &Session, opened_us: u64) -> Option<Holding> {
         let timeout_us = session.timeout_ms * 1_000;
-        let (mut renewed_us, mut asked_to_live_us) = (opened_us, opened_us);
+        let (mut renewed_us, mut last_renewal_us) = (opened_us, opened_us);
+
         while !self.world.is_over() {
             let asked_us = self.world.clock.now_us();
             let reply = self.clients.client().hold(session, &self.lock).await;
@@ -140,12 +148,13 @@ impl Contender {
                 Err(Trouble::Refused(Refusal::NodeExists) | Trouble::Failed(_)) => {}
                 Err(_) => return None,
             }
+
             self.pause().await;
-            if self.world.clock.now_us() > asked_to_live_us + timeout_us / 4 {
-                asked_to_live_us = self.world.clock.now_us();
+            if self.world.clock.now_us() > last_renewal_us + timeout_us / 4 {
+                last_renewal_us = self.world.clock.now_us();
                 let reply = self.clients.client().renew(session).await;
-                match self.note(asked_to_live_us, reply) {
-                    Ok(true) => renewed_us = asked_to_live_us,
+                match self.note(last_renewal_us, reply) {
+                    Ok(true) => renewed_us = last_renewal_us,
                     Err(Trouble::Expired) => return None,
                     _ => {}
                 }
@@ -154,20 +163,23 @@ impl Contender {
         None
     }
 
-    /// Holds the lock for a while and releases it.
+    /// Holds the lock for a random time while renewing the session, then releases it and closes the
+    /// session.
     async fn hold(&mut self, session: &Session, mut holding: Holding) -> Holding {
         let for_ms = match self.random.random_bool(LONG_SHARE) {
             true => self.random.random_range(session.timeout_ms..=2 * session.timeout_ms),
             false => self.random.random_range(HOLD_MS),
         };
         let until_ms = self.world.clock.now_ms() + for_ms;
-        let rhythm_ms = session.timeout_ms / 5;
+
+        let renew_interval_ms = session.timeout_ms / 5;
         loop {
             let now_ms = self.world.clock.now_ms();
-            self.world.clock.sleep_until_ms(until_ms.min(now_ms + rhythm_ms)).await;
+            self.world.clock.sleep_until_ms(until_ms.min(now_ms + renew_interval_ms)).await;
             if self.world.clock.now_ms() >= until_ms {
                 break;
             }
+
             let sent_us = self.world.clock.now_us();
             let reply = self.clients.client().renew(session).await;
             match self.note(sent_us, reply) {
@@ -176,13 +188,15 @@ impl Contender {
                 _ => {}
             }
         }
+
         let sent_us = self.world.clock.now_us();
         holding.release_sent_us = Some(sent_us);
         let reply = self.clients.client().release(session, &self.lock).await;
         holding.released_zxid = self.note(sent_us, reply).ok();
+
         let sent_us = self.world.clock.now_us();
         let closed = self.clients.client().close(session).await;
-        // If this did not work the session ends by itself.
+        // If closing fails, the session expires on its own.
         let _ = self.note(sent_us, closed);
         holding
     }

@@ -1,22 +1,29 @@
-//! The clients of a run: what they do is drawn from the run's seed, what they see is recorded.
+//! Workloads: the clients of a run. Their actions are generated from the run's seed, and their
+//! observations are recorded as a history.
 //!
-//! A client belongs to a *site*, the neighbourhood of the node of that number, and asks that node first; when it fails
-//! it goes on to the next. Each request is sent once and has one second: what was not answered is recorded as unknown,
-//! and whether to ask again is the workload's decision, in the open.
+//! Each client belongs to a *site*, which is located with the node of the same number. It tries
+//! that node first, and moves on to the next one after a failure. Each request is sent once, with a
+//! one-second timeout. A write without a response is recorded as unknown, and the workload decides
+//! explicitly whether to retry.
 //!
-//! - `registry`: providers come, go, crash and hang; consumers hold lists and call them. Runs on every registry. The
-//!   others are only for what promises more:
-//! - `register`: reads, writes and conditional writes of a few znodes, with transactions and stale reads among them.
-//! - `multi`: nothing but transactions over three znodes, and reads of all three from one state.
-//! - `monotonic`: clients that change nodes with almost every request and hand along what they have seen.
-//! - `set`: sequential znodes below one parent, added by everybody and listed at the end.
-//! - `lock`: two locks made of ephemerals, which holders renew, release, or leave to the end of their session.
-//! - `session`: sessions that are kept, moved, closed and forgotten, while others look whether their znodes are there.
-//! - `watch`: writers of a few znodes, and subscribers at every site whose replay must equal what was written.
-//! - `mixed`: locks, instances, watches and an operator together, through three protocols.
+//! The `registry` workload runs against every system. The others need stronger guarantees.
 //!
-//! All of them speak to a [`TargetClient`], and so run over every protocol that has the words they need. What this module
-//! deliberately lacks: verdicts. Those are in `check`.
+//! - `registry`: providers join, leave, crash and hang, while consumers cache the list and call
+//!   them.
+//! - `register`: reads, writes and conditional writes of a few znodes, mixed with transactions and
+//!   stale reads.
+//! - `multi`: only transactions over three znodes, and snapshot reads of all three.
+//! - `monotonic`: clients switch nodes on almost every request, and pass along their last zxid.
+//! - `set`: all clients add sequential znodes under one parent, which is listed at the end.
+//! - `lock`: two locks built on ephemeral znodes, which holders renew, release or abandon.
+//! - `session`: sessions are renewed, moved, closed or abandoned, while other clients check their
+//!   znodes.
+//! - `watch`: writers update a few znodes, and subscribers at every site must see exactly those
+//!   writes.
+//! - `mixed`: locks, instances, watches and an operator together, over three protocols.
+//!
+//! All workloads use a [`TargetClient`], so they run over any protocol that supports the operations
+//! they need. They deliberately make no judgements: that is up to `check`.
 
 pub mod lock;
 pub mod mixed;
@@ -45,9 +52,10 @@ use crate::clock::Clock;
 use crate::net::Links;
 use crate::target::{Cluster, System};
 
-/// How long a client waits for an answer.
+/// How long a client waits for a response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Attempts at something that is needed and not part of what is tested, and the time between two.
+/// How many times to attempt a request that the workload needs but does not test, such as its
+/// setup.
 const ATTEMPTS: u32 = 60;
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -58,19 +66,19 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
 #[serde(rename_all = "snake_case")]
 #[value(rename_all = "snake_case")]
 pub enum Workload {
-    /// Providers and consumers.
+    /// Service providers and consumers.
     Registry,
     /// Linearizable registers.
     Register,
-    /// Transactions.
+    /// Atomic transactions.
     Multi,
-    /// What a client sees does not go back.
+    /// Monotonic reads across nodes.
     Monotonic,
     /// Sequential znodes.
     Set,
-    /// A lock.
+    /// Distributed locks.
     Lock,
-    /// Sessions.
+    /// Session expiry.
     Session,
     /// Watches.
     Watch,
@@ -79,7 +87,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    /// Returns its name in file names and on the command line.
+    /// Returns the workload's name, as used in file names and on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Workload::Registry => "registry",
@@ -95,27 +103,27 @@ impl Workload {
     }
 }
 
-/// What every client of a run is given.
+/// The context that every client of a run shares.
 #[derive(Clone)]
 pub struct World {
     /// The run's clock.
     pub clock: Clock,
     /// The run's seed.
     pub seed: u64,
-    /// The network, for clients that call each other.
+    /// The network state, for clients that call each other directly.
     pub links: Links,
-    /// Nodes, and as many sites.
+    /// The number of nodes, which is also the number of sites.
     pub nodes: u8,
-    /// When the workload ends, ms.
+    /// When the workload ends.
     pub end_ms: u64,
-    /// Timeout of sessions, ms.
+    /// The session timeout.
     pub timeout_ms: u64,
     system: Arc<dyn System>,
     addrs: BTreeMap<(u8, u8), String>,
 }
 
 impl World {
-    /// Returns the world around a cluster.
+    /// Creates the context for a run against `cluster`.
     pub fn new(cluster: &Cluster, clock: Clock, seed: u64, end_ms: u64, timeout_ms: u64) -> World {
         let nodes = cluster.nodes();
         let pairs = (1..=nodes).flat_map(|site| (1..=nodes).map(move |node| (site, node)));
@@ -124,14 +132,14 @@ impl World {
         World { clock, seed, links, nodes, end_ms, timeout_ms, system, addrs }
     }
 
-    /// Returns a client of a site: its ways to the nodes, beginning with its own.
+    /// Creates connections from `site` to all nodes, starting with the site's own node.
     pub(crate) fn clients(&self, site: u8) -> Result<Clients, String> {
         let order = (0..self.nodes).map(|offset| (site - 1 + offset) % self.nodes + 1);
-        let made = order.map(|node| self.system.client(node, &self.addrs[&(site, node)]));
-        Ok(Clients { all: made.collect::<Result<_, _>>()?, at: 0 })
+        let clients = order.map(|node| self.system.client(node, &self.addrs[&(site, node)]));
+        Ok(Clients { all: clients.collect::<Result<_, _>>()?, at: 0 })
     }
 
-    /// Makes the znode below which a workload has its own. Returns ways to the nodes, beginning with one that answers.
+    /// Creates the workload's `root` znode. Returns clients whose current node is known to respond.
     pub(crate) async fn begin(&self, root: &'static str) -> Result<Clients, String> {
         let mut clients = self.clients(1)?;
         let ensured = clients.insist(|client| async move { client.ensure(root).await }).await;
@@ -144,18 +152,18 @@ impl World {
         self.clock.now_ms() >= self.end_ms
     }
 
-    /// Returns the source of chance of one client.
+    /// Returns the random number generator for the client `process`.
     pub(crate) fn random(&self, process: u32) -> StdRng {
         StdRng::seed_from_u64(self.seed ^ (u64::from(process) << 16))
     }
 
-    /// Returns the site of a client.
+    /// Returns the site of the client `process`.
     pub(crate) fn site(&self, process: u32) -> u8 {
         (process % u32::from(self.nodes)) as u8 + 1
     }
 }
 
-/// One client's ways to all nodes, of which one is in use.
+/// One client's connections to all nodes, one of which is current.
 #[derive(Clone)]
 pub(crate) struct Clients {
     all: Vec<Arc<dyn TargetClient>>,
@@ -163,66 +171,67 @@ pub(crate) struct Clients {
 }
 
 impl Clients {
-    /// Returns the one in use.
+    /// Returns the client for the current node.
     pub(crate) fn client(&self) -> Arc<dyn TargetClient> {
         Arc::clone(&self.all[self.at])
     }
 
-    /// Returns all, beginning with the own site's.
+    /// Returns the clients for all nodes, starting with the site's own node.
     pub(crate) fn all(&self) -> &[Arc<dyn TargetClient>] {
         &self.all
     }
 
-    /// Goes on to the next.
+    /// Switches to the next node.
     pub(crate) fn leave(&mut self) {
         self.at = (self.at + 1) % self.all.len();
     }
 
-    /// Takes another, or the same.
-    pub(crate) fn take(&mut self, at: usize) {
-        self.at = at % self.all.len();
+    /// Switches to the node at `index`, modulo the number of nodes.
+    pub(crate) fn take(&mut self, index: usize) {
+        self.at = index % self.all.len();
     }
 
-    /// Goes on to the next node if this one did not answer.
+    /// Switches to the next node if `reply` shows that the current one did not respond.
     pub(crate) fn judge<T>(&mut self, reply: &Reply<T>) {
-        if reply.as_ref().is_err_and(|trouble| !trouble.is_answer()) {
+        if reply.as_ref().is_err_and(|err| !err.is_answer()) {
             self.leave();
         }
     }
 
-    /// Asks one node after the other until one answers. Error: what the last one said, after half a minute at most.
+    /// Retries `request` on successive nodes until it succeeds. Returns the last error after
+    /// `ATTEMPTS` attempts.
     pub(crate) async fn insist<T, F>(
         &mut self,
-        ask: impl Fn(Arc<dyn TargetClient>) -> F,
+        request: impl Fn(Arc<dyn TargetClient>) -> F,
     ) -> Reply<T>
     where
         F: Future<Output = Reply<T>>,
     {
-        let mut last = Trouble::Failed("nobody was asked".into());
+        let mut last_err = Trouble::Failed("nobody was asked".into());
         for _ in 0..ATTEMPTS {
-            match ask(self.client()).await {
-                Ok(answer) => return Ok(answer),
-                Err(trouble) => last = trouble,
+            match request(self.client()).await {
+                Ok(response) => return Ok(response),
+                Err(err) => last_err = err,
             }
             self.leave();
             sleep(ATTEMPT_INTERVAL).await;
         }
-        Err(last)
+        Err(last_err)
     }
 }
 
-/// Returns why a workload cannot begin.
-fn not_set_up(trouble: Trouble) -> String {
-    format!("setting up: {trouble}")
+/// Formats the error for a workload whose setup failed.
+fn not_set_up(err: Trouble) -> String {
+    format!("setting up: {err}")
 }
 
-/// Waits for all clients of a workload. Error: one of them failed.
+/// Waits for all client tasks of a workload. Fails if any of them fails.
 pub(crate) async fn all_of<T: 'static>(
     mut clients: JoinSet<Result<T, String>>,
 ) -> Result<Vec<T>, String> {
     let mut results = Vec::new();
-    while let Some(ended) = clients.join_next().await {
-        results.push(ended.map_err(|err| format!("a client failed: {err}"))??);
+    while let Some(joined) = clients.join_next().await {
+        results.push(joined.map_err(|err| format!("a client failed: {err}"))??);
     }
     Ok(results)
 }

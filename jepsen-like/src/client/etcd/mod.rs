@@ -229,7 +229,7 @@ impl EtcdClient {
                     }
                     zxid
                 }
-                Err(trouble) => return trouble,
+                Err(err) => return err,
             },
         };
 
@@ -246,7 +246,7 @@ impl EtcdClient {
 
         let mut response = match self.send("watch", &body, false).await {
             Ok(response) => response,
-            Err(trouble) => return trouble,
+            Err(err) => return err,
         };
 
         let mut buffer: Vec<u8> = Vec::new();

@@ -1,4 +1,4 @@
-//! What a switch has to know of an Ethernet frame, and to change in it.
+//! Parses the destination of Ethernet frames and fills in their checksums.
 
 const HEADER: usize = 14;
 const ARP: [u8; 2] = [0x08, 0x06];
@@ -9,24 +9,25 @@ const UDP: u8 = 17;
 /// The destination of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum To {
-    /// The port of this number.
+    /// The port with this number.
     Port(u8),
-    /// All ports except the one from which it came.
+    /// Every port except the one that the frame came from.
     All,
 }
 
-/// Returns the destination of a frame. `None` if it is neither ARP nor IPv4.
+/// Returns the destination of `frame`, or `None` if it is neither ARP nor IPv4.
 pub(super) fn destination(frame: &[u8]) -> Option<To> {
     let kind = frame.get(12..HEADER)?;
     if kind != ARP && kind != IPV4 {
         return None;
     }
-    // The lowest bit of an address says that it is one of many.
+
+    // The lowest bit of the first byte marks a multicast or broadcast address.
     Some(if frame[0] & 1 == 1 { To::All } else { To::Port(frame[5]) })
 }
 
-/// Writes the checksum of a TCP segment or UDP datagram: the sender's kernel left that to a network card, and there is
-/// none. Other frames stay as they are.
+/// Fills in the checksum of a TCP segment or UDP datagram. The sending kernel offloads that to the
+/// network card, which a veth does not have. Other frames are left unchanged.
 pub(super) fn mend(frame: &mut [u8]) {
     let _ = try_mend(frame);
 }
@@ -35,38 +36,43 @@ fn try_mend(frame: &mut [u8]) -> Option<()> {
     if frame.get(12..HEADER)? != IPV4 {
         return None;
     }
+
     let packet = frame.get_mut(HEADER..)?;
-    let header = usize::from(packet.first()? & 0x0f) * 4;
-    let total = usize::from(u16::from_be_bytes([*packet.get(2)?, *packet.get(3)?]));
-    // A part of a packet that was divided has no checksum of its own.
-    let is_part = u16::from_be_bytes([*packet.get(6)?, *packet.get(7)?]) & 0x3fff != 0;
+    let header_len = usize::from(packet.first()? & 0x0f) * 4;
+    let total_len = usize::from(u16::from_be_bytes([*packet.get(2)?, *packet.get(3)?]));
+    // An IP fragment has no checksum of its own.
+    let is_fragment = u16::from_be_bytes([*packet.get(6)?, *packet.get(7)?]) & 0x3fff != 0;
     let protocol = *packet.get(9)?;
-    let place = match protocol {
+    let offset = match protocol {
         TCP => 16,
         UDP => 6,
         _ => return None,
     };
-    let ends = sum(packet.get(12..20)?);
-    let segment = packet.get_mut(header..total)?;
-    if is_part || segment.len() < place + 2 {
+
+    let address_sum = sum(packet.get(12..20)?);
+    let segment = packet.get_mut(header_len..total_len)?;
+    if is_fragment || segment.len() < offset + 2 {
         return None;
     }
-    segment[place..place + 2].fill(0);
+
+    // The checksum is the one's complement sum of the pseudo-header and the segment.
+    segment[offset..offset + 2].fill(0);
     let length = u64::try_from(segment.len()).ok()?;
-    let mut sum = ends + u64::from(protocol) + length + sum(segment);
+    let mut sum = address_sum + u64::from(protocol) + length + sum(segment);
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }
     let mut checksum = !(sum as u16);
     if protocol == UDP && checksum == 0 {
-        // In UDP no checksum is written as 0.
+        // In UDP, 0 means "no checksum".
         checksum = 0xffff;
     }
-    segment[place..place + 2].copy_from_slice(&checksum.to_be_bytes());
+
+    segment[offset..offset + 2].copy_from_slice(&checksum.to_be_bytes());
     Some(())
 }
 
-/// Adds up words of two bytes; an odd byte at the end counts as if a 0 followed.
+/// Sums `bytes` as big-endian 16-bit words, padding an odd length with a zero.
 fn sum(bytes: &[u8]) -> u64 {
     let words = bytes.chunks(2);
     words.map(|word| u64::from(u16::from_be_bytes([word[0], *word.get(1).unwrap_or(&0)]))).sum()
@@ -76,7 +82,8 @@ fn sum(bytes: &[u8]) -> u64 {
 mod tests {
     use super::{ARP, HEADER, IPV4, TCP, To, UDP, destination, mend};
 
-    /// From port 1 to port 2, 10.99.7.1 to 10.99.7.2, with checksums that are right.
+    /// Frames from port 1 (10.99.7.1) to port 2 (10.99.7.2) with correct checksums, each with its
+    /// protocol and the offset of its checksum.
     const FRAMES: [(u8, usize, &str); 2] = [
         (
             UDP,
@@ -94,42 +101,45 @@ mod tests {
     fn bytes(hex: &str) -> Vec<u8> {
         (0..hex.len())
             .step_by(2)
-            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+            .map(|index| u8::from_str_radix(&hex[index..index + 2], 16).unwrap())
             .collect()
     }
 
     #[test]
-    fn checksums_are_written_whatever_stood_there_and_whatever_is_behind_the_packet() {
-        for (protocol, place, hex) in FRAMES {
-            let right = bytes(hex);
-            let mut frame = right.clone();
-            frame[HEADER + 20 + place] ^= 0xff;
+    fn checksums_ignore_the_old_value_and_trailing_padding() {
+        for (protocol, offset, hex) in FRAMES {
+            let expected = bytes(hex);
+            let mut frame = expected.clone();
+            frame[HEADER + 20 + offset] ^= 0xff;
             mend(&mut frame);
-            assert_eq!(frame, right, "{protocol}");
-            // A short packet is filled up to the shortest frame.
-            frame[HEADER + 20 + place] ^= 0xff;
+            assert_eq!(frame, expected, "{protocol}");
+
+            // A short packet is padded to the minimum frame size.
+            frame[HEADER + 20 + offset] ^= 0xff;
             frame.extend([7; 20]);
             mend(&mut frame);
-            assert_eq!(frame[..right.len()], right, "{protocol}");
+            assert_eq!(frame[..expected.len()], expected, "{protocol}");
         }
     }
 
     #[test]
-    fn what_is_no_whole_segment_stays_as_it_is() {
-        for (_, place, hex) in FRAMES {
+    fn frames_without_a_complete_segment_are_unchanged() {
+        for (_, offset, hex) in FRAMES {
             let mut frame = bytes(hex);
-            frame[HEADER + 20 + place] ^= 0xff;
+            frame[HEADER + 20 + offset] ^= 0xff;
+
             for length in 0..frame.len() {
-                let mut cut = frame[..length].to_vec();
-                mend(&mut cut);
-                assert_eq!(cut, frame[..length], "{length}");
+                let mut truncated = frame[..length].to_vec();
+                mend(&mut truncated);
+                assert_eq!(truncated, frame[..length], "{length}");
             }
-            let other = |at: usize, byte: u8| {
+
+            let other = |index: usize, byte: u8| {
                 let mut other = frame.clone();
-                other[at] = byte;
+                other[index] = byte;
                 other
             };
-            // ICMP; a part that is not the last; ARP.
+            // ICMP, a non-final fragment, and ARP.
             for mut other in [other(HEADER + 9, 1), other(HEADER + 6, 0x20), other(13, ARP[1])] {
                 let before = other.clone();
                 mend(&mut other);

@@ -1,24 +1,30 @@
-//! A switch for nodes in namespaces, in this process: it hands Ethernet frames from one port to another, late, twice, in
-//! another order or not at all, as the state of the network says. The kernel of a machine without netem cannot do that.
+//! An in-process Ethernet switch for nodes in network namespaces. It forwards frames between ports
+//! and delays, duplicates, reorders or drops them according to the network state. A kernel without
+//! netem cannot do that.
 //!
 //! ```text
-//! node's eth0 ─ veth ─ port ─▶ frame (whose, and is it whole?) ─▶ exchange (when, how often?) ─▶ port ─ veth ─ eth0
+//! node's eth0 ─ veth ─ port ─▶ frame (route, checksum) ─▶ exchange (faults) ─▶ port ─ veth ─ eth0
 //! ```
 //!
-//! A port is the near end of a pair of veths, read and written by a packet socket, so no TAP device and no unsafe code is
-//! needed for it. One thread serves all ports: frames that are due at one moment leave in the order in which they came.
+//! A port is the near end of a veth pair, accessed through a packet socket, so it needs neither a
+//! TAP device nor unsafe code. One thread serves all ports, and frames that are due at the same
+//! time leave in arrival order.
 //!
-//! What a [`Link`](crate::schedule::Link) between two nodes does to frames, in each direction by itself:
-//! - *cut*, *loss*: it is dropped, also when it was under way. What TCP does about that is the kernels' matter.
-//! - *little bandwidth*: it waits for those before it, and is dropped if these are too many.
-//! - *delay, jitter*: so much later, and those behind it no sooner: a link has one order.
-//! - *reorder*: held back alone, so that those behind overtake it.
-//! - *duplicate*: handed on twice.
+//! A [`Link`](crate::schedule::Link) between two nodes affects each direction independently:
 //!
-//! The port of this host is well always: clients come in by proxies, and what they suffer happens there.
+//! - *Cut*, *loss*: the frame is dropped. A cut also drops frames that are already in flight.
+//!   Recovery is left to the kernels' TCP.
+//! - *Low bandwidth*: the frame queues behind earlier ones, and is dropped if the queue is too
+//!   long.
+//! - *Delay, jitter*: the frame is delayed, and later frames wait for it, so the order is kept.
+//! - *Reorder*: only this frame is held back, so later frames overtake it.
+//! - *Duplicate*: the frame is delivered twice.
 //!
-//! What it deliberately lacks: learning of addresses (a port's number is the last byte of its MAC address), IPv6, and
-//! frames that are damaged, which the receiver's kernel drops like lost ones.
+//! This host's port never has faults. Clients connect through proxies, which inject their faults.
+//!
+//! The switch deliberately does not learn addresses (a port's number is the last byte of its MAC
+//! address) or support IPv6. It does not corrupt frames either, since the receiving kernel would
+//! simply drop them.
 
 mod exchange;
 mod frame;
@@ -41,35 +47,40 @@ use self::frame::To;
 use super::Links;
 use crate::clock::Clock;
 
-/// The port of this host; those of nodes have their numbers.
+/// The switch port of this host. Each node uses the port with its own number.
 pub const HOST: u8 = 0;
 
-/// Longest frame: an MTU of 1,500 bytes and the header.
+/// The maximum frame size: an MTU of 1,500 bytes plus the header.
 const FRAME_BYTES_MAX: usize = 1_514;
-/// What may wait in a port until the thread comes to it; more is lost, as at any switch.
+/// The size of a port's receive buffer. Excess frames are dropped, as on any switch.
 const PORT_BYTES_MAX: usize = 4 * 1_024 * 1_024;
-/// Frames that are read from one port before the next is looked at.
+/// How many frames to read from one port before moving on to the next.
 const FRAMES_AT_ONCE: usize = 64;
-/// What the kernel says of a frame that it sent itself from the near end.
+/// The packet type of a frame that this host sent through the port.
 const PACKET_OUTGOING: u8 = 4;
 
-/// A running switch. Dropping it stops it; the interfaces are left alone.
+/// A running switch. Dropping it stops the thread, but leaves the interfaces in place.
 #[derive(Debug)]
 pub struct Switch {
-    /// Closing it ends the thread.
+    /// Closing this socket stops the thread.
     stop: Option<UnixStream>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Switch {
-    /// Starts a switch with these ports, each with the name of its interface, which must be up. Needs the capability
-    /// CAP_NET_RAW. Frames are mended, so the far ends need not compute checksums, but must not send more than an MTU.
+    /// Starts a switch. `interfaces` has the number and the interface name of each port, and the
+    /// interfaces must be up. Requires `CAP_NET_RAW`.
+    ///
+    /// The switch fills in checksums, so the far ends need not compute them, but they must not send
+    /// frames larger than the MTU.
     pub fn start(interfaces: &[(u8, String)], links: &Links) -> Result<Switch, String> {
         let ports = interfaces.iter().map(|(port, name)| Ok((*port, open(name)?)));
         let ports = ports.collect::<Result<Vec<_>, String>>()?;
+
         let failed = |err: std::io::Error| format!("no switch: {err}");
         let (stop, stopped) = UnixStream::pair().map_err(failed)?;
         let exchange = Exchange::new(links.clone());
+
         let thread = std::thread::Builder::new().name("switch".into());
         let thread = thread.spawn(move || serve(&ports, &stopped, exchange)).map_err(failed)?;
         Ok(Switch { stop: Some(stop), thread: Some(thread) })
@@ -85,17 +96,21 @@ impl Drop for Switch {
     }
 }
 
-/// Opens an interface for frames.
+/// Opens a raw packet socket on the interface `name`.
 fn open(name: &str) -> Result<OwnedFd, String> {
     let failed = |err: nix::Error| format!("no port {name}: {err}");
-    let mut known = getifaddrs().map_err(failed)?;
-    let addr = known.find_map(|known| match known.interface_name == name {
-        true => known.address?.as_link_addr().copied(),
-        false => None,
+    let mut interfaces = getifaddrs().map_err(failed)?;
+    let addr = interfaces.find_map(|interface| {
+        if interface.interface_name != name {
+            return None;
+        }
+        interface.address?.as_link_addr().copied()
     });
     let addr = addr.ok_or_else(|| format!("there is no interface {name}"))?;
-    let (flags, all) = (SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll);
-    let port = socket(AddressFamily::Packet, SockType::Raw, flags, all).map_err(failed)?;
+
+    let (flags, protocol) =
+        (SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, SockProtocol::EthAll);
+    let port = socket(AddressFamily::Packet, SockType::Raw, flags, protocol).map_err(failed)?;
     setsockopt(&port, sockopt::RcvBufForce, &PORT_BYTES_MAX).map_err(failed)?;
     bind(port.as_raw_fd(), &addr as &dyn SockaddrLike).map_err(failed)?;
     Ok(port)
@@ -108,7 +123,9 @@ fn serve(ports: &[(u8, OwnedFd)], stopped: &UnixStream, mut exchange: Exchange) 
     let mut buffer = [0; FRAME_BYTES_MAX];
     let fds = ports.iter().map(|(_, port)| port.as_fd()).chain([stopped.as_fd()]);
     let mut fds: Vec<PollFd> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+
     loop {
+        // Sleep until a frame arrives or the next one is due.
         let now_us = clock.now_us();
         let wait = exchange.next_due_us().map(|due_us| due_us.saturating_sub(now_us));
         let _ = ppoll(&mut fds, wait.map(|us| TimeSpec::from(Duration::from_micros(us))), None);
@@ -116,6 +133,8 @@ fn serve(ports: &[(u8, OwnedFd)], stopped: &UnixStream, mut exchange: Exchange) 
         if fds.last().is_none_or(is_ready) {
             return;
         }
+
+        // Queue the frames that have arrived.
         for ((number, port), fd) in ports.iter().zip(&fds) {
             if !is_ready(fd) {
                 continue;
@@ -127,6 +146,7 @@ fn serve(ports: &[(u8, OwnedFd)], stopped: &UnixStream, mut exchange: Exchange) 
                 if from.is_some_and(|from| from.pkttype() == PACKET_OUTGOING) {
                     continue;
                 }
+
                 let frame = &mut buffer[..count];
                 let Some(to) = frame::destination(frame) else { continue };
                 frame::mend(frame);
@@ -136,10 +156,13 @@ fn serve(ports: &[(u8, OwnedFd)], stopped: &UnixStream, mut exchange: Exchange) 
                 }
             }
         }
+
+        // Send the frames that are due.
         while let Some((to, frame)) = exchange.due(clock.now_us()) {
-            let port = ports.iter().find(|(number, _)| *number == to);
-            // What an interface does not take is lost.
-            let _ = port.map(|(_, port)| send(port.as_raw_fd(), &frame, MsgFlags::empty()));
+            if let Some((_, port)) = ports.iter().find(|(number, _)| *number == to) {
+                // A frame that the interface does not accept is lost.
+                let _ = send(port.as_raw_fd(), &frame, MsgFlags::empty());
+            }
         }
     }
 }
