@@ -1,4 +1,4 @@
-//! Which requests are served, and the credentials in the header `Authorization`.
+//! Basic checks on who may send a request, and parsing of the `Authorization` header.
 
 use axum::http::header::{AUTHORIZATION, ORIGIN};
 use axum::http::request::Parts;
@@ -11,20 +11,23 @@ use crate::process::Holder;
 use crate::services::ServiceError;
 use crate::types::Code;
 
-/// Checks a request to an interface that is neither for operators nor for web pages.
+/// Rejects requests that only the native API accepts: those on connections reserved for operators,
+/// and writes from web pages.
 pub(crate) fn check_client(parts: &Parts) -> Result<(), ServiceError> {
     if parts.extensions.get() == Some(&Holder::Operator) {
-        let why = "this node has no room for further clients: use another node, or retry";
-        return Err(ServiceError::busy(why, 1_000));
+        let message = "this node has no room for further clients: use another node, or retry";
+        return Err(ServiceError::busy(message, 1_000));
     }
-    // Only web pages send an origin.
+
+    // Only browsers send `Origin`.
     if ![Method::GET, Method::HEAD].contains(&parts.method) && parts.headers.contains_key(ORIGIN) {
         return Err(ServiceError::because(Code::NoAuth, "web pages may not change the registry"));
     }
     Ok(())
 }
 
-/// Returns the credentials of a request, if it has any. Error: the header is malformed.
+/// Returns the credentials in the `Authorization` header, if it is present. Fails if it is
+/// malformed.
 pub(crate) fn authorization(headers: &HeaderMap) -> Result<Option<Credentials>, ServiceError> {
     let Some(value) = headers.get(AUTHORIZATION) else { return Ok(None) };
     match value.to_str().ok().and_then(credentials) {
@@ -36,13 +39,14 @@ pub(crate) fn authorization(headers: &HeaderMap) -> Result<Option<Credentials>, 
     }
 }
 
-/// Reads the value of the header. The name of the scheme may be in any case (RFC 7235).
+/// Parses the value of an `Authorization` header. The scheme is case-insensitive (RFC 7235).
 fn credentials(value: &str) -> Option<Credentials> {
     let (scheme, rest) = value.trim().split_once(' ')?;
     let rest = rest.trim();
     if scheme.eq_ignore_ascii_case("bearer") && !rest.is_empty() {
         return Some(Credentials::Token(rest.to_owned()));
     }
+
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
     }
@@ -62,10 +66,12 @@ mod tests {
             assert_eq!(credentials(value), password, "{value:?}");
         }
         assert_eq!(credentials("bearer abc"), Some(Credentials::Token("abc".to_owned())));
-        // In ISO 8859-1, as some programs send it.
+
+        // Some clients encode credentials in ISO 8859-1.
         let latin = credentials("Basic bfxsbGVyOng=");
         assert_eq!(latin, Some(Credentials::Password("müller:x".to_owned())));
-        // No scheme, another scheme, no base64, no colon.
+
+        // No scheme, an unsupported scheme, invalid base64, no colon, and an empty token.
         for value in ["", "Digest c3VwZXI6dGVzdA==", "Basic !", "Basic c3VwZXI=", "Bearer "] {
             assert_eq!(credentials(value), None, "{value:?}");
         }

@@ -1,8 +1,11 @@
-//! Keeps web pages from reading a cluster that the browser can reach, on all HTTP ports.
+//! Stops web pages from reading a cluster just because the browser can reach it. This applies to
+//! all HTTP ports.
 //!
-//! The owner of a name can let it point to a node after the browser has loaded a page from there (DNS rebinding). For the browser, the
-//! node then belongs to the page. So a browser may use only addresses, names of members, names in the configuration, and names that
-//! no stranger can register. Other clients may use any name. With TLS, the certificate proves the name.
+//! In a DNS rebinding attack, the owner of a host name points it at a node after the browser has
+//! loaded a page from that name. The browser then treats the node as the page's own origin.
+//! Browsers may therefore use only IP addresses, the names of members, configured names, and names
+//! that no outsider can register. Other clients may use any name. With TLS, the certificate proves
+//! the name.
 
 use std::net::IpAddr;
 
@@ -17,12 +20,14 @@ use axum::response::Response;
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
-/// Ends of names that do not exist in the public DNS.
+/// Domain suffixes that do not exist in the public DNS.
 const PRIVATE_ENDS: [&str; 6] = ["localhost", "local", "internal", "svc", "test", "home.arpa"];
 
-/// Returns whether a browser has sent a request without TLS. Scripts can change the header with the languages, but not remove it. With
-/// TLS, also to a proxy, browsers add the mode. Outside browsers, Node adds the mode as well, and Deno offers brotli, which browsers do
-/// only with TLS.
+/// Returns whether a request was sent by a browser over plain HTTP.
+///
+/// Browsers always send `Accept-Language`: scripts can change it, but not remove it. They send
+/// `Sec-Fetch-Mode` and offer brotli only over TLS, including TLS to a proxy. Node.js and Deno also
+/// send `Accept-Language`, but Node.js adds `Sec-Fetch-Mode`, and Deno offers brotli.
 fn is_from_browser(headers: &HeaderMap) -> bool {
     let encodings = headers.get_all(ACCEPT_ENCODING).iter();
     headers.contains_key(ACCEPT_LANGUAGE)
@@ -30,48 +35,54 @@ fn is_from_browser(headers: &HeaderMap) -> bool {
         && !encodings.filter_map(|value| value.to_str().ok()).any(|value| value.contains("br"))
 }
 
-/// Returns the host in `host:port`.
+/// Returns the host part of `host:port`.
 pub(crate) fn host_in(address: &str) -> &str {
     match address.rsplit_once(':') {
-        // The last colon of an IPv6 address without a port stands before the bracket.
+        // In an IPv6 address without a port, the last colon is inside the brackets.
         Some((host, port)) if !port.ends_with(']') => host,
         _ => address,
     }
 }
 
-/// Returns whether no stranger can decide where a name leads.
+/// Returns whether no outsider can control what `host` resolves to.
 fn is_private(host: &str) -> bool {
     let host = host.trim_end_matches('.');
     let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-    let ends_so = |end: &&str| host.strip_suffix(*end).is_some_and(|rest| rest.ends_with('.'));
-    is_ip || !host.contains('.') || PRIVATE_ENDS.iter().any(ends_so)
+    let has_suffix =
+        |suffix: &&str| host.strip_suffix(*suffix).is_some_and(|rest| rest.ends_with('.'));
+    is_ip || !host.contains('.') || PRIVATE_ENDS.iter().any(has_suffix)
 }
 
-/// Returns the refusal of a request without TLS that may come from a page at a strange name. `is_known` says which names are known.
+/// Returns a 403 response if a plaintext request may be the result of DNS rebinding. `is_known`
+/// tells whether a host name is trusted.
 pub(super) fn refusal(
     headers: &HeaderMap,
     is_known: impl FnOnce(&str) -> bool,
 ) -> Option<Response> {
     let host = headers.get(HOST)?.to_str().ok()?.to_ascii_lowercase();
-    // A page of another origin cannot read the answer unless that permits it.
+
+    // A cross-origin page cannot read the response anyway, unless CORS allows it.
     let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());
-    let is_foreign = origin.is_some_and(|it| it.split_once("://").is_none_or(|it| it.1 != host));
+    let is_cross_origin = origin.is_some_and(|origin| {
+        origin.split_once("://").is_none_or(|(_, authority)| authority != host)
+    });
     let name = host_in(&host);
-    if !is_from_browser(headers) || is_foreign || is_private(name) || is_known(name) {
+    if !is_from_browser(headers) || is_cross_origin || is_private(name) || is_known(name) {
         return None;
     }
-    let why = format!(
+
+    let message = format!(
         "browsers may not use the name {name} for this node, because a web page could let it point here: use the IP address of the node \
          or https, or add http://{host} to http.origins in the configuration of the node\n"
     );
-    let mut response = Response::new(Body::from(why));
+    let mut response = Response::new(Body::from(message));
     *response.status_mut() = StatusCode::FORBIDDEN;
-    let text = HeaderValue::from_static("text/plain; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, text);
+    let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(CONTENT_TYPE, content_type);
     Some(response)
 }
 
-/// Adds the headers that keep other pages from including an answer as a script or an image.
+/// Adds the headers that stop other sites from embedding the response as a script or an image.
 pub(super) fn protect(response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -96,12 +107,17 @@ mod tests {
         let encodings = ("accept-encoding", "gzip, deflate");
         assert!(is_refused(&[host, languages, encodings]));
         assert!(is_refused(&[host, languages, ("origin", "http://evil.example:8081")]));
+
         for other in [
-            // curl and most libraries; Node; Deno; a browser at a proxy with TLS; a page that may need a permission to read the answer.
+            // curl and most libraries.
             &[host, encodings][..],
+            // Node.js.
             &[host, languages, encodings, ("sec-fetch-mode", "cors")],
+            // Deno.
             &[host, languages, ("accept-encoding", "gzip,br")],
+            // A browser behind a TLS proxy.
             &[host, ("accept-language", "de"), ("sec-fetch-mode", "navigate")],
+            // A cross-origin page, which needs CORS to read the response.
             &[host, languages, ("origin", "https://ui.example.com")],
             &[languages],
         ] {
@@ -110,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_known_if_it_is_configured_or_no_stranger_can_own_it() {
+    fn configured_and_private_names_are_trusted() {
         for (host, expected) in [
             ("10.0.0.7:8081", false),
             ("[fd00::1]:8081", false),

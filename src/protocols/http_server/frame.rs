@@ -1,51 +1,62 @@
-//! The messages of gRPC on the wire. Each is behind a byte that says whether it is compressed, and its length.
+//! The gRPC wire format. Each message is prefixed with a one-byte compression flag and its length
+//! as a big-endian `u32`.
+//!
+//! roost has its own framing instead of using tonic, because the framing is small and accounts for
+//! the memory of each message. The `grpc` module charges the bytes of a message to its client as
+//! they arrive, and rejects the call when the node's budget is exhausted.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Longer parts of messages are not copied.
+/// Message parts up to this size are copied when they are framed. Longer ones are passed on as they
+/// are.
 const COPIED_BYTES_MAX: usize = 4 << 10;
-/// Before each message.
+/// The size of the prefix before each message.
 const HEAD_BYTES: usize = 5;
 
-/// Why the messages of a client cannot be read.
+/// An error in the framing of a client's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameError {
-    /// The message has so many bytes, and may have fewer.
+    /// The message is `length` bytes long, but the limit is `max`.
     TooLong { length: usize, max: usize },
 }
 
-/// A message as a client has sent it.
+/// A message as received from a client, still compressed if it was sent that way.
 pub(crate) struct WireMessage {
     pub(crate) bytes: Bytes,
     pub(crate) is_compressed: bool,
 }
 
-/// Takes the first message if all of it has arrived. It may have `max` bytes.
+/// Removes the first message from `buffer`, or returns `None` if it is incomplete. Fails if it is
+/// longer than `max` bytes.
 pub(crate) fn take_message(
-    arrived: &mut BytesMut,
+    buffer: &mut BytesMut,
     max: usize,
 ) -> Result<Option<WireMessage>, FrameError> {
-    let Some((mut head, rest)) = arrived.split_at_checked(HEAD_BYTES) else {
+    let Some((mut prefix, rest)) = buffer.split_at_checked(HEAD_BYTES) else {
         return Ok(None);
     };
-    let (is_compressed, length) = (head.get_u8() != 0, head.get_u32() as usize);
+    let is_compressed = prefix.get_u8() != 0;
+    let length = prefix.get_u32() as usize;
     if length > max {
         return Err(FrameError::TooLong { length, max });
     }
     if rest.len() < length {
         return Ok(None);
     }
-    arrived.advance(HEAD_BYTES);
-    let bytes = arrived.split_to(length).freeze();
-    // The rest of the buffer would keep all of its memory for as long as the call lasts. Copying
-    // only a rest that is shorter than the message keeps the cost of a burst linear.
-    if arrived.is_empty() || length > COPIED_BYTES_MAX && arrived.len() <= length {
-        *arrived = BytesMut::from(&arrived[..]);
+
+    buffer.advance(HEAD_BYTES);
+    let bytes = buffer.split_to(length).freeze();
+
+    // The remainder shares the message's allocation, and would keep it alive for as long as the
+    // call lasts. Copy the remainder out, but only if it is no longer than the message, which keeps
+    // the cost of a burst linear.
+    if buffer.is_empty() || length > COPIED_BYTES_MAX && buffer.len() <= length {
+        *buffer = BytesMut::from(&buffer[..]);
     }
     Ok(Some(WireMessage { bytes, is_compressed }))
 }
 
-/// A message in parts, which other messages can share.
+/// An outgoing message, made of parts that can be shared with other messages.
 pub(crate) struct Parts(pub(crate) Vec<Bytes>);
 
 impl From<String> for Parts {
@@ -61,22 +72,25 @@ impl From<Bytes> for Parts {
 }
 
 impl Parts {
-    /// Returns the message with its head, in pieces. Only short parts are copied.
+    /// Returns the prefixed message as a list of chunks. Short parts are coalesced, and long parts
+    /// are not copied.
     pub(crate) fn framed(self) -> Vec<Bytes> {
         let length: usize = self.0.iter().map(Bytes::len).sum();
-        let (mut pieces, mut short) = (Vec::new(), BytesMut::new());
-        short.put_u8(0);
-        short.put_u32(u32::try_from(length).expect("messages of this program are short"));
+        let (mut chunks, mut buffer) = (Vec::new(), BytesMut::new());
+        buffer.put_u8(0);
+        buffer.put_u32(u32::try_from(length).expect("messages of this program are short"));
+
         for part in self.0 {
             if part.len() <= COPIED_BYTES_MAX {
-                short.extend_from_slice(&part);
+                buffer.extend_from_slice(&part);
             } else {
-                pieces.extend([short.split().freeze(), part]);
+                chunks.extend([buffer.split().freeze(), part]);
             }
         }
-        pieces.push(short.freeze());
-        pieces.retain(|piece| !piece.is_empty());
-        pieces
+
+        chunks.push(buffer.freeze());
+        chunks.retain(|chunk| !chunk.is_empty());
+        chunks
     }
 }
 

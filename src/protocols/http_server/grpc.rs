@@ -1,7 +1,9 @@
-//! gRPC: messages on a request and an answer of HTTP/2, and a status at the end of the answer.
+//! A minimal gRPC server layer. A call carries messages in the bodies of an HTTP/2 request and
+//! response, and ends with a status in the trailers.
 //!
-//! A method is a route of a router: `POST /package.Service/Method`. Its handler takes the [`Request`], reads the [`Messages`] of the client
-//! and returns [`unary`] or [`stream`]. For methods that do not exist, the fallback of the router is [`unknown`].
+//! A method is an ordinary route: `POST /package.Service/Method`. Its handler takes the
+//! [`Request`], reads the client's [`Messages`], and responds with [`unary`] or [`stream`]. Use
+//! [`unknown`] as the router's fallback for methods that do not exist.
 
 use std::convert::Infallible;
 use std::io::Read;
@@ -34,10 +36,11 @@ const CONTENT: HeaderValue = HeaderValue::from_static("application/grpc");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
-/// What the text of a status must not contain as it is, besides characters outside ASCII.
+/// The ASCII characters that must be percent-encoded in a status message. Non-ASCII characters are
+/// always encoded.
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// How a call ends, as in gRPC.
+/// The gRPC status codes that roost uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
     Ok = 0,
@@ -54,7 +57,7 @@ pub(crate) enum Code {
     Unauthenticated = 16,
 }
 
-/// How a call ends, and why.
+/// The outcome of a call: a code and an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) code: Code,
@@ -66,12 +69,14 @@ impl Status {
         Status { code, message: shortened(message.into()).into_owned() }
     }
 
-    /// Returns the refusal of a message for which there is no memory. Clients of etcd would give up their watches after another code.
+    /// The status for a message that does not fit in the memory budget. It must be `Unavailable`,
+    /// because etcd clients abandon their watches after any other code.
     pub(crate) fn no_room() -> Status {
-        let why = "this node has no memory left for messages: use another node, or retry";
-        Status::new(Code::Unavailable, why)
+        let reason = "this node has no memory left for messages: use another node, or retry";
+        Status::new(Code::Unavailable, reason)
     }
 
+    /// Encodes the status as headers or trailers.
     pub(super) fn headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(STATUS, HeaderValue::from(self.code as u16));
@@ -88,32 +93,32 @@ impl From<FrameError> for Status {
     fn from(error: FrameError) -> Status {
         match error {
             FrameError::TooLong { length, max } => {
-                let why = format!("the message has {length} bytes: at most {max}");
-                Status::new(Code::ResourceExhausted, why)
+                let reason = format!("the message has {length} bytes: at most {max}");
+                Status::new(Code::ResourceExhausted, reason)
             }
         }
     }
 }
 
-/// Returns whether these are the headers of a call, or of its answer.
+/// Returns whether `headers` belong to a gRPC request or response.
 pub(super) fn is_call(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
-    kind.is_some_and(|kind| kind.starts_with(CONTENT.as_bytes()))
+    let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
+    content_type.is_some_and(|content_type| content_type.starts_with(CONTENT.as_bytes()))
 }
 
-/// The messages that a client sends in a call.
+/// Reads the messages that a client sends in a call.
 pub(crate) struct Messages {
     body: BodyDataStream,
     is_grpc: bool,
     /// Whether compressed messages use gzip, the only supported encoding.
     uses_gzip: bool,
-    /// The largest message that it may send, in bytes.
+    /// The maximum size of a message, in bytes.
     message_bytes_max: usize,
-    /// What has arrived and was not returned yet.
+    /// Bytes that have been received, but not yet returned as a message.
     unread: BytesMut,
-    /// When the present message has to be complete.
+    /// The deadline for receiving the rest of the current message.
     due: Option<Instant>,
-    /// The room that it takes among the messages of all clients.
+    /// This call's share of the memory budget for all clients' messages.
     room: Option<Permit>,
 }
 
@@ -128,28 +133,29 @@ impl Messages {
             message_bytes_max: GRPC_MESSAGE_BYTES_MAX,
             unread: BytesMut::new(),
             due: None,
-            room: connection.map(|it| it.messages.none(Peer::site_of(parts.extensions.get()))),
+            room: connection
+                .map(|connection| connection.messages.none(Peer::site_of(parts.extensions.get()))),
         }
     }
 
-    /// Returns the same messages, each of which may have so many bytes.
+    /// Sets the maximum size of a message.
     pub(crate) fn up_to(self, message_bytes_max: usize) -> Messages {
         Messages { message_bytes_max, ..self }
     }
 
-    /// Returns the message of a unary call, which must arrive within [`HTTP_BODY_MS_MAX`].
+    /// Returns the single message of a unary call, which must arrive within [`HTTP_BODY_MS_MAX`].
     pub(crate) async fn only(&mut self) -> Result<Bytes, Status> {
         self.due = Some(Instant::now() + Duration::from_millis(HTTP_BODY_MS_MAX));
         Ok(self.next().await?.unwrap_or_default())
     }
 
-    /// Returns the next message, or `None` if the client sends no more. Waits for it as long as necessary, but not for the rest of one that
-    /// has begun. Cancel safe.
+    /// Returns the next message, or `None` if the client has finished sending. Waits indefinitely
+    /// for a message to start, but times out if it is not completed. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if !self.is_grpc {
-            let why =
+            let reason =
                 "this is a method of gRPC: its requests have the content type application/grpc";
-            return Err(Status::new(Code::InvalidArgument, why));
+            return Err(Status::new(Code::InvalidArgument, reason));
         }
 
         // The caller is done with the previous message, which may have been decompressed.
@@ -164,20 +170,23 @@ impl Messages {
                 }
                 return Ok(Some(message.bytes));
             }
+
+            // The deadline starts with the first byte of a message.
             if !self.unread.is_empty() {
-                let patience = Duration::from_millis(HTTP_BODY_MS_MAX);
-                self.due.get_or_insert_with(|| Instant::now() + patience);
+                let timeout = Duration::from_millis(HTTP_BODY_MS_MAX);
+                self.due.get_or_insert_with(|| Instant::now() + timeout);
             }
-            let piece = match self.due {
+            let chunk = match self.due {
                 None => self.body.next().await,
-                Some(due) => timeout_at(due, self.body.next()).await.map_err(|_| {
+                Some(deadline) => timeout_at(deadline, self.body.next()).await.map_err(|_| {
                     Status::new(Code::DeadlineExceeded, "the message did not arrive in time")
                 })?,
             };
-            match piece {
-                Some(Ok(piece)) => {
-                    self.reserve_memory(piece.len())?;
-                    self.unread.extend_from_slice(&piece);
+
+            match chunk {
+                Some(Ok(chunk)) => {
+                    self.reserve_memory(chunk.len())?;
+                    self.unread.extend_from_slice(&chunk);
                 }
                 Some(Err(error)) => return Err(read_failure(error)),
                 None if self.unread.is_empty() => return Ok(None),
@@ -211,7 +220,9 @@ impl Messages {
     }
 
     fn reserve_memory(&mut self, bytes: usize) -> Result<(), Status> {
-        if self.room.as_mut().is_some_and(|room| !room.grow(bytes)) {
+        if let Some(memory) = &mut self.room
+            && !memory.grow(bytes)
+        {
             return Err(Status::no_room());
         }
         Ok(())
@@ -219,8 +230,8 @@ impl Messages {
 
     /// Releases the memory of the messages that have been returned.
     fn release_memory(&mut self) {
-        if let Some(room) = &mut self.room {
-            room.set(self.unread.len());
+        if let Some(memory) = &mut self.room {
+            memory.set(self.unread.len());
         }
     }
 }
@@ -236,7 +247,7 @@ fn client_left() -> Status {
     Status::new(Code::Cancelled, "the client has left")
 }
 
-/// Returns the answer to a call with one message, or with none if the call has failed.
+/// Builds the response to a unary call: one message, or only a status if the call failed.
 pub(crate) fn unary(result: Result<Parts, Status>) -> Response {
     match result {
         Ok(message) => stream(stream::iter([Ok(message), Err(Status::new(Code::Ok, ""))])),
@@ -249,7 +260,8 @@ pub(crate) fn unary(result: Result<Parts, Status>) -> Response {
     }
 }
 
-/// Returns an answer whose messages are sent as they come. The last item is the status with which it ends.
+/// Builds a response that sends messages as they are produced. The last item must be an `Err` with
+/// the final status, even if that is `Ok`.
 pub(crate) fn stream<M: Into<Parts> + Send>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response {
@@ -260,18 +272,20 @@ pub(crate) fn stream<M: Into<Parts> + Send>(
             Err(status) => vec![Frame::trailers(status.headers())],
         })
     });
+
     let frames = frames.map(Ok::<_, Infallible>);
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
     response.headers_mut().insert(CONTENT_TYPE, CONTENT);
     response
 }
 
-/// Answers a call of a method that does not exist.
+/// The fallback handler for methods that do not exist. Requests without a content type are not
+/// gRPC, and get a plain 404.
 pub(crate) async fn unknown(uri: Uri, headers: HeaderMap) -> Response {
-    let why = format!("there is no {}", uri.path());
+    let reason = format!("there is no {}", uri.path());
     match headers.contains_key(CONTENT_TYPE) {
-        true => unary(Err(Status::new(Code::Unimplemented, why))),
-        false => (StatusCode::NOT_FOUND, why + "\n").into_response(),
+        true => unary(Err(Status::new(Code::Unimplemented, reason))),
+        false => (StatusCode::NOT_FOUND, reason + "\n").into_response(),
     }
 }
 
@@ -298,7 +312,7 @@ mod tests {
         Parts::from(Bytes::copy_from_slice(message)).framed().concat()
     }
 
-    /// Returns the messages of an answer and its status.
+    /// Returns the messages of a response, and its status.
     async fn read(response: hyper::Response<hyper::body::Incoming>) -> (Vec<String>, String) {
         let (parts, body) = response.into_parts();
         assert_eq!((parts.status, &parts.headers[CONTENT_TYPE]), (StatusCode::OK, &CONTENT));
@@ -306,6 +320,7 @@ mod tests {
         let trailers = body.trailers().cloned().unwrap_or(parts.headers);
         let text = |name| trailers.get(name).map_or("", |value| value.to_str().unwrap());
         let status = format!("{} {}", text(STATUS), text(MESSAGE));
+
         let mut bytes = body.to_bytes();
         let mut messages = Vec::new();
         while !bytes.is_empty() {
@@ -343,11 +358,13 @@ mod tests {
     #[tokio::test]
     async fn a_client_calls_methods_on_one_connection() {
         let seen: Arc<Mutex<Vec<Connection>>> = Arc::default();
-        let noted = seen.clone();
+        let recorder = seen.clone();
         let upper = async move |request: Request| {
-            noted.lock().push(request.extensions().get::<Connection>().unwrap().clone());
+            recorder.lock().push(request.extensions().get::<Connection>().unwrap().clone());
             let first = Messages::of(request).next().await;
-            unary(first.map(|it| Bytes::from(it.unwrap_or_default().to_ascii_uppercase()).into()))
+            unary(first.map(|message| {
+                Bytes::from(message.unwrap_or_default().to_ascii_uppercase()).into()
+            }))
         };
         let echo = async |request: Request| {
             stream(stream::unfold(Some(Messages::of(request)), async |messages| {
@@ -359,6 +376,7 @@ mod tests {
                 }
             }))
         };
+
         let router = Router::new().route("/test.Words/Upper", post(upper));
         let router = router.route("/test.Words/Echo", post(echo)).fallback(unknown);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -386,19 +404,21 @@ mod tests {
                     .await
             }
         };
+
         let two = [framed(b"a"), framed(&[b'b'; 70_000])].concat();
         let (messages, status) = call("Echo", two.clone()).await;
         assert_eq!((messages.len(), messages[1].len(), &*status), (2, 70_000, "0 "));
         assert_eq!(call("Upper", two).await, (vec!["A".to_owned()], "0 ".to_owned()));
-        let mut cut = framed(b"abc");
-        cut.pop();
-        let mut long = framed(b"");
-        long[1] = 0xff;
+
+        let mut truncated = framed(b"abc");
+        truncated.pop();
+        let mut oversized = framed(b"");
+        oversized[1] = 0xff;
         let compressed = vec![1, 0, 0, 0, 0];
         for (method, body, expected) in [
-            ("Echo", cut.clone(), "1 the client has left"),
-            ("Upper", cut, "1 the client has left"),
-            ("Echo", long, "8 the message has 4278190080 bytes: at most 4194304"),
+            ("Echo", truncated.clone(), "1 the client has left"),
+            ("Upper", truncated, "1 the client has left"),
+            ("Echo", oversized, "8 the message has 4278190080 bytes: at most 4194304"),
             ("Upper", compressed, "12 unsupported message encoding: use gzip or no compression"),
             ("Lower", vec![], "12 there is no /test.Words/Lower"),
         ] {
@@ -408,8 +428,9 @@ mod tests {
         let escaped = Status::new(Code::Unavailable, "100 %\nfür").headers();
         assert_eq!(escaped[MESSAGE], "100 %25%0Af%C3%BCr");
 
+        // All calls used the same connection.
         let seen = seen.lock().clone();
-        assert!(seen.len() == 3 && seen.iter().all(|it| it.id == seen[0].id));
+        assert!(seen.len() == 3 && seen.iter().all(|connection| connection.id == seen[0].id));
         connection.abort();
         stop.cancel();
         serving.await.unwrap().unwrap();

@@ -1,17 +1,25 @@
-//! What all HTTP interfaces share: they accept connections with or without TLS, and identify the client.
+//! The HTTP and gRPC server that all HTTP-based protocols share. It accepts connections, with or
+//! without TLS, and identifies the client. It knows nothing about particular URLs or responses.
 //!
-//! [`serve`] takes the router of an interface. It limits the connections, and closes them if they are idle or the client does not
-//! read. It refuses answers for which there is no memory (`unread`). It adds to each request, as extensions: the client
-//! ([`Peer`](crate::identity::Peer)), the socket ([`Wire`]), the session that uses the connection ([`Presence`]), and
-//! [`Holder::Operator`](crate::process::Holder) if the connection is reserved for operators. [`authorization`] reads the credentials
-//! of a request, [`parameters`] its query, and [`read_body`] its body within limits. [`check_client`] refuses the requests that only `http` serves. [`in_time`]
-//! and [`ends`] let clients use another node when that is better. `browser` refuses pages at strange names, and protects all answers
-//! from others. [`Packed`] compresses answers, and [`ResponseCache`] makes one for many clients.
+//! [`serve`] runs a protocol's router. It limits the number of connections, and closes those that
+//! are idle or whose client has stopped reading. It rejects responses for which there is no memory
+//! (`unread`). It adds these extensions to each request:
 //!
-//! An interface that offers HTTP/2 ([`Http2`]) can serve methods of [`grpc`]. Their requests have the [`Connection`] as an extension.
-//! `pacing` and `read_ahead` keep bursts of small messages within h2's limits.
+//! - the client ([`Peer`](crate::identity::Peer))
+//! - the socket ([`Wire`])
+//! - the session that uses the connection ([`Presence`])
+//! - [`Holder::Operator`](crate::process::Holder), if the connection is reserved for operators
 //!
-//! This module knows no URLs and no answers.
+//! Handlers parse a request's credentials with [`authorization`], its query with [`parameters`],
+//! and its body, within limits, with [`read_body`]. [`check_client`] rejects requests that only the
+//! native `http` API serves. [`in_time`] and [`ends`] send clients to another node when that would
+//! serve them better. [`Packed`] compresses responses, and [`ResponseCache`] shares one response
+//! among many clients. The `browser` module blocks DNS rebinding, and stops other sites from
+//! embedding responses.
+//!
+//! A protocol that enables HTTP/2 ([`Http2`]) can serve [`grpc`] methods, whose requests also have
+//! the [`Connection`] extension. `pacing` and `read_ahead` keep bursts of small messages within
+//! h2's limits.
 
 mod authorization;
 mod body;

@@ -1,7 +1,9 @@
-//! Generates lists of instances for other programs: Prometheus's HTTP service discovery, and `upstream` blocks for nginx.
+//! Renders instance lists for other tools: Prometheus's HTTP service discovery, and nginx
+//! `upstream` blocks.
 //!
-//! Instances may have registered anything over ZooKeeper's protocol. An instance that the other program could not use is left out,
-//! and the generated text says why: one wrong line would make nginx refuse the whole file.
+//! ZooKeeper clients can register arbitrary data. An instance that the tool could not use is
+//! omitted, and the output says why, because a single invalid line would make nginx reject the
+//! whole file.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -28,12 +30,13 @@ use crate::types::{Code, ZnodePath, map_of};
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct PrometheusParams {
-    /// The service, or several services separated by commas.
+    /// The service name, or a comma-separated list of names.
     service: String,
-    /// The namespace of the services. Default: the default namespace.
+    /// The services' namespace. Default: the default namespace.
     #[serde(default)]
     namespace: String,
-    /// How fresh the answer must be. Default: `stale`, so that scraping continues without a quorum.
+    /// The consistency level of the read. Default: `stale`, so that scraping continues without a
+    /// quorum.
     #[param(inline)]
     consistency: Option<Freshness>,
 }
@@ -41,34 +44,37 @@ pub(crate) struct PrometheusParams {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct NginxParams {
-    /// The service.
+    /// The service name.
     upstream: String,
-    /// The namespace of the service. Default: the default namespace.
+    /// The service's namespace. Default: the default namespace.
     #[serde(default)]
     namespace: String,
-    /// The name of the upstream. Default: the name of the service.
+    /// The name of the upstream block. Default: the service name.
     name: Option<String>,
-    /// How fresh the answer must be. Default: `stale`.
+    /// The consistency level of the read. Default: `stale`.
     #[param(inline)]
     consistency: Option<Freshness>,
 }
 
-/// One instance as a group of targets for Prometheus.
+/// A Prometheus target group for one instance.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct TargetGroup {
-    /// `host:port`. Empty if Prometheus could not scrape the instance; then the label `__meta_roost_left_out` contains the reason.
+    /// The instance's `host:port`. Empty if Prometheus could not scrape the instance, in which case
+    /// the label `__meta_roost_left_out` gives the reason.
     targets: Vec<String>,
-    /// `__meta_roost_service`, `_id`, `_status`, `_health`, `_weight`, and `__meta_roost_metadata_<key>` for all metadata.
+    /// The labels `__meta_roost_service`, `__meta_roost_id`, `__meta_roost_status`,
+    /// `__meta_roost_health` and `__meta_roost_weight`, and `__meta_roost_metadata_<key>` for each
+    /// metadata entry.
     labels: BTreeMap<String, String>,
 }
 
-/// Returns the instances of services for Prometheus (`http_sd_configs`).
+/// Returns the instances of one or more services as Prometheus targets (`http_sd_configs`).
 #[utoipa::path(get, path = "/v1/sd/prometheus", tag = "services", params(PrometheusParams),
     responses((status = 200, description = "A group of targets for each instance", body = Vec<TargetGroup>)))]
 pub(crate) async fn prometheus_targets(
     Asked { server, caller, params }: Asked<PrometheusParams>,
 ) -> HttpResult {
-    // A name that is repeated is answered once.
+    // Ignore duplicate names.
     let mut services: Vec<&str> = Vec::new();
     for service in params.service.split(',') {
         if !services.contains(&service) {
@@ -76,24 +82,26 @@ pub(crate) async fn prometheus_targets(
         }
     }
     if services.contains(&"") {
-        let why = format!("service is {:?}: it contains an empty name", params.service);
-        return Err(ServiceError::bad_arguments(why));
+        let message = format!("service is {:?}: it contains an empty name", params.service);
+        return Err(ServiceError::bad_arguments(message));
     }
     read::in_range("the number of services", services.len(), 1..=DISCOVERY_SERVICES_MAX)?;
+
     let view = state(&server, params.consistency).await?;
     let selections = services.into_iter().map(|service| selection(&params.namespace, service));
     let selections = selections.collect::<Result<Vec<Selection>, ServiceError>>()?;
     let bytes = view::large_bytes(&view.tree, &selections);
     long_read(server.node().clone(), caller.site(), view, Some(bytes), move |tree| {
-        // The text is shorter than the instances, so there are those of one service at a time.
+        // Encode one service at a time, because the JSON takes less memory than the parsed
+        // instances.
         let mut text = vec![b'['];
         for selection in selections {
             let service = selection.service.clone();
-            for found in instances(&server, tree, selection, false, &caller)? {
+            for instance in instances(&server, tree, selection, false, &caller)? {
                 if text.len() > 1 {
                     text.push(b',');
                 }
-                json(&mut text, &group(&service, &found));
+                json(&mut text, &group(&service, &instance));
             }
         }
         text.push(b']');
@@ -102,8 +110,11 @@ pub(crate) async fn prometheus_targets(
     .await
 }
 
-/// Returns an nginx `upstream` block with the instances of a service that are `up` and have a weight above 0. Instances whose
-/// health probes fail are left out, unless all fail. A comment names each instance that nginx could not use, with the reason.
+/// Returns an nginx `upstream` block for a service.
+///
+/// The block lists the instances that are `up` and have a weight above 0. Instances whose health
+/// probes fail are omitted, unless all of them fail. An instance that nginx could not use appears
+/// as a comment, with the reason.
 #[utoipa::path(get, path = "/v1/sd/nginx", tag = "services", params(NginxParams),
     responses((status = 200, description = "The block", body = String, content_type = "text/plain")))]
 pub(crate) async fn nginx_upstream(
@@ -111,38 +122,44 @@ pub(crate) async fn nginx_upstream(
 ) -> HttpResult {
     let name = params.name.as_deref().unwrap_or(&params.upstream);
     if name.is_empty() || !name.chars().all(is_name) {
-        let why = format!(
+        let message = format!(
             "{name:?} cannot be the name of an upstream: write a name of letters, digits and `_.-` as the parameter name"
         );
-        return Err(ServiceError::bad_arguments(why));
+        return Err(ServiceError::bad_arguments(message));
     }
+
     let view = state(&server, params.consistency).await?;
     let selection = selection(&params.namespace, &params.upstream)?;
     let bytes = view::large_bytes(&view.tree, slice::from_ref(&selection));
     let name = name.to_owned();
     long_read(server.node().clone(), caller.site(), view, Some(bytes), move |tree| {
         let text = upstream(&name, &instances(&server, tree, selection, true, &caller)?);
-        let plain = HeaderValue::from_static("text/plain; charset=utf-8");
-        Ok(answer::bytes_at(plain, tree.zxid(), text))
+        let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
+        Ok(answer::bytes_at(content_type, tree.zxid(), text))
     })
     .await
 }
 
-async fn state(server: &HttpServer, wanted: Option<Freshness>) -> Result<View, ServiceError> {
-    let consistency = wanted.or(Some(Freshness::Stale));
+/// Returns a view of the tree. Unlike other reads, these default to `stale`.
+async fn state(server: &HttpServer, requested: Option<Freshness>) -> Result<View, ServiceError> {
+    let consistency = requested.or(Some(Freshness::Stale));
     ReadParams { consistency, min_zxid: None }.view(server).await
 }
 
-/// Error: the name cannot be that of a service or namespace.
+/// Selects a service. Fails if the service name or namespace is invalid.
 fn selection(namespace: &str, service: &str) -> Result<Selection, ServiceError> {
     namespaced(namespace, &ZnodePath::parse("/services")?.child(service)?)?;
     Ok(Selection::of(namespace, service))
 }
 
+/// An instance with its ID and health.
 type NamedInstance = (String, Health, Instance);
 
-/// Returns the instances of a service in all layouts, sorted by id. Instances that have lost their address to another session are
-/// left out. A service that does not exist has none, because other programs would take an error for a failure of the registry.
+/// Returns a service's instances in all layouts, sorted by ID. Instances that lost their address to
+/// another session are omitted.
+///
+/// A service that does not exist yields an empty list, because the tools would interpret an error
+/// as a failure of the registry.
 fn instances(
     server: &HttpServer,
     tree: &Tree,
@@ -153,9 +170,10 @@ fn instances(
     view::admit(server.node(), caller, tree, &selection, Right::Read)?;
     let mut instances = match ServiceView::of(tree, &caller.authority, selection) {
         Ok(service) => service.instances(),
-        Err(failed) if failed.is(Code::NoNode) => return Ok(Vec::new()),
-        Err(failed) => return Err(failed),
+        Err(err) if err.is(Code::NoNode) => return Ok(Vec::new()),
+        Err(err) => return Err(err),
     };
+
     if healthy_only {
         instances.only_healthy();
     }
@@ -163,10 +181,10 @@ fn instances(
     Ok(found.map(|(main, _)| (main.path.name().to_owned(), main.health.0, main.instance)).collect())
 }
 
-/// Returns the address of an instance as other programs write it. Error: why it has none that they could use.
+/// Returns an instance's `host:port`. Fails with the reason if other tools could not use it.
 fn address(instance: &Instance) -> Result<String, String> {
     let host = callable_host(&instance.host);
-    let host = host.map_err(|why| format!("host {:?} {why}", instance.host))?;
+    let host = host.map_err(|reason| format!("host {:?} {reason}", instance.host))?;
     if !host.is_ascii() {
         return Err(format!("host {host:?} contains letters that are not ASCII"));
     }
@@ -182,20 +200,27 @@ fn group(service: &str, (id, health, instance): &NamedInstance) -> TargetGroup {
         label("health", health.name()),
         label("weight", &instance.weight.to_string()),
     ]);
+
+    // Label names may contain only letters, digits and underscores.
     for (key, value) in &instance.metadata {
         let key: String =
             key.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
         labels.insert(format!("__meta_roost_metadata_{key}"), value.clone());
     }
-    let address = address(instance);
-    labels.extend(address.as_ref().err().map(|why| label("left_out", why)));
-    TargetGroup { targets: address.into_iter().collect(), labels }
+
+    let mut targets = Vec::new();
+    match address(instance) {
+        Ok(target) => targets.push(target),
+        Err(reason) => labels.extend([label("left_out", &reason)]),
+    }
+    TargetGroup { targets, labels }
 }
 
-fn upstream(name: &str, found: &[NamedInstance]) -> String {
+fn upstream(name: &str, instances: &[NamedInstance]) -> String {
     let mut text = format!("upstream {name} {{\n");
     let mut servers = 0;
-    for (id, _, instance) in found {
+
+    for (id, _, instance) in instances {
         if !instance.wants_traffic() {
             continue;
         }
@@ -204,13 +229,14 @@ fn upstream(name: &str, found: &[NamedInstance]) -> String {
                 servers += 1;
                 writeln!(text, "    server {address} weight={};", instance.weight)
             }
-            // Quoted, so that neither of them can end the comment.
-            Err(why) => writeln!(text, "    # left out {id:?}: {why}"),
+            // The ID and the host are quoted, so that neither can break out of the comment.
+            Err(reason) => writeln!(text, "    # left out {id:?}: {reason}"),
         };
         written.expect("writing to a string");
     }
+
     if servers == 0 {
-        // nginx refuses an upstream without servers. With this one it answers 502.
+        // nginx rejects an upstream without servers. With this placeholder it responds with 502.
         text += "    server 127.0.0.1:1 down;\n";
     }
     text + "}\n"
@@ -239,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upstream_has_the_instances_that_take_traffic_and_says_which_ones_nginx_could_not_use() {
+    fn upstream_lists_serving_instances_and_explains_unusable_ones() {
         let all = [
             found("a", "10.0.0.1", 7, "up"),
             found("b", "::1", 100, "up"),
@@ -250,6 +276,7 @@ mod tests {
             found("g", "0.0.0.0", 9, "up"),
             found("h\nserver evil;", "x; } server evil\n", 9, "up"),
         ];
+
         let text = upstream("web", &all);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
@@ -265,22 +292,24 @@ mod tests {
             assert!(line.starts_with("    # left out ") && line.contains(word), "{line}");
         }
         assert_eq!(lines[7..], ["}"]);
+
         let none = upstream("web", &all[3..5]);
         assert_eq!(none, "upstream web {\n    server 127.0.0.1:1 down;\n}\n");
     }
 
     #[test]
-    fn prometheus_gets_no_target_that_it_could_not_scrape_but_the_reason() {
+    fn unusable_target_is_replaced_by_the_reason() {
         let group = group("web", &found("a", "127.0.0.1:9002", 7, "up"));
         assert!(group.targets.is_empty());
         assert!(group.labels["__meta_roost_left_out"].contains("port"));
     }
 
     #[test]
-    fn a_target_has_the_metadata_as_labels_that_prometheus_takes() {
+    fn metadata_becomes_valid_prometheus_labels() {
         let found = ("a".to_owned(), Health::Suspect, provider("::1", 7, "up"));
         let group = group("web", &found);
         assert_eq!(group.targets, ["[::1]:80"]);
+
         let labels: Vec<(&str, &str)> =
             group.labels.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
         assert_eq!(

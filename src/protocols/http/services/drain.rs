@@ -1,4 +1,4 @@
-//! Drains instances, shows the progress, and ends drains before their deadline.
+//! Starts drains, reports their progress, and cancels them before their deadline.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -15,11 +15,11 @@ use crate::services::operate;
 use crate::tree::Tree;
 use crate::types::{Code, ZnodePath, Zxid};
 
-/// A registration to drain, in any layout. This type describes the body in the OpenAPI document; the handler reads the two parts
-/// separately.
+/// A request to drain one registration, in any layout.
+// This type only feeds the OpenAPI document. The handler parses its two parts separately.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DrainInstance {
-    /// The path of the registration.
+    /// The znode path of the registration.
     instance: String,
     #[serde(flatten)]
     drain: Drain,
@@ -35,7 +35,7 @@ fn progress_answer(tree: &Tree, draining: &Draining, progress: DrainProgress) ->
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DrainParams {
-    /// Drain nothing, and only answer with the `warning` that a drain would have.
+    /// Do not drain anything. Only return the `warning` that the drain would produce.
     dry_run: Option<bool>,
 }
 
@@ -54,11 +54,14 @@ async fn drain(
         let body = Drained { path, notified: 0, lagging: 0, unknown, warning, zxid: zxid.0 };
         return answer::ok(zxid, &body);
     }
+
     let (draining, progress) = operate::drain(server.node(), caller, path, body).await?;
     progress_answer(&server.node().local(), &draining, progress)
 }
 
-/// Drains an instance: it is shown as `draining` with the weight 0, and removed at the deadline.
+/// Drains an instance.
+///
+/// The instance is listed as `draining` with weight 0, and is removed at the deadline.
 #[utoipa::path(post, path = "/v1/services/{name}/providers/{id}/drain", tag = "services",
     params(DrainParams),
     request_body = Drain,
@@ -72,7 +75,7 @@ pub(crate) async fn drain_provider(
     drain(&server, &params, &caller, path, body).await
 }
 
-/// Drains an instance of any layout, by the path of its registration.
+/// Drains an instance in any layout, identified by the path of its registration.
 #[utoipa::path(post, path = "/v1/drain", tag = "services", params(DrainParams), request_body = DrainInstance,
     responses((status = 200, description = "How many subscribers have been notified", body = Drained)))]
 pub(crate) async fn drain_instance(
@@ -80,14 +83,14 @@ pub(crate) async fn drain_instance(
     Json(mut body): Json<Map<String, Value>>,
 ) -> HttpResult {
     let Some(Value::String(instance)) = body.remove("instance") else {
-        let why = "the field instance is missing: expected the path of a registration";
-        return Err(ServiceError::bad_request(why));
+        let message = "the field instance is missing: expected the path of a registration";
+        return Err(ServiceError::bad_request(message));
     };
     let body = extract::read(Value::Object(body))?;
     drain(&server, &params, &caller, ZnodePath::parse(&instance)?, body).await
 }
 
-/// Shows the progress of a drain.
+/// Returns the progress of a drain.
 #[utoipa::path(get, path = "/v1/services/{name}/providers/{id}/drain", tag = "services",
     responses((status = 200, description = "How many subscribers have been notified", body = Drained)))]
 pub(crate) async fn get_drain(
@@ -102,13 +105,14 @@ pub(crate) async fn get_drain(
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ProgressParams {
-    /// The path of the registration.
+    /// The znode path of the registration.
     instance: String,
-    /// How long to wait until all subscribers have been notified, up to 60,000 ms. The node answers after 50,000 ms at the latest.
+    /// How long to wait for all subscribers to be notified, up to 60,000 ms. The node responds
+    /// after at most 50,000 ms.
     wait_ms: Option<u64>,
 }
 
-/// Shows the progress of the drain of an instance of any layout.
+/// Returns the progress of a drain, for an instance in any layout.
 #[utoipa::path(get, path = "/v1/drain", tag = "services", params(ProgressParams),
     responses((status = 200, description = "How many subscribers have been notified", body = Drained)))]
 pub(crate) async fn get_drain_of(
@@ -126,20 +130,21 @@ async fn progress(
 ) -> HttpResult {
     let draining = {
         let view = server.latest().await?;
-        // A Dubbo provider that is draining may have another path now.
+        // Check the parent, because a draining Dubbo provider may have moved to another path.
         read::readable(&view, path.parent_str().unwrap_or(path.as_str()), caller)?;
         server.node().instances().draining(path).ok_or_else(|| {
-            let why = format!("{path} is not draining");
-            ServiceError::because(Code::NoNode, why).at(view.tree.zxid())
+            let message = format!("{path} is not draining");
+            ServiceError::because(Code::NoNode, message).at(view.tree.zxid())
         })?
     };
-    // Without the state from before, which would stay in memory for as long as the client waits.
+
+    // The view has been dropped, so it does not pin an old tree in memory while the client waits.
     let progress = operate::notified(server.node(), &draining, wait_ms).await;
     progress_answer(&server.node().local(), &draining, progress)
 }
 
-/// The instances to drain together.
-// This type only describes the body in the OpenAPI document.
+/// A selection of instances to drain together.
+// This type only feeds the OpenAPI document.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DrainInNamespace {
     /// The namespace of `services`. Default: the default namespace.
@@ -155,20 +160,21 @@ pub(crate) async fn drain_many(
     Sent { server, caller, body }: Sent<Map<String, Value>>,
 ) -> HttpResult {
     let (namespace, body) = split_namespace(body)?;
-    let done = operate::drain_many(server.node(), caller, &namespace, body).await?;
-    answer::ok(Zxid(done.zxid), &done)
+    let drained = operate::drain_many(server.node(), caller, &namespace, body).await?;
+    answer::ok(Zxid(drained.zxid), &drained)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct EndDrainParams {
-    /// The path of the registration.
+    /// The znode path of the registration.
     instance: String,
-    /// The reason, for the audit.
+    /// The reason, recorded in the audit log.
     reason: Option<String>,
 }
 
-/// Ends the drain of an instance before its deadline. The instance stays registered, and gets traffic again within a second.
+/// Cancels a drain before its deadline. The instance stays registered, and receives traffic again
+/// within a second.
 #[utoipa::path(delete, path = "/v1/drains", tag = "services", params(EndDrainParams),
     responses((status = 200, description = "The drain has ended", body = Done)))]
 pub(crate) async fn end_drain(

@@ -1,4 +1,4 @@
-//! The JSON of a service with its instances and consumers, and of what has changed in it.
+//! The JSON representation of a service, with its instances and consumers, and of changes to it.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +18,26 @@ use crate::types::{Stat, ZnodePath, Zxid, map_of};
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Service)]
 pub(crate) struct ServiceBody<'a> {
-    /// The name of the service.
+    /// The service name.
     name: &'a str,
-    /// Its namespace; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     namespace: &'a str,
-    /// Its instances, sorted by id.
+    /// The service's instances, sorted by ID.
     providers: Vec<Provider>,
-    /// Its consumers, sorted by list and id.
+    /// The service's consumers, sorted by list and ID.
     consumers: Vec<ConsumerBody<'a>>,
-    /// Registrations whose address another session has registered later.
+    /// Registrations that are hidden because another session registered the same address later.
     conflicts: Vec<Conflict<'a>>,
-    /// Instances whose programs are gone, so consumers do not call them. Their registrations end with their sessions.
+    /// Instances whose processes are dead, and that consumers therefore no longer call. Their
+    /// registrations are removed when their sessions expire.
     gone: Vec<Gone>,
-    /// Registrations that could not be read.
+    /// Registrations that could not be parsed.
     unparsable: Vec<UnparsableBody<'a>>,
-    /// The transaction of the latest change of its instances.
+    /// The zxid of the last change to the service's instances.
     revision: u64,
-    /// 16 hex digits. Equal lists of instances have equal signs.
+    /// A checksum of the instance list, as 16 hex digits. Equal lists have equal checksums.
     sign: String,
-    /// The state that was read.
+    /// The zxid of the state that was read.
     zxid: u64,
 }
 
@@ -46,34 +47,34 @@ pub(crate) struct ServiceBody<'a> {
 pub(crate) struct ConsumerBody<'a> {
     #[serde(flatten)]
     base: Consumer,
-    /// The transaction that created the registration.
+    /// The zxid of the transaction that created the registration.
     czxid: u64,
-    /// The version of its data.
+    /// The version of the registration's data.
     version: i32,
     /// The layout of the registration.
     layout: &'a str,
 }
 
-/// A registration whose address another session has registered later.
+/// A registration that is hidden because another session registered the same address later.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Conflict<'a> {
     #[serde(flatten)]
     loser: Origin,
-    /// The host of the address.
+    /// The host of the contested address.
     host: String,
-    /// The port of the address.
+    /// The port of the contested address.
     port: u16,
-    /// The path of the later registration, which consumers see.
+    /// The path of the later registration, which is the one that consumers see.
     winner: &'a str,
 }
 
-/// A registration that could not be read.
+/// A registration that could not be parsed.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Unparsable)]
 pub(crate) struct UnparsableBody<'a> {
     #[serde(flatten)]
     base: Opaque,
-    /// Its layout.
+    /// The layout of the registration.
     layout: &'a str,
 }
 
@@ -90,8 +91,8 @@ impl<'a> ServiceBody<'a> {
     }
 }
 
-/// Returns the JSON of an instance. `health` is its health, and the zxid since which it and the way to read the registration are the
-/// same.
+/// Converts an instance to its JSON form. `health` is its health, and the zxid of the last change
+/// to either its health or the way that its registration is parsed.
 pub(crate) fn provider(
     path: &ZnodePath,
     stat: &Stat,
@@ -155,7 +156,7 @@ fn gone(entry: &ListEntry<'_>, reason: &str) -> Gone {
     Gone { id, path, session: session(&entry.stat()), reason: reason.to_owned() }
 }
 
-/// Returns the session that owns a registration; `None` if its znode is not ephemeral.
+/// Returns the session that owns a registration, or `None` if its znode is not ephemeral.
 fn session(stat: &Stat) -> Option<String> {
     (!stat.ephemeral_owner.is_none()).then(|| stat.ephemeral_owner.to_string())
 }
@@ -164,7 +165,8 @@ pub(crate) fn sign_text(sign: u64) -> String {
     format!("{sign:016x}")
 }
 
-/// Returns a service with everything that it has. With `healthy_only`, instances whose probes fail are left out, unless all fail.
+/// Builds the complete JSON form of a service. With `healthy_only`, instances whose probes fail are
+/// omitted, unless all of them fail.
 pub(crate) fn service_body<'a>(
     service: &'a ServiceView<'a>,
     healthy_only: bool,
@@ -174,25 +176,30 @@ pub(crate) fn service_body<'a>(
     if healthy_only {
         found.only_healthy();
     }
-    let whole = |(main, others): (Registered<'a>, Vec<Registered<'a>>)| {
+
+    let with_origins = |(main, others): (Registered<'a>, Vec<Registered<'a>>)| {
         let declared = service.declared(&main);
         let mut body = provider(main.path, &main.stat, main.health, main.instance);
         body.declared = declared;
         body.origins = others.into_iter().map(origin).collect();
         body
     };
+
     let conflicts = found.conflicts.into_iter();
     let (revision, sign) = service.state(true);
     let mut body = ServiceBody {
-        providers: found.all.into_iter().map(whole).collect(),
+        providers: found.all.into_iter().map(with_origins).collect(),
         conflicts: conflicts.map(|(loser, winner)| Conflict::new(loser, winner)).collect(),
         revision: revision.0,
         sign: sign_text(sign),
         ..ServiceBody::nothing(&service.selection, zxid)
     };
+
     let unparsable = found.unparsable.into_iter();
-    body.unparsable = unparsable.map(|(entry, why)| UnparsableBody::of(&entry, why)).collect();
+    body.unparsable =
+        unparsable.map(|(entry, reason)| UnparsableBody::of(&entry, reason)).collect();
     body.gone = service.gone().map(|(entry, reason)| gone(&entry, reason)).collect();
+
     for entry in service.entries(|category| category == Category::Consumer) {
         match entry.consumer() {
             Err(reason) => body.unparsable.push(UnparsableBody::of(&entry, reason)),
@@ -212,28 +219,30 @@ pub(crate) fn service_body<'a>(
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 pub(crate) struct ServiceDelta<'a> {
-    /// The name of the service.
+    /// The service name.
     service: &'a str,
-    /// Its namespace; empty for the default namespace.
+    /// The service's namespace. Empty for the default namespace.
     namespace: &'a str,
-    /// The `since` of the request; null if it had none.
+    /// The `since` of the request, or null if it had none.
     from: Option<u64>,
-    /// The `since` of the next request.
+    /// The value of `since` for the next request.
     to: u64,
-    /// Whether this is the whole list, which replaces the client's copy.
+    /// Whether this is the complete list, which replaces the client's copy.
     pub(crate) full: bool,
-    /// New and changed registrations, sorted by list and id.
+    /// New and changed registrations, sorted by list and ID.
     upsert: Vec<Provider>,
-    /// New and changed registrations that could not be read.
+    /// New and changed registrations that could not be parsed.
     unparsable: Vec<UnparsableBody<'a>>,
     /// The paths of deleted registrations.
     remove: Vec<&'a str>,
-    /// The paths in `remove` whose instances fell silent. The other instances left, or were deregistered.
+    /// The paths in `remove` whose instances stopped sending heartbeats. The others were
+    /// deregistered.
     silent: Vec<&'a str>,
-    /// The transaction of the latest change.
+    /// The zxid of the last change.
     revision: u64,
-    /// The sign of the client's list after this change, as 16 hex digits: the wrapping sum over all its registrations, including
-    /// unparsable ones, of XXH3-64 of the id, a zero byte, `incarnation` and `modified` (8 bytes each, little-endian).
+    /// The checksum of the client's list after applying this delta, as 16 hex digits. It is the
+    /// wrapping sum, over all registrations including unparsable ones, of the XXH3-64 hash of the
+    /// ID, a zero byte, `incarnation` and `modified` (8 bytes each, little-endian).
     sign: String,
 }
 
@@ -251,6 +260,7 @@ impl<'a> ServiceDelta<'a> {
             sign: sign_text(sign),
             ..ServiceDelta::nothing(&service.selection, since, to)
         };
+
         for (entry, instance) in changed {
             match instance {
                 Ok(instance) => {
@@ -262,27 +272,29 @@ impl<'a> ServiceDelta<'a> {
         body.without(gone)
     }
 
-    /// Returns the changes of a service that has lost its last list, and so all these registrations. They are no whole list, because clients
-    /// keep what a whole list lacks for a while.
+    /// Returns the delta for a service whose last list was deleted, together with the registrations
+    /// in `changes`. It is not marked as `full`, because clients keep the entries that are missing
+    /// from a full list for a while.
     pub(crate) fn end(
         selection: &'a Selection,
         since: Option<Zxid>,
         to: Zxid,
         changes: &[&'a Recent],
     ) -> ServiceDelta<'a> {
-        let gone = map_of(changes.iter().map(|it| (it.path.as_str(), it.is_silent)));
+        let gone = map_of(changes.iter().map(|change| (change.path.as_str(), change.is_silent)));
         let nothing = ServiceDelta::nothing(selection, since, to);
         ServiceDelta { full: false, ..nothing }.without(gone)
     }
 
-    /// Returns the same changes with these deleted registrations, and whether their instances fell silent.
+    /// Sets the deleted registrations. `gone` maps each path to whether its instance had stopped
+    /// sending heartbeats.
     fn without(mut self, gone: BTreeMap<&'a str, bool>) -> ServiceDelta<'a> {
         self.silent = gone.iter().filter(|(_, silent)| **silent).map(|(path, _)| *path).collect();
         self.remove = gone.into_keys().collect();
         self
     }
 
-    /// Returns the whole list of a service that does not exist.
+    /// Returns the full, empty list of a service that does not exist.
     pub(crate) fn nothing(
         selection: &'a Selection,
         since: Option<Zxid>,

@@ -1,4 +1,4 @@
-//! Lists services, shows one or its changes, and lists conflicts of addresses.
+//! Lists services, returns a service or its changes, and lists address conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
@@ -32,23 +32,25 @@ pub(crate) struct ServicesParams {
     /// The namespace. Default: the one in the URL, or the default namespace.
     #[serde(default)]
     namespace: String,
-    /// Only services whose name begins with this text.
+    /// Return only services whose names start with this prefix.
     #[serde(default)]
     prefix: String,
-    /// Only services with instances in this group.
+    /// Return only services that have instances in this group.
     group: Option<String>,
-    /// Only services with instances of this layout (`roost`, `dubbo`, `curator`, `motan`, `kratos`, `serverset`, or the name of a
-    /// `layout` policy) or framework (`spring`, `dubbo_application`).
+    /// Return only services that have instances of this layout (`roost`, `dubbo`, `curator`,
+    /// `motan`, `kratos`, `serverset`, or the name of a `layout` policy) or framework (`spring`,
+    /// `dubbo_application`).
     layout: Option<String>,
-    /// Only services with instances that have this metadata, `key=value`.
+    /// Return only services that have instances with this metadata, given as `key=value`.
     label: Option<String>,
-    /// Also services that have neither instances nor consumers, and have lost none within the last hour. Default: true.
+    /// Include services that have no instances or consumers, and have lost no instances in the last
+    /// hour. Default: true.
     #[serde(default = "yes")]
     #[param(required = false)]
     empty: bool,
-    /// The maximum number of items, 1 to 10000. Default: 10000.
+    /// The maximum number of items, from 1 to 10000. Default: 10000.
     limit: Option<usize>,
-    /// Continue after this item: the `next` of the previous page.
+    /// Start after this item. To get the next page, pass `next` from the previous response.
     #[serde(default)]
     after: String,
 }
@@ -61,7 +63,7 @@ fn yes() -> bool {
 pub(crate) struct Services<'a> {
     /// The services, sorted by name.
     services: Vec<ServiceSummaryBody<'a>>,
-    /// The `after` of the next page, if there may be one.
+    /// The value of `after` for the next page, if there may be one.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<&'a str>,
     zxid: u64,
@@ -72,13 +74,13 @@ pub(crate) struct Services<'a> {
 pub(crate) struct ServiceSummaryBody<'a> {
     #[serde(flatten)]
     base: ServiceSummary,
-    /// How it is.
+    /// The service's current condition.
     condition: Condition,
-    /// The layouts of its registrations.
+    /// The layouts that the service's registrations use.
     layouts: BTreeSet<&'a str>,
 }
 
-/// Lists the services of all layouts.
+/// Lists services across all layouts.
 #[utoipa::path(get, path = "/v1/services", tag = "services", params(ServicesParams, ReadParams),
     responses((status = 200, description = "One page of the services", body = Services)))]
 pub(crate) async fn list_services(
@@ -95,26 +97,34 @@ pub(crate) async fn list_services(
         label: params.label.as_deref().map(label).transpose()?,
         ..Selection::default()
     };
+
     let view = fresh.view(&server).await?;
     selection.check_layout(&view.tree)?;
     long_read(server.node().clone(), caller.site(), view, None, move |tree| {
         let zxid = tree.zxid();
+
+        // A service that has recently lost instances does not count as empty.
         let departures = server.node().monitoring().departures();
-        let ended = departures.iter().filter(|one| one.what != Happened::Left);
-        let losing: BTreeSet<&str> = ended.filter_map(|one| one.path.parent_str()).collect();
+        let unexpected = departures.iter().filter(|departure| departure.what != Happened::Left);
+        let lists_with_losses: BTreeSet<&str> =
+            unexpected.filter_map(|departure| departure.path.parent_str()).collect();
         let is_wanted = |found: &Summary<'_>, lists: Lists<'_>| {
             params.empty
                 || found.providers + found.consumers > 0
-                || lists.iter().any(|list| losing.contains(list.as_str()))
+                || lists.iter().any(|list| lists_with_losses.contains(list.as_str()))
         };
+
         let names = (params.prefix.as_str(), params.after.as_str());
         let (found, next) =
             list::page(server.node(), &caller, tree, &selection, names, limit, is_wanted);
+
+        // Compute the conditions of only the services on this page.
         let names: Vec<&str> = found.iter().map(|found| found.name).collect();
-        let some = Some((selection.namespace.as_str(), &names[..]));
-        let fleet = Fleet::among(&departures, tree, &caller.authority, &server.0.glances, some);
-        let conditions = fleet.services.iter().map(|one| (&*one.name, one.condition));
+        let scope = Some((selection.namespace.as_str(), &names[..]));
+        let fleet = Fleet::among(&departures, tree, &caller.authority, &server.0.glances, scope);
+        let conditions = fleet.services.iter().map(|service| (&*service.name, service.condition));
         let conditions: BTreeMap<&str, Condition> = map_of(conditions);
+
         let services = found.into_iter().map(|found| ServiceSummaryBody {
             condition: conditions.get(found.name).copied().unwrap_or(Condition::Empty),
             base: ServiceSummary {
@@ -136,24 +146,27 @@ pub(crate) struct ServiceParams {
     /// The namespace. Default: the one in the URL, or the default namespace.
     #[serde(default)]
     namespace: String,
-    /// Only instances of this group.
+    /// Return only instances in this group.
     group: Option<String>,
-    /// Only instances of this layout or framework.
+    /// Return only instances of this layout or framework.
     layout: Option<String>,
-    /// Only instances that have this metadata, `key=value`.
+    /// Return only instances with this metadata, given as `key=value`.
     label: Option<String>,
-    /// Leave out instances whose health probes fail, unless all fail. Not with `since`.
+    /// Omit instances whose health probes fail, unless all of them fail. Cannot be combined with
+    /// `since`.
     #[serde(default)]
     healthy_only: bool,
-    /// Send the whole list now and after every change, as events. `Accept: text/event-stream` has the same effect. Changes
-    /// of consumers alone send no list. Not with `since`.
+    /// Stream the complete list as server-sent events: once immediately, and again after every
+    /// change. `Accept: text/event-stream` has the same effect. Changes that affect only consumers
+    /// do not trigger an event. Cannot be combined with `since`.
     #[serde(default)]
     watch: bool,
-    /// Only the changes after this zxid. With `If-None-Match`, even an old zxid gets 304 if nothing has changed.
+    /// Return only the changes after this zxid. With `If-None-Match`, the response is 304 if
+    /// nothing has changed, however old the zxid is.
     since: Option<u64>,
 }
 
-/// A service, or what has changed in it.
+/// A service or, with `since`, the changes to it.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum ServiceAnswer<'a> {
@@ -161,7 +174,7 @@ pub(crate) enum ServiceAnswer<'a> {
     Delta(ServiceDelta<'a>),
 }
 
-/// Shows a service with its instances and consumers of all layouts.
+/// Returns a service with its instances and consumers, across all layouts.
 #[utoipa::path(get, path = "/v1/services/{name}", tag = "services",
     params(ServiceParams, ReadParams,
         ("If-None-Match" = Option<String>, Header, description = "The `ETag` of an earlier answer"),
@@ -172,20 +185,21 @@ pub(crate) enum ServiceAnswer<'a> {
 pub(crate) async fn get_service(
     Url(url): Url<ServiceUrl>,
     Read { server, caller, params, fresh }: Read<ServiceParams>,
-    known: IfNoneMatch,
-    LastEventId(seen): LastEventId,
+    if_none_match: IfNoneMatch,
+    LastEventId(last_event_id): LastEventId,
     accept: Accept,
 ) -> HttpResult {
     let is_watched = params.watch || list_stream::wants_events(&accept);
     if is_watched && params.since.is_some() {
-        let why =
+        let message =
             "watch cannot be combined with since: it sends whole lists. /v1/watch sends changes";
-        return Err(ServiceError::bad_arguments(why));
+        return Err(ServiceError::bad_arguments(message));
     }
     if params.healthy_only && params.since.is_some() {
-        let why = "healthy_only cannot be combined with since: the changes contain the health of each instance";
-        return Err(ServiceError::bad_arguments(why));
+        let message = "healthy_only cannot be combined with since: the changes contain the health of each instance";
+        return Err(ServiceError::bad_arguments(message));
     }
+
     let selection = Selection {
         namespace: one_namespace(url.namespace, Some(params.namespace))?,
         service: url.name,
@@ -195,38 +209,43 @@ pub(crate) async fn get_service(
         ..Selection::default()
     };
     if is_watched {
-        list_stream::catch_up(&server, fresh, seen).await?;
+        list_stream::catch_up(&server, fresh, last_event_id).await?;
         return list_stream::stream(&server, caller, selection, params.healthy_only);
     }
+
     let view = fresh.view(&server).await?;
     selection.check_layout(&view.tree)?;
     view::admit(server.node(), &caller, &view.tree, &selection, Right::Read)?;
     let tag = {
         let service = ServiceView::of(&view.tree, &caller.authority, selection.clone())?;
-        // With `since`, the answer has no consumers and no rules.
+        // A delta has no consumers or rules, so they must not affect its ETag.
         tag(service.state(params.since.is_some()))
     };
-    let is_known = known.has(&tag);
+
+    // A 304 is cheap enough to build inline.
+    let is_current = if_none_match.has(&tag);
     let service = slice::from_ref(&selection);
-    let bytes = if is_known { 0 } else { view::large_bytes(&view.tree, service) };
+    let bytes = if is_current { 0 } else { view::large_bytes(&view.tree, service) };
     long_read(server.node().clone(), caller.site(), view, Some(bytes), move |tree| {
         let service = ServiceView::of(tree, &caller.authority, selection)?;
         let zxid = tree.zxid();
         let since = params.since.map(Zxid);
-        let past = since.filter(|since| *since <= zxid && !is_known);
-        let has = |list: &List<'_>| service.selection.has(list);
-        let past = past.and_then(|since| Past::since(server.node(), tree, since, has));
+        let past = since.filter(|since| *since <= zxid && !is_current);
+        let is_selected = |list: &List<'_>| service.selection.has(list);
+        let past = past.and_then(|since| Past::since(server.node(), tree, since, is_selected));
+
         let body = match since {
-            _ if is_known => None,
+            _ if is_current => None,
             None => {
                 let body = service_body(&service, params.healthy_only, zxid.0);
                 Some(ServiceAnswer::Service(body))
             }
             Some(_) => {
                 let delta = ServiceDelta::new(&service, since, past.as_ref(), zxid);
-                (!delta.is_empty()).then_some(ServiceAnswer::Delta(delta))
+                if delta.is_empty() { None } else { Some(ServiceAnswer::Delta(delta)) }
             }
         };
+
         let response = match &body {
             Some(body) => answer::json_at(StatusCode::OK, zxid, body),
             None => answer::empty_at(StatusCode::NOT_MODIFIED, zxid),
@@ -236,6 +255,7 @@ pub(crate) async fn get_service(
     .await
 }
 
+/// Formats a service's revision and checksum as an ETag.
 pub(crate) fn tag((revision, sign): (Zxid, u64)) -> String {
     format!("\"{revision}-{}\"", sign_text(sign))
 }
@@ -243,12 +263,12 @@ pub(crate) fn tag((revision, sign): (Zxid, u64)) -> String {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ConflictsParams {
-    /// Only conflicts of this service.
+    /// Return only conflicts in this service.
     service: Option<String>,
     /// The namespace. Default: the default namespace.
     #[serde(default)]
     namespace: String,
-    /// Continue after this service: the `next` of the previous page.
+    /// Start after this service. To get the next page, pass `next` from the previous response.
     #[serde(default)]
     after: String,
 }
@@ -257,7 +277,7 @@ pub(crate) struct ConflictsParams {
 pub(crate) struct Conflicts<'a> {
     /// The conflicts, sorted by service.
     conflicts: Vec<ConflictOf<'a>>,
-    /// The `after` of the next page, if there may be one.
+    /// The value of `after` for the next page, if there may be one.
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<&'a str>,
     zxid: u64,
@@ -265,13 +285,14 @@ pub(crate) struct Conflicts<'a> {
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct ConflictOf<'a> {
-    /// The service.
+    /// The service name.
     service: &'a str,
     #[serde(flatten)]
     conflict: Conflict<'a>,
 }
 
-/// Lists registrations whose address another session has registered later.
+/// Lists address conflicts: registrations that are hidden because another session registered the
+/// same address later.
 #[utoipa::path(get, path = "/v1/conflicts", tag = "services", params(ConflictsParams, ReadParams),
     responses((status = 200, description = "One page of the conflicts", body = Conflicts)))]
 pub(crate) async fn list_conflicts(
@@ -279,16 +300,21 @@ pub(crate) async fn list_conflicts(
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
     let (tree, zxid) = (&view.tree, view.tree.zxid());
-    let only = params.service.as_deref();
-    let all = tree.services().named(&params.namespace, only.unwrap_or_default(), &params.after);
-    let mut selection = all.filter(|(name, _)| only.is_none_or(|only| only == *name)).peekable();
+    let service_filter = params.service.as_deref();
+    let all =
+        tree.services().named(&params.namespace, service_filter.unwrap_or_default(), &params.after);
+    let mut remaining = all
+        .filter(|(name, _)| service_filter.is_none_or(|service_filter| service_filter == *name))
+        .peekable();
+
     let (mut conflicts, mut examined, mut last) = (Vec::new(), 0, None);
     while examined < ENTRIES_EXAMINED_MAX {
-        let Some((name, _)) = selection.next() else { break };
-        let one = Selection::of(&params.namespace, name);
-        // Services that the caller may not read are left out, and the page does not end with one.
-        let service = ServiceView::readable(server.node(), &caller, tree, one);
+        let Some((name, _)) = remaining.next() else { break };
+        let selection = Selection::of(&params.namespace, name);
+        // Skip services that the caller may not read, so that `next` never names one.
+        let service = ServiceView::readable(server.node(), &caller, tree, selection);
         let Some(service) = service else { continue };
+
         last = Some(name);
         examined += 1 + view::counts(tree, &caller.authority, &service.selection).0;
         for (loser, winner) in service.instances().conflicts {
@@ -296,6 +322,7 @@ pub(crate) async fn list_conflicts(
             conflicts.push(ConflictOf { service: name, conflict });
         }
     }
-    let next = last.filter(|_| selection.peek().is_some());
+
+    let next = last.filter(|_| remaining.peek().is_some());
     read::answer(&view, &Conflicts { conflicts, next, zxid: zxid.0 })
 }

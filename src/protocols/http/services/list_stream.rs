@@ -1,5 +1,6 @@
-//! Sends the whole list of a service, as a plain read answers it, now and after every change. It is for clients that do not merge
-//! changes; `stream` sends only the changes.
+//! Streams the complete list of a service, in the format of a plain read: once immediately, and
+//! again after every change. This is for clients that do not merge deltas. The `stream` module
+//! sends only the changes.
 
 use std::time::Duration;
 
@@ -16,22 +17,27 @@ use crate::services::follow::{Selection, ServiceFollower, view};
 use crate::tree::Tree;
 use crate::types::{Zxid, hash};
 
+/// Returns whether the `Accept` header asks for an event stream.
 pub(super) fn wants_events(Accept(accepted): &Accept) -> bool {
     let accepted = accepted.iter().filter_map(|kinds| kinds.to_str().ok());
     let kinds = accepted.flat_map(|kinds| kinds.split(','));
     let names = kinds.map(|kind| kind.split(';').next().unwrap_or_default().trim());
     let names: Vec<&str> = names.collect();
+
     let has = |name: &str| names.iter().any(|known| known.eq_ignore_ascii_case(name));
-    // Generated clients accept every type that the OpenAPI document names, and expect one answer.
+    // Generated clients accept every content type in the OpenAPI document, but expect a single
+    // response.
     has("text/event-stream") && !has("application/json")
 }
 
-/// How long a client waits for a majority to confirm that its first list is current. An election takes less. Without a majority, an
-/// old list is better than none.
+/// How long to wait for a quorum to confirm that the first list is current. This is longer than an
+/// election takes. Without a quorum, a stale list is better than none.
 const CONFIRMATION_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Waits until this node's state is new enough for the first list: as new as the client asks, not older than the state that the
-/// client has seen, and if it has seen none, as new as a plain read would be.
+/// Waits until this node's state is new enough for the first list. The state must satisfy the
+/// requested consistency, and must not be older than `seen`, the last zxid that the client
+/// received. If the client specified neither, this attempts a linearizable read, as a plain read
+/// would.
 pub(super) async fn catch_up(
     server: &HttpServer,
     ReadParams { consistency, min_zxid }: ReadParams,
@@ -42,9 +48,11 @@ pub(super) async fn catch_up(
         let consistency = consistency.or(Some(Freshness::Sequential));
         ReadParams { consistency, min_zxid }.view(server).await?;
     }
+
     let is_behind = seen.is_some_and(|seen| Zxid(seen) > node.local().zxid());
     if is_behind && consistency != Some(Freshness::Stale) {
-        // If the whole cluster is behind that state, it is a new one, and the client needs its lists.
+        // If even the leader is behind `seen`, the cluster has been replaced, and the client needs
+        // its lists regardless.
         node.read(Consistency::Linearizable, Zxid(0)).await?;
     } else if consistency.is_none() && min_zxid.is_none() && seen.is_none() {
         let confirmation = node.read(Consistency::Linearizable, Zxid(0));
@@ -61,13 +69,15 @@ pub(super) fn stream(
     selection: Selection,
     healthy_only: bool,
 ) -> HttpResult {
-    let mut follower = ServiceFollower::new(server.node(), caller, Duration::ZERO);
-    follower.add(selection.clone())?;
-    let stream = ListStream { server: server.clone(), follower, selection, healthy_only };
+    let mut subscriber = ServiceFollower::new(server.node(), caller, Duration::ZERO);
+    subscriber.add(selection.clone())?;
+    let stream =
+        ListStream { server: server.clone(), follower: subscriber, selection, healthy_only };
     Ok(events_of(retry(), stream, server.stop().clone()))
 }
 
-/// The events of a stream. It makes the next list only after the client has read the last one, and then from the latest state.
+/// The event source of a list stream. It builds the next list only after the client has read the
+/// previous one, and always from the latest state.
 struct ListStream {
     server: HttpServer,
     follower: ServiceFollower,
@@ -77,39 +87,45 @@ struct ListStream {
 
 impl EventSource for ListStream {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
-        let silence = Duration::from_millis(STREAM_SILENCE_MS_MAX);
-        let written = match self.follower.next(silence).await {
-            Some(Ok(news)) if news.topics.is_empty() => {
-                write_progress(out, news.upto);
+        let idle_timeout = Duration::from_millis(STREAM_SILENCE_MS_MAX);
+        let result = match self.follower.next(idle_timeout).await {
+            Some(Ok(update)) if update.topics.is_empty() => {
+                write_progress(out, update.upto);
                 Ok(())
             }
-            Some(Ok(news)) => self.write_list(&news.tree, out).await,
-            Some(Err(failed)) => Err(failed),
+            Some(Ok(update)) => self.write_list(&update.tree, out).await,
+            Some(Err(err)) => Err(err),
             None => return false,
         };
-        // For example, the client may not read the list any more.
-        let Err(failed) = written else { return true };
-        let code = failed.reason().name;
-        write_event(out, "error", &json!({ "code": code, "message": failed.into_message() }));
+
+        // Report the error and end the stream. For example, the client may have lost access to the
+        // list.
+        let Err(err) = result else { return true };
+        let code = err.reason().name;
+        write_event(out, "error", &json!({ "code": code, "message": err.into_message() }));
         false
     }
 }
 
 impl ListStream {
-    /// Writes the list. It is made once for all clients that see the same.
+    /// Writes the service's list. It is encoded once and shared by all clients that see the same
+    /// content.
     async fn write_list(&self, tree: &Tree, out: &mut Vec<u8>) -> Result<(), ServiceError> {
         let ListStream { server, follower, selection, healthy_only } = self;
-        // Whether the client may still read it.
+        // Check that the client may still read the service.
         follower.view(tree, selection)?;
+
         let zxid = tree.zxid();
-        let sight = tree.visibility(follower.authority(), &selection.namespace);
-        let (lists, key) = (&server.0.lists, (hash(&(selection, healthy_only, sight)), zxid.0));
+        let visibility = tree.visibility(follower.authority(), &selection.namespace);
+        let (lists, key) =
+            (&server.0.lists, (hash(&(selection, healthy_only, visibility)), zxid.0));
         if let Some(list) = lists.get(key) {
             out.extend_from_slice(&list);
             return Ok(());
         }
+
         let (instances, ..) = view::counts(tree, follower.authority(), selection);
-        let make = || {
+        let encode = || {
             let service = follower.view(tree, selection).ok().flatten();
             let mut list = Vec::new();
             put(&mut list, format_args!("id: {zxid}\ndata: "));
@@ -120,7 +136,7 @@ impl ListStream {
             list.extend_from_slice(b"\n\n");
             list.into()
         };
-        out.extend_from_slice(&lists.make(key, instances, make).await);
+        out.extend_from_slice(&lists.make(key, instances, encode).await);
         Ok(())
     }
 }

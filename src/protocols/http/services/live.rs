@@ -1,9 +1,11 @@
-//! Registers an instance for as long as the request stays open. While the client receives the answer, this node keeps the session
-//! alive, and registers again if it has expired nevertheless. If the connection breaks, the registration lives on for its session timeout,
-//! and the same request continues it on any node.
+//! Live registrations, which last for as long as their request stays open.
 //!
-//! A request proves that a registration is its own by the session's token or by its idempotency key: the password of a session that a
-//! request with a key opens is a hash of the key.
+//! While the client reads the response, this node keeps the session alive, and registers again if
+//! the session expires anyway. If the connection breaks, the registration survives for the session
+//! timeout, and the client can resume it by repeating the request on any node.
+//!
+//! A request proves that it owns a registration with either the session's token or its idempotency
+//! key. The latter works because the session's password is derived from the key.
 
 use std::time::Duration;
 
@@ -30,20 +32,22 @@ use crate::tree::Tree;
 use crate::types::{Code, Data, Error, Event, EventKind, Password, SessionId, Zxid};
 use crate::watch::{Filter, WatchKind};
 
-/// The session timeout if the request names none, ms.
+/// The default session timeout, in ms.
 const TIMEOUT_MS_DEFAULT: u32 = 15_000;
 
-/// Registers an instance for as long as the request stays open, and for the session timeout after that.
+/// Registers an instance for as long as the request stays open, and for the session timeout after
+/// that.
 ///
-/// The client must read the events:
+/// The client must keep reading the events:
 ///
-/// - `registered`: the instance is listed, with `id`, `host`, `session`, `token` and others. The node sends this event again if it had to
-///   repeat the registration.
-/// - `alive`: a sign of life, four times per `timeout_ms`.
-/// - `waiting`: an earlier process with this id and address is still registered. The node replaces it when it has been silent for its
-///   timeout.
-/// - `problem`: the node stops or has no majority. Send the request to another node.
-/// - `ended`: the registration was `deregistered` by somebody, `replaced` by another session, or refused.
+/// - `registered`: the instance is listed. The event includes `id`, `host`, `session` and `token`,
+///   and is sent again whenever the node has to repeat the registration.
+/// - `alive`: a heartbeat, sent four times per `timeout_ms`.
+/// - `waiting`: an earlier process with the same ID and address is still registered. The node
+///   replaces that registration once its session has timed out.
+/// - `problem`: the node is shutting down or has no quorum. Send the request to another node.
+/// - `ended`: the registration was `deregistered`, was `replaced` by another session, or was
+///   rejected.
 #[utoipa::path(post, path = "/v1/services/{name}/live", tag = "services",
     params(("timeout_ms" = Option<u32>, Query, description = "How long the registration outlives the request, in ms. Default: 15000"),
         ("Idempotency-Key" = Option<String>, Header, description = "A random text. The same request with the same key continues the registration, on any node"),
@@ -64,11 +68,14 @@ pub(crate) async fn register_live(
     check_fields(&server, &registration).await?;
     let entry = NewRegistration::of_provider(server.node(), url.naming(registration)?).await?;
     let timeout_ms = server.node().sessions().negotiate_timeout_ms(timeout_ms);
-    // It is notified when the registration ends, but not when its data change.
+
+    // A `Children` watch reports the deletion of the registration, but not changes to its data.
     let filter = Filter { path: entry.path.clone(), kind: WatchKind::Children };
     let since = server.node().local().zxid();
     let subscription = server.node().subscribe(vec![filter], Some(since), caller.turn())?;
-    // With a session, the key is of no use: the same request registers other fields, too.
+
+    // Ignore the key if the client has its own session, so that the same request can register
+    // different fields.
     let key = caller.idempotency_key.take().filter(|_| caller.session.is_none());
     let mut live = Live {
         subscription: subscription.of(&caller.authority)?,
@@ -84,73 +91,98 @@ pub(crate) async fn register_live(
         wire: wire.map(|Extension(wire)| wire),
         presence: presence.map(|Extension(presence)| presence),
     };
+
     live.begin().await?;
-    // It tells the client itself that this node stops.
+    // The stream handles shutdown itself, to tell the client about it.
     Ok(events_of(std::mem::take(&mut live.out), live, CancellationToken::new()))
 }
 
+/// Parses the registration and the session timeout from the query and the body. The host defaults
+/// to the client's address.
 fn asked(
     query: Vec<(String, String)>,
     body: &[u8],
     caller: &Caller,
 ) -> Result<(Registration, u32), ServiceError> {
-    let refuse = |wrong: FieldError| match wrong.is_of_value() {
-        true => ServiceError::bad_arguments(wrong.to_string()),
-        false => ServiceError::bad_request(wrong.to_string()),
+    let reject = |err: FieldError| {
+        if err.is_of_value() {
+            ServiceError::bad_arguments(err.to_string())
+        } else {
+            ServiceError::bad_request(err.to_string())
+        }
     };
-    // Every body that does not look like JSON is a form, because many clients send no content type.
+
+    // Many clients send no content type, so treat any body that does not look like JSON as a form.
     let body = json_of(body, true)?;
     let mut fields = fields::of_request(query, body).map_err(ServiceError::bad_request)?;
-    let timeout_ms: Option<u32> = fields::take(&mut fields, "timeout_ms").map_err(refuse)?;
+    let timeout_ms: Option<u32> = fields::take(&mut fields, "timeout_ms").map_err(reject)?;
+
     let address = caller.authority.iter().find(|id| id.scheme == "ip");
     if let Some(address) = address
         && fields.get("host").is_none_or(Value::is_null)
     {
         fields.insert("host".to_owned(), Value::String(address.id.clone()));
     }
-    let registration = fields::read(Value::Object(fields)).map_err(refuse)?;
+
+    let registration = fields::read(Value::Object(fields)).map_err(reject)?;
     Ok((registration, timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT)))
 }
 
-/// How many signs of life a client gets per session timeout. Some may be late or lost before it must try another node.
+/// The number of heartbeats per session timeout. Several may be late or lost before the client has
+/// to try another node.
 const SIGNS_PER_TIMEOUT: u32 = 4;
 
-/// Returns the password of the session that a request with this idempotency key opens.
+/// Derives a session password from an idempotency key.
 fn secret_of(key: &str) -> Password {
     let hash = Sha256::new().chain_update("roost live registration\0").chain_update(key).finalize();
     *hash.first_chunk().expect("the hash is longer")
 }
 
-/// The body of an answer. It keeps the session alive only while the client reads.
+/// The event source of a live registration. It is polled, and so keeps the session alive, only
+/// while the client reads.
 struct Live {
     server: HttpServer,
     subscription: Subscription,
-    /// The client, with the session that has the registration.
+    /// The client. Its session is the one that owns the registration.
     caller: Caller,
+
+    /// The session password derived from the idempotency key, if the request has one.
     secret: Option<Password>,
     entry: NewRegistration,
     timeout_ms: u32,
-    /// The incarnation of the registration; `None` while there is none.
+    /// The incarnation of the registration, or `None` while the instance is not registered.
     incarnation: Option<u64>,
     next_sign: Instant,
-    /// What is not sent yet.
+    /// Events that have not been sent yet.
     out: Vec<u8>,
     is_over: bool,
-    /// The connection, if it is one.
+    /// The underlying connection, if the request arrived over one.
     wire: Option<Wire>,
     presence: Option<Presence>,
 }
 
+/// Why a live registration was removed from the tree.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    /// Its session stopped sending heartbeats.
+    Expired,
+    /// It was deleted deliberately.
+    Deleted,
+}
+
 impl Live {
-    /// Registers, or waits for the end of an earlier run of the program. Error: the request is refused.
+    /// Makes the first attempt to register. If an earlier run of the provider is still registered,
+    /// tells the client that it has to wait. Fails if the request is rejected.
     async fn begin(&mut self) -> Result<(), ServiceError> {
         let registered = self.register().await;
-        // Under a key, later attempts would get the answer to the first.
+        // Drop the key, or later attempts would just replay the result of this one.
         self.caller.idempotency_key = None;
-        match registered {
-            Err(failed) if !failed.is(Code::NodeExists) || !self.report_waiting() => Err(failed),
-            _ => Ok(()),
+
+        let Err(err) = registered else { return Ok(()) };
+        if err.is(Code::NodeExists) && self.report_waiting() {
+            return Ok(());
         }
+        Err(err)
     }
 
     fn say(&mut self, event: &str, data: &Value) {
@@ -166,39 +198,45 @@ impl Live {
         self.is_over = true;
     }
 
-    /// Registers, or continues the registration of an earlier request, and tells the client.
+    /// Registers the instance, or resumes the registration of an earlier request, and emits
+    /// `registered`.
     async fn register(&mut self) -> Result<(), ServiceError> {
         let (incarnation, zxid) = loop {
             self.adopt();
             let tree = self.server.node().local();
-            if let Some(known) = incarnation_of(&tree, self.caller.session, &self.entry) {
-                break known;
+            if let Some(existing) = incarnation_of(&tree, self.caller.session, &self.entry) {
+                break existing;
             }
             let Live { server, caller, entry, secret, timeout_ms, .. } = self;
             match register_in_session(server.node(), caller, entry, *secret, *timeout_ms).await {
-                Ok(new) => break new,
-                // This node has heard only now of the registration of an earlier request.
-                Err(failed) if failed.is(Code::NodeExists) && self.adopt() => {}
-                Err(failed) => return Err(failed),
+                Ok(created) => break created,
+                // This node has only just learned about the earlier request's registration.
+                Err(err) if err.is(Code::NodeExists) && self.adopt() => {}
+                Err(err) => return Err(err),
             }
         };
+
         let session = self.caller.session;
-        // The registration is all that the client knows of a session from a backup.
+        // A session that was restored from a backup has to be resumed explicitly. Do that for the
+        // client, which knows only its registration.
         self.server.node().sessions().resume(session, self.timeout_ms).await?;
         let tree = self.server.node().local();
         let expired = || ServiceError::code(Code::SessionExpired).at(tree.zxid());
         let record = tree.session(session).ok_or_else(expired)?;
+
         self.timeout_ms = record.timeout_ms();
         self.incarnation = Some(incarnation);
         self.server.node().access().note_client(session, &self.caller.authority);
         self.next_sign = Instant::now() + self.interval();
+
         if let Some(wire) = &self.wire {
-            // If the client's host is gone, nothing else would end the connection.
+            // If the client's host disappears, nothing else would close the connection.
             wire.end_when_silent(Some(Duration::from_millis(u64::from(self.timeout_ms) / 2)));
         }
         if let Some(presence) = &self.presence {
             presence.keeps(session);
         }
+
         let data: Value = serde_json::from_slice(&self.entry.data).unwrap_or_default();
         let registered = json!({
             "name": self.entry.service, "id": self.entry.id, "host": data["host"], "port": data["port"],
@@ -210,21 +248,22 @@ impl Live {
         Ok(())
     }
 
-    /// Takes the session in which an earlier request with the same idempotency key has registered. Returns whether there is one.
+    /// Takes over the session of an earlier request with the same idempotency key, unless the
+    /// caller already has a session. Returns whether it did.
     fn adopt(&mut self) -> bool {
         let node = self.server.node();
         let tree = node.local();
-        let owner = owner_of(&tree, &self.entry.path);
-        match owner.filter(|owner| self.caller.session.is_none() && self.is_own(&tree, *owner)) {
-            Some(owner) => {
-                node.sessions().touch(owner);
-                self.caller.session = owner;
-                true
-            }
-            None => false,
+        let Some(owner) = owner_of(&tree, &self.entry.path) else { return false };
+        if !self.caller.session.is_none() || !self.is_own(&tree, owner) {
+            return false;
         }
+
+        node.sessions().touch(owner);
+        self.caller.session = owner;
+        true
     }
 
+    /// Returns whether `session` was opened with this request's idempotency key.
     fn is_own(&self, tree: &Tree, session: SessionId) -> bool {
         let Some(secret) = self.secret else { return false };
         let record = tree.session(session);
@@ -244,10 +283,12 @@ impl EventSource for Live {
             () = self.server.stop().cancelled() => None,
             delivery = self.subscription.next(wait) => delivery,
         };
+
         if let Some(delivery) = delivery {
-            if let Some(is_silent) = self.is_gone(&delivery) {
-                self.lose(is_silent);
+            if let Some(removal) = self.is_gone(&delivery) {
+                self.lose(removal);
             }
+
             let is_due = Instant::now() >= self.next_sign;
             if self.incarnation.is_none() && !self.is_over {
                 self.try_again(is_due).await;
@@ -258,48 +299,55 @@ impl EventSource for Live {
             self.explain("problem", Error::Stopping.name(), &Error::Stopping.to_string());
             self.is_over = true;
         }
+
         out.append(&mut self.out);
         !self.is_over
     }
 }
 
 impl Live {
-    /// Returns whether the registration has ended, and if so, whether that was because its session fell silent.
-    fn is_gone(&self, delivery: &Delivery) -> Option<bool> {
+    /// Returns why the registration was removed, or `None` if `delivery` does not show its removal.
+    fn is_gone(&self, delivery: &Delivery) -> Option<Removal> {
         let incarnation = Zxid(self.incarnation?);
         let path = &self.entry.path;
         match delivery {
             Delivery::Idle { .. } => None,
             Delivery::Messages { messages, .. } => {
-                let is_end = |event: &&Event| {
+                let is_own_deletion = |event: &&Event| {
                     let is_own = event.path == *path && event.stat.czxid == incarnation;
                     is_own && event.kind == EventKind::Deleted
                 };
-                let mut events = messages.iter().flat_map(|message| message.events());
-                events
-                    .find_map(|(_, event)| Some(event).filter(is_end))
-                    .map(|event| event.is_silent)
+                let events = messages.iter().flat_map(|message| message.events());
+                let deletion = events.map(|(_, event)| event).find(is_own_deletion)?;
+                Some(if deletion.is_silent { Removal::Expired } else { Removal::Deleted })
             }
-            // The reason was skipped. If the session is gone as well, it has most likely expired.
             Delivery::Snapshot { tree, .. } => {
-                let present = tree.get(path.as_str()).map(|znode| znode.stat().czxid);
-                (tree.zxid() >= incarnation && present != Some(incarnation))
-                    .then(|| tree.session(self.caller.session).is_none())
+                let current = tree.get(path.as_str()).map(|znode| znode.stat().czxid);
+                if tree.zxid() < incarnation || current == Some(incarnation) {
+                    return None;
+                }
+
+                // The event with the reason was skipped. If the session is gone too, it most likely
+                // expired.
+                let has_session = tree.session(self.caller.session).is_some();
+                Some(if has_session { Removal::Deleted } else { Removal::Expired })
             }
         }
     }
 
-    /// Ends the stream after the registration has been removed. If its session only fell silent, because this node had no contact
-    /// to the leader, the request will register again.
-    fn lose(&mut self, is_silent: bool) {
+    /// Handles the removal of the registration, which normally ends the stream. If the session
+    /// merely expired, for example because this node lost contact with the leader, the request
+    /// registers again instead.
+    fn lose(&mut self, removal: Removal) {
         let tree = self.server.node().local();
         let path = self.entry.path.clone();
         let owner = owner_of(&tree, &self.entry.path).filter(|owner| *owner != self.caller.session);
+
         match owner {
             Some(owner) if !self.is_own(&tree, owner) => {
                 self.end("replaced", &format!("{path} belongs to session {owner} now"));
             }
-            _ if is_silent || owner.is_some() => {
+            _ if removal == Removal::Expired || owner.is_some() => {
                 self.incarnation = None;
                 self.caller.session = SessionId::NONE;
                 self.next_sign = Instant::now();
@@ -308,7 +356,8 @@ impl Live {
         }
     }
 
-    /// Registers if nothing is in the way any more. Otherwise tells the client why it waits, if that is due.
+    /// Registers again, unless an earlier registration is still in the way. In that case, emits
+    /// `waiting` if a heartbeat `is_due`.
     async fn try_again(&mut self, is_due: bool) {
         if !self.adopt() && self.obstacle().is_some() {
             if is_due {
@@ -316,24 +365,27 @@ impl Live {
             }
             return;
         }
-        let Err(failed) = self.register().await else { return };
+
+        let Err(err) = self.register().await else { return };
         self.next_sign = Instant::now() + self.interval();
-        if failed.is(Code::NodeExists) && self.report_waiting() {
+        if err.is(Code::NodeExists) && self.report_waiting() {
             return;
         }
-        if failed.is(Code::SessionExpired) {
+        if err.is(Code::SessionExpired) {
             self.caller.session = SessionId::NONE;
         }
-        let is_temporary = failed.is_temporary() || failed.is(Code::SessionExpired);
-        let code = failed.reason().name;
-        let message = failed.into_message();
+
+        let is_temporary = err.is_temporary() || err.is(Code::SessionExpired);
+        let code = err.reason().name;
+        let message = err.into_message();
         match is_temporary {
             true => self.explain("problem", code, &message),
             false => self.end(code, &message),
         }
     }
 
-    /// Returns the session that has registered the same instance, unless the tree would replace its registration.
+    /// Returns the session that holds a registration of the same instance, unless the tree would
+    /// replace that registration.
     fn obstacle(&self) -> Option<SessionId> {
         let tree = self.server.node().local();
         let NewRegistration { path, data, .. } = &self.entry;
@@ -342,6 +394,7 @@ impl Live {
         if tree.is_restarted(path, znode, Some(data), self.caller.session) {
             return None;
         }
+
         let addresses = |data: Option<&Data>| {
             let claim = tree.layouts().claim(path.as_str(), data.map(|data| &data[..]));
             claim.map(|claim| claim.addresses)
@@ -349,7 +402,8 @@ impl Live {
         (addresses(znode.data()) == addresses(Some(data))).then_some(owner)
     }
 
-    /// Tells the client that it waits for the end of an earlier registration of the same instance. Returns whether there is one.
+    /// If an earlier registration of the same instance is in the way, emits `waiting` and returns
+    /// `true`.
     fn report_waiting(&mut self) -> bool {
         let Some(owner) = self.obstacle() else { return false };
         let path = &self.entry.path;
@@ -359,6 +413,7 @@ impl Live {
         );
         let code = Code::NodeExists.name();
         self.say("waiting", &json!({ "id": self.entry.id, "code": code, "message": message }));
+
         if !self.caller.session.is_none() {
             self.server.node().sessions().touch(self.caller.session);
         }
@@ -366,7 +421,8 @@ impl Live {
         true
     }
 
-    /// Renews the session, and tells the client if the leader may not learn of it in time.
+    /// Renews the session and emits `alive`, or `problem` if the leader may not hear of the renewal
+    /// in time.
     async fn give_sign(&mut self) {
         self.next_sign = Instant::now() + self.interval();
         let node = self.server.node();
@@ -374,28 +430,32 @@ impl Live {
         let zxid = node.local().zxid().0;
         match self.trouble().await {
             None => self.say("alive", &json!({ "zxid": zxid })),
-            Some(why) => self.explain("problem", "not_ready", &why),
+            Some(reason) => self.explain("problem", "not_ready", &reason),
         }
     }
 
-    /// Returns why the leader may not learn in time that the session is alive.
+    /// Returns the reason why the leader may not learn in time that the session is alive, if there
+    /// is one.
     async fn trouble(&self) -> Option<String> {
         let node = self.server.node();
-        if let Err(why) = node.readiness() {
-            return Some(why);
+        if let Err(reason) = node.readiness() {
+            return Some(reason);
         }
-        // A stale read does not wait.
+
+        // A stale read never waits, and reports how long this node has been out of touch.
         let view = node.read(Consistency::Stale, Zxid(0)).await.ok()?;
         let age_ms = view.age_ms.unwrap_or(0);
-        (age_ms > u64::from(self.timeout_ms) / 2)
-            .then(|| format!("this node has not heard from a majority for {age_ms} ms"))
+        if age_ms <= u64::from(self.timeout_ms) / 2 {
+            return None;
+        }
+        Some(format!("this node has not heard from a majority for {age_ms} ms"))
     }
 }
 
 impl Drop for Live {
     fn drop(&mut self) {
         if let Some(wire) = &self.wire {
-            // Other requests may follow on the connection.
+            // The connection may be reused for other requests.
             wire.end_when_silent(None);
         }
     }

@@ -1,4 +1,5 @@
-//! Metadata that the instances of a service share. It is stored once for each revision instead of in every instance.
+//! Metadata shared by the instances of a service. It is stored once per revision, instead of in
+//! every instance.
 
 use std::borrow::Cow;
 
@@ -21,25 +22,26 @@ use crate::types::{Code, CreateMode, Op, Reply, ZnodePath};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct MetadataKept<'a> {
-    /// The service.
+    /// The service name.
     name: &'a str,
-    /// The revision.
+    /// The name of the revision.
     revision: &'a str,
-    /// The path of the znode that contains the metadata.
+    /// The path of the znode that holds the metadata.
     path: &'a str,
-    /// The transaction that stored it; if it existed already, the state that was read.
+    /// The zxid of the transaction that stored the revision or, if it already existed, of the state
+    /// that was read.
     zxid: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Metadata<'a> {
-    /// The service.
+    /// The service name.
     name: &'a str,
-    /// The revision.
+    /// The name of the revision.
     revision: &'a str,
-    /// The path of the znode that contains the metadata.
+    /// The path of the znode that holds the metadata.
     path: &'a str,
-    /// The metadata, as text or base64.
+    /// The metadata, as a string or in base64.
     data: Option<Cow<'a, str>>,
     encoding: Option<Encoding>,
     zxid: u64,
@@ -49,7 +51,7 @@ fn path_of(namespace: &str, name: &str, revision: &str) -> Result<ZnodePath, Ser
     Ok(own_directory(namespace, name, "metadata")?.child(revision)?)
 }
 
-/// Stores metadata as a revision. A revision is permanent and never changes.
+/// Stores a revision of a service's shared metadata. Revisions are permanent and immutable.
 #[utoipa::path(put, path = "/v1/services/{name}/metadata/{revision}", tag = "services",
     params(("revision" = String, Path, description = "The name of the revision, such as a hash of the content"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: only if the revision does not exist, even with this content"),
@@ -63,25 +65,28 @@ pub(crate) async fn put_metadata(
     if_none_match: IfNoneMatch,
     RawData(data): RawData,
 ) -> HttpResult {
-    let is_new = if_none_match.is_for_new()?;
+    let create_only = if_none_match.is_for_new()?;
     let path = path_of(&params.namespace, &name, &revision)?;
-    // If the revision must be new, the tree refuses to create it over a present one.
-    let plan = |tree: &Tree| match tree.get(path.as_str()).filter(|_| !is_new) {
+
+    // For a create-only write, always plan a create, so that the tree rejects it if the revision
+    // exists.
+    let plan = |tree: &Tree| match tree.get(path.as_str()).filter(|_| !create_only) {
         Some(znode) if znode.data() == Some(&data) => {
             Ok(Op::Check { path: path.clone(), version: None })
         }
         Some(_) => {
-            let why = format!(
+            let message = format!(
                 "{path} exists with other content, and a revision never changes: store this content as a new revision"
             );
-            Err(ServiceError::because(Code::NodeExists, why))
+            Err(ServiceError::because(Code::NodeExists, message))
         }
         None => {
             let ops = tree.create_ops(&path, Some(data.clone()), CreateMode::Persistent);
             Ok(write::together(ops))
         }
     };
-    let settle = error::settle(is_new, &path);
+
+    let settle = error::settle(create_only, &path);
     let (reply, zxid) = write::submit_planned(server.node(), &caller, plan, settle).await?;
     let status = match write::last(reply) {
         Reply::Created { .. } => StatusCode::CREATED,
@@ -92,7 +97,8 @@ pub(crate) async fn put_metadata(
     Ok(answer::json_at(status, zxid, &MetadataKept { name: &name, revision, path, zxid: zxid.0 }))
 }
 
-/// Shows the metadata of a revision. Metadata of Dubbo applications are found, too.
+/// Returns a revision of a service's shared metadata. This includes the metadata of Dubbo
+/// applications.
 #[utoipa::path(get, path = "/v1/services/{name}/metadata/{revision}", tag = "services",
     params(("revision" = String, Path, description = "The `metadata_revision` of an instance"), NamespaceParams, ReadParams),
     responses((status = 200, description = "The metadata", body = Metadata)))]
@@ -103,11 +109,14 @@ pub(crate) async fn get_metadata(
     let mut path = path_of(&params.namespace, &name, &revision)?;
     read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
     let view = fresh.view(&server).await?;
+
+    // Fall back to where Dubbo stores application metadata.
     if view.tree.get(path.as_str()).is_none() {
         let dubbo = ZnodePath::parse("/dubbo/metadata")?.child(&name)?.child(&revision)?;
         path = namespaced(&params.namespace, &dubbo)?;
         read::admit(&server, &caller, path.as_str(), Reach::Znode)?;
     }
+
     let znode = read::readable(&view, path.as_str(), &caller)?;
     let Text { data, encoding } = Text::of(znode.data());
     let zxid = view.tree.zxid();

@@ -1,4 +1,5 @@
-//! Instances and consumers register and deregister themselves, and operators remove registrations of any session.
+//! Registration and deregistration. Instances and consumers manage their own registrations, and
+//! operators can remove those of any session.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,13 +20,13 @@ use crate::types::{ZnodePath, Zxid};
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct Register {
-    /// The instances. Each must name its service.
+    /// The instances to register. Each must specify its `service`.
     providers: Vec<Registration>,
 }
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct RegisterConsumer {
-    /// Any information about the consumer.
+    /// Arbitrary information about the consumer.
     #[serde(default)]
     metadata: BTreeMap<String, String>,
 }
@@ -33,23 +34,24 @@ pub(crate) struct RegisterConsumer {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = AllRegistered)]
 pub(crate) struct AllRegisteredBody<'a> {
-    /// One entry for each instance, in the order of the request.
+    /// One entry per instance, in request order.
     providers: Vec<OneRegistered<'a>>,
-    /// The transaction that registered them.
+    /// The zxid of the transaction that registered the instances.
     zxid: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct OneRegistered<'a> {
-    /// The service.
+    /// The service name.
     service: &'a str,
-    /// The id of the instance.
+    /// The instance ID.
     id: &'a str,
-    /// The path of its znode.
+    /// The path of the instance's znode.
     path: &'a str,
-    /// Whether the registration is new. It is false if the session had registered the instance before.
+    /// Whether the registration is new. False if the session had already registered the instance.
     created: bool,
-    /// The transaction that created the registration. A different number means a different registration.
+    /// The zxid of the transaction that created the registration. A different value means a
+    /// different registration.
     incarnation: u64,
 }
 
@@ -57,26 +59,28 @@ async fn register_one(
     server: &HttpServer,
     caller: &Caller,
     entry: NewRegistration,
-    is_new: bool,
+    create_only: bool,
 ) -> HttpResult {
-    let entries = [entry.only_new(is_new)];
+    let entries = [entry.only_new(create_only)];
     let registered = register_all(server.node(), caller, &entries, None).await;
-    let registered = match is_new {
-        true => registered.map_err(|failed| failed.unless_new(&entries[0].path)),
+    let registered = match create_only {
+        true => registered.map_err(|err| err.unless_new(&entries[0].path)),
         false => registered,
     };
-    let AllRegistered { entries: new, zxid, .. } = registered?;
-    let (created, incarnation) = new.first().copied().ok_or_else(|| write::other_kind(zxid))?;
+
+    let AllRegistered { entries: outcomes, zxid, .. } = registered?;
+    let (created, incarnation) =
+        outcomes.first().copied().ok_or_else(|| write::other_kind(zxid))?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     let [NewRegistration { service: name, id, path, .. }] = entries;
     let body = Registered { name, id, path: path.to_string(), incarnation, zxid: zxid.0 };
     Ok(answer::json_at(status, zxid, &body))
 }
 
-/// Why requests about a registration need no `If-Match`.
+/// The hint for a client that sends `If-Match` with a registration request.
 const OWN: &str = "a registration belongs to its session, so nobody else replaces it";
 
-/// Registers an instance. If the session has registered it before, its data are replaced.
+/// Registers an instance. If the session has already registered it, its data is replaced.
 #[utoipa::path(post, path = "/v1/services/{name}/providers", tag = "services",
     params(("If-None-Match" = Option<String>, Header, description = "`*`: only if no instance has this id"),
         ("Roost-Session" = String, Header, description = "The session that owns the registration")),
@@ -90,13 +94,14 @@ pub(crate) async fn register_provider(
     Sent { server, caller, body }: Sent<Registration>,
 ) -> HttpResult {
     if_match.refuse(OWN)?;
-    let is_new = if_none_match.is_for_new()?;
+    let create_only = if_none_match.is_for_new()?;
+
     check_fields(&server, &body).await?;
     let entry = NewRegistration::of_provider(server.node(), url.naming(body)?).await?;
-    register_one(&server, &caller, entry, is_new).await
+    register_one(&server, &caller, entry, create_only).await
 }
 
-/// Registers a consumer. If the session has registered it before, its data are replaced.
+/// Registers a consumer. If the session has already registered it, its data is replaced.
 #[utoipa::path(put, path = "/v1/services/{name}/consumers/{id}", tag = "services",
     params(("id" = String, Path, description = "The id of the consumer, unique within the service"),
         ("If-None-Match" = Option<String>, Header, description = "`*`: only if no consumer has this id"),
@@ -111,14 +116,15 @@ pub(crate) async fn register_consumer(
     Sent { server, caller, body }: Sent<RegisterConsumer>,
 ) -> HttpResult {
     if_match.refuse(OWN)?;
-    let is_new = if_none_match.is_for_new()?;
+    let create_only = if_none_match.is_for_new()?;
+
     let path = url.consumer()?;
     let consumer = Consumer { metadata: body.metadata };
     let entry = NewRegistration::of_consumer(url.name, path, &consumer)?;
-    register_one(&server, &caller, entry, is_new).await
+    register_one(&server, &caller, entry, create_only).await
 }
 
-/// Registers many instances: all of them, or none.
+/// Registers several instances atomically: either all succeed, or none does.
 #[utoipa::path(post, path = "/v1/register", tag = "services",
     params(("Roost-Session" = String, Header, description = "The session that owns the registrations")),
     request_body = Register,
@@ -126,35 +132,37 @@ pub(crate) async fn register_consumer(
 pub(crate) async fn register(Sent { server, caller, body }: Sent<Register>) -> HttpResult {
     let mut entries = Vec::with_capacity(body.providers.len());
     let mut paths = BTreeSet::new();
-    for (index, one) in body.providers.into_iter().enumerate() {
-        check_fields(&server, &one).await.map_err(|failed| failed.in_item(index))?;
-        let entry = NewRegistration::of_provider(server.node(), one).await;
-        let entry = entry.map_err(|failed| failed.in_item(index))?;
+    for (index, registration) in body.providers.into_iter().enumerate() {
+        check_fields(&server, &registration).await.map_err(|err| err.in_item(index))?;
+        let entry = NewRegistration::of_provider(server.node(), registration).await;
+        let entry = entry.map_err(|err| err.in_item(index))?;
         if !paths.insert(entry.path.clone()) {
-            let why = format!("{} is in this request twice", entry.path);
-            return Err(ServiceError::bad_arguments(why).in_item(index));
+            let message = format!("{} is in this request twice", entry.path);
+            return Err(ServiceError::bad_arguments(message).in_item(index));
         }
         entries.push(entry);
     }
     if entries.is_empty() {
         return Err(ServiceError::bad_arguments("the list providers is empty"));
     }
-    let AllRegistered { entries: new, zxid, .. } =
+
+    let AllRegistered { entries: outcomes, zxid, .. } =
         register_all(server.node(), &caller, &entries, None).await?;
-    let providers = entries.iter().zip(new).map(|(entry, (created, incarnation))| OneRegistered {
-        service: &entry.service,
-        id: &entry.id,
-        path: entry.path.as_str(),
-        created,
-        incarnation,
-    });
+    let providers =
+        entries.iter().zip(outcomes).map(|(entry, (created, incarnation))| OneRegistered {
+            service: &entry.service,
+            id: &entry.id,
+            path: entry.path.as_str(),
+            created,
+            incarnation,
+        });
     answer::ok(zxid, &AllRegisteredBody { providers: providers.collect(), zxid: zxid.0 })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DeregisterParams {
-    /// Also remove a registration of another session.
+    /// Remove the registration even if it belongs to another session.
     #[serde(default)]
     force: bool,
 }
@@ -165,11 +173,11 @@ pub(crate) struct DeregisterParams {
     responses((status = 200, description = "The registration has been removed", body = Done)))]
 pub(crate) async fn deregister_provider(
     Url(url): Url<ServiceUrl>,
-    asked: Asked<DeregisterParams>,
+    request: Asked<DeregisterParams>,
     if_match: IfMatch,
 ) -> HttpResult {
-    let path = url.find_provider(&asked.server, &asked.caller).await?;
-    deregister_one(asked, &if_match, path).await
+    let path = url.find_provider(&request.server, &request.caller).await?;
+    deregister_one(request, &if_match, path).await
 }
 
 /// Deregisters a consumer.
@@ -178,10 +186,10 @@ pub(crate) async fn deregister_provider(
     responses((status = 200, description = "The registration has been removed", body = Done)))]
 pub(crate) async fn deregister_consumer(
     Url(url): Url<ServiceUrl>,
-    asked: Asked<DeregisterParams>,
+    request: Asked<DeregisterParams>,
     if_match: IfMatch,
 ) -> HttpResult {
-    deregister_one(asked, &if_match, url.consumer()?).await
+    deregister_one(request, &if_match, url.consumer()?).await
 }
 
 async fn deregister_one(
@@ -193,8 +201,8 @@ async fn deregister_one(
     answer::done(offer::deregister(server.node(), caller, path, params.force).await?)
 }
 
-/// The registrations to remove.
-// This type only describes the body in the OpenAPI document.
+/// A selection of registrations to remove.
+// This type only feeds the OpenAPI document.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct DeregisterInNamespace {
     /// The namespace of `services`. Default: the default namespace.
@@ -203,13 +211,14 @@ pub(crate) struct DeregisterInNamespace {
     selection: Deregistration,
 }
 
-/// Removes several registrations in one transaction: registrations of the session itself, or selected ones of any session.
+/// Removes several registrations in one transaction: either the session's own, or a selection from
+/// any session.
 #[utoipa::path(post, path = "/v1/deregister", tag = "services", request_body = DeregisterInNamespace,
     responses((status = 200, description = "The registrations have been removed", body = Deregistered)))]
 pub(crate) async fn deregister(
     Sent { server, caller, body }: Sent<Map<String, Value>>,
 ) -> HttpResult {
     let (namespace, body) = split_namespace(body)?;
-    let done = operate::deregister_many(server.node(), caller, &namespace, body).await?;
-    answer::ok(Zxid(done.zxid), &done)
+    let deregistered = operate::deregister_many(server.node(), caller, &namespace, body).await?;
+    answer::ok(Zxid(deregistered.zxid), &deregistered)
 }

@@ -1,4 +1,4 @@
-//! Shows which clients follow a service, and which changes they have received.
+//! Reports which clients subscribe to a service, and which changes they have received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,45 +18,50 @@ use crate::services::operate::fleet::Callers;
 use crate::tree::Tree;
 use crate::types::{Code, ZnodePath};
 
+/// The maximum number of IDs in `still_has`.
 const GONE_MAX: usize = 5;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Subscribers<'a> {
-    /// The transaction of the latest change of the instances.
+    /// The zxid of the last change to the service's instances.
     revision: u64,
     /// The subscribers, sorted by list and node.
     subscribers: Vec<Subscriber<'a>>,
-    /// Whether there are more subscribers than the answer contains.
+    /// Whether the list of subscribers was truncated.
     more: bool,
-    /// Nodes that did not answer, so that their subscribers are missing.
+    /// The nodes that did not respond. Their subscribers are missing from the list.
     unknown: Vec<u64>,
     zxid: u64,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Subscriber<'a> {
-    /// The list that it follows. A client that follows several lists appears once for each.
+    /// The instance list that the client subscribes to. A client that subscribes to several lists
+    /// appears once for each.
     list: &'a str,
-    /// The node to which it is connected.
+    /// The node that the client is connected to.
     node: u64,
-    /// The session of a ZooKeeper client; null for a stream.
+    /// The session of a ZooKeeper client, or null for a stream.
     session: Option<String>,
-    /// The IP address of the client of a stream. It is null if the caller may not read `/`.
+    /// For a stream, the client's IP address. Null if the caller may not read `/`.
     address: Option<String>,
-    /// The services of which the client provides instances: by its session, or on its address if no other client there follows the list.
+    /// The services that the client itself provides. They are identified by its session, or by its
+    /// address if no other client at that address subscribes to the list.
     runs: BTreeSet<String>,
-    /// It has been notified of all its changes up to this zxid.
+    /// The zxid up to which the client has been notified of all changes.
     upto: u64,
-    /// Whether it has been notified of the latest change of the list.
+    /// Whether the client has been notified of the last change to the list.
     has_seen: bool,
-    /// For a client with an old list: when that was current, in ms since 1970. Null if it is longer ago than the node remembers.
+    /// If the client's list is out of date: when that version of the list was created, in ms since
+    /// the Unix epoch. Null if that is before the start of the node's history.
     list_at_ms: Option<u64>,
-    /// The ids of the first instances that are gone, and that it still has.
+    /// The IDs of the first few instances that are gone, but are still in the client's list.
     still_has: Vec<String>,
 }
 
-/// Lists the clients that follow the instances of a service, in all layouts and on all nodes. A ZooKeeper client whose watch has fired is
-/// missing until it sets the watch again.
+/// Lists the clients that subscribe to a service, across all layouts and nodes.
+///
+/// A ZooKeeper client whose watch has fired is not listed until it sets the watch again.
 #[utoipa::path(get, path = "/v1/services/{name}/subscribers", tag = "services",
     params(NamespaceParams, ReadParams),
     responses((status = 200, description = "The subscribers", body = Subscribers)))]
@@ -72,8 +77,9 @@ pub(crate) async fn get_subscribers(
     if lists.is_empty() {
         return Err(ServiceError::code(Code::NoNode).at(zxid));
     }
-    let asked = lists.iter().take(SUBSCRIBED_LISTS_MAX);
-    let found = join_all(asked.map(|list| server.node().watching().followers(list))).await;
+
+    let queried = lists.iter().take(SUBSCRIBED_LISTS_MAX);
+    let found = join_all(queried.map(|list| server.node().watching().followers(list))).await;
     let mut body = Subscribers {
         revision: 0,
         subscribers: Vec::new(),
@@ -81,59 +87,72 @@ pub(crate) async fn get_subscribers(
         unknown: Vec::new(),
         zxid: zxid.0,
     };
+
     let sees_addresses = tree.may(&caller.authority, "/", Right::Read);
-    let hosts = found.iter().flat_map(|found| &found.all).filter_map(|it| it.address.as_deref());
+    let hosts =
+        found.iter().flat_map(|found| &found.all).filter_map(|client| client.address.as_deref());
     let hosts: BTreeSet<&str> = hosts.filter(|_| sees_addresses).collect();
     let callers = Callers::on(tree, &caller.authority, &server.0.glances, &hosts);
     let (history, _) = server.node().monitoring().history();
+
     for (list, found) in lists.into_iter().zip(&found) {
-        let changed = changed_at(tree, list);
+        let changed_zxid = changed_at(tree, list);
         let is_shown = is_shown(tree, &caller.authority, list);
         let history = history.iter().map(Arc::as_ref);
-        let history = history.filter(|one| is_shown && one.list == *list).collect::<Vec<_>>();
+        let history =
+            history.filter(|happening| is_shown && happening.list == *list).collect::<Vec<_>>();
+
         let mut clients_at = BTreeMap::new();
-        for address in found.all.iter().filter_map(|follower| follower.address.as_deref()) {
+        for address in found.all.iter().filter_map(|subscriber| subscriber.address.as_deref()) {
             *clients_at.entry(address).or_insert(0) += 1;
         }
-        // Several clients on a host are different programs.
+        // If several clients share a host, the address does not identify the process.
         let is_alone = |address: &&str| clients_at.get(address) == Some(&1);
-        body.revision = body.revision.max(changed);
+
+        body.revision = body.revision.max(changed_zxid);
         body.more |= found.more;
         body.unknown.extend(&found.unknown);
-        body.subscribers.extend(found.all.iter().map(|follower| Subscriber {
-            list_at_ms: list_at_ms(&history, follower.upto.0).filter(|_| follower.upto.0 < changed),
-            still_has: gone_since(&history, follower.upto.0),
-            list: list.as_str(),
-            node: follower.node,
-            session: follower.session.map(|session| session.to_string()),
-            address: follower.address.clone().filter(|_| sees_addresses),
-            runs: callers.names(follower.session, follower.address.as_deref().filter(is_alone)),
-            upto: follower.upto.0,
-            has_seen: follower.upto.0 >= changed,
-        }));
+        body.subscribers.extend(
+            found.all.iter().map(|subscriber| Subscriber {
+                list_at_ms: list_at_ms(&history, subscriber.upto.0)
+                    .filter(|_| subscriber.upto.0 < changed_zxid),
+                still_has: gone_since(&history, subscriber.upto.0),
+                list: list.as_str(),
+                node: subscriber.node,
+                session: subscriber.session.map(|session| session.to_string()),
+                address: subscriber.address.clone().filter(|_| sees_addresses),
+                runs: callers
+                    .names(subscriber.session, subscriber.address.as_deref().filter(is_alone)),
+                upto: subscriber.upto.0,
+                has_seen: subscriber.upto.0 >= changed_zxid,
+            }),
+        );
     }
+
     body.unknown.sort_unstable();
     body.unknown.dedup();
     read::answer(&view, &body)
 }
 
-/// Returns when the list that a client has was current. The history of the list begins with the latest change.
+/// Returns the time of the last change up to the zxid `upto`. `history` is sorted newest first.
 fn list_at_ms(history: &[&Happening], upto: u64) -> Option<u64> {
-    history.iter().find(|one| one.zxid <= upto).map(|one| one.at_ms)
+    history.iter().find(|happening| happening.zxid <= upto).map(|happening| happening.at_ms)
 }
 
-/// Returns instances that are gone, but were in the list when it was in this state.
+/// Returns the IDs of the instances that were removed or died after the zxid `upto`, and have not
+/// returned.
 fn gone_since(history: &[&Happening], upto: u64) -> Vec<String> {
-    let later = history.iter().take_while(|one| one.zxid > upto);
-    let changes = later.flat_map(|one| one.ids.iter().map(|id| (id, one.what)));
-    // The latest change of an instance decides: it may have returned.
-    let mut known = BTreeSet::new();
-    let latest = changes.filter(|(id, _)| known.insert(*id));
+    let later = history.iter().take_while(|happening| happening.zxid > upto);
+    let changes = later.flat_map(|happening| happening.ids.iter().map(|id| (id, happening.what)));
+
+    // Only an instance's last change counts, because it may have returned.
+    let mut seen = BTreeSet::new();
+    let latest = changes.filter(|(id, _)| seen.insert(*id));
     let gone = latest.filter(|(_, what)| what.is_end() || *what == Happened::Died);
     gone.map(|(id, _)| id.clone()).take(GONE_MAX).collect()
 }
 
-/// Returns the zxid of the latest change of a list or of one of its entries.
+/// Returns the zxid of the last change to a list or any of its entries.
 fn changed_at(tree: &Tree, list: &ZnodePath) -> u64 {
     let Some(znode) = tree.get(list.as_str()) else { return 0 };
     let entries = znode.children().filter_map(|path| tree.get(path.as_str()));
@@ -145,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_list_has_the_instances_that_ended_later_and_have_not_returned() {
+    fn a_stale_list_still_has_instances_that_are_gone() {
         let happening = |zxid: u64, what: Happened, ids: &[&str]| Happening {
             zxid,
             at_ms: zxid * 1_000,
@@ -157,6 +176,7 @@ mod tests {
             by: None,
             reason: None,
         };
+
         let all = [
             happening(9, Happened::Registered, &["back"]),
             happening(8, Happened::Died, &["dead"]),
@@ -164,6 +184,7 @@ mod tests {
             happening(5, Happened::Expired, &["before"]),
         ];
         let history: Vec<&Happening> = all.iter().collect();
+
         assert_eq!(gone_since(&history, 6), ["dead", "gone"]);
         assert_eq!((list_at_ms(&history, 6), list_at_ms(&history, 4)), (Some(5_000), None));
     }

@@ -1,4 +1,5 @@
-//! Cheap requests for clients that poll: has anything changed, and have certain services changed?
+//! Cheap requests for polling clients: has anything changed at all, and have particular services
+//! changed?
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,22 +25,24 @@ use crate::types::{Code, Zxid};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Version {
-    /// The version of the whole state. It grows with each change.
+    /// The version of the entire state, which increases with every change.
     zxid: u64,
 }
 
-/// Returns the version of the whole state.
+/// Returns the version of the entire state.
 #[utoipa::path(get, path = "/v1/version", tag = "services", params(ReadParams),
     responses((status = 200, description = "The version", body = Version)))]
 pub(crate) async fn get_version(server: HttpServer, uri: Uri) -> HttpResult {
-    // It needs no permission, so it also answers clients whose tokens have ended.
-    let fresh: ReadParams = query(&uri, fields::of_query)?;
-    let view = fresh.view(&server).await?;
+    // There is no `Caller` extractor here: this needs no permission, and must also work for clients
+    // whose tokens have expired.
+    let params: ReadParams = query(&uri, fields::of_query)?;
+    let view = params.view(&server).await?;
     let zxid = view.tree.zxid();
     read::answer(&view, &Version { zxid: zxid.0 })
 }
 
-/// Streams the version of the whole state: one event for each change, or for several changes at once.
+/// Streams the version of the entire state as server-sent events. Changes in quick succession may
+/// share one event.
 #[utoipa::path(get, path = "/v1/version/watch", tag = "services",
     responses((status = 200, description = "Events `version` with the data `{\"zxid\": …}`",
         body = String, content_type = "text/event-stream")))]
@@ -55,9 +58,9 @@ struct VersionEvents {
 
 impl EventSource for VersionEvents {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
-        let silence = Duration::from_millis(STREAM_SILENCE_MS_MAX);
-        // After a silence the same version is sent again, to keep the connection alive.
-        if let Ok(next) = timeout(silence, self.zxids.next()).await {
+        let idle_timeout = Duration::from_millis(STREAM_SILENCE_MS_MAX);
+        // On a timeout, repeat the last version to keep the connection alive.
+        if let Ok(next) = timeout(idle_timeout, self.zxids.next()).await {
             let Some(zxid) = next else { return false };
             self.last = zxid;
         }
@@ -69,31 +72,32 @@ impl EventSource for VersionEvents {
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct AskVersions {
-    /// The names of the services.
+    /// The service names.
     services: Vec<String>,
-    /// The namespace of the services. Default: the default namespace.
+    /// The services' namespace. Default: the default namespace.
     #[serde(default)]
     namespace: String,
-    /// Only instances of this layout.
+    /// Consider only instances of this layout.
     layout: Option<String>,
 }
 
-/// Returns the versions of several services.
+/// Returns the revision and checksum of each of several services.
 #[utoipa::path(post, path = "/v1/versions", tag = "services", params(ReadParams),
     request_body = AskVersions,
     responses((status = 200, description = "The revision and sign of each service", body = Versions)))]
 pub(crate) async fn versions(
     Read { server, caller, fresh, .. }: Read,
-    Json(asked): Json<AskVersions>,
+    Json(body): Json<AskVersions>,
 ) -> HttpResult {
-    in_range("the number of services", asked.services.len(), 0..=SERVICES_PER_REQUEST_MAX)?;
+    in_range("the number of services", body.services.len(), 0..=SERVICES_PER_REQUEST_MAX)?;
     let view = fresh.view(&server).await?;
+
     let (mut versions, mut refused) = (BTreeMap::new(), BTreeMap::new());
-    for name in &asked.services {
+    for name in &body.services {
         let selection = Selection {
-            namespace: asked.namespace.clone(),
+            namespace: body.namespace.clone(),
             service: name.clone(),
-            layout: asked.layout.clone(),
+            layout: body.layout.clone(),
             ..Selection::default()
         };
         selection.check_layout(&view.tree)?;
@@ -101,13 +105,14 @@ pub(crate) async fn versions(
             Ok(version) => {
                 versions.insert(name.clone(), version);
             }
-            Err(failed) if failed.is(Code::NoNode) => {}
-            Err(failed) if failed.is(Code::NoAuth) => {
-                refused.insert(name.clone(), failed.into_message());
+            Err(err) if err.is(Code::NoNode) => {}
+            Err(err) if err.is(Code::NoAuth) => {
+                refused.insert(name.clone(), err.into_message());
             }
-            Err(failed) => return Err(failed),
+            Err(err) => return Err(err),
         }
     }
+
     let zxid = view.tree.zxid();
     read::answer(&view, &Versions { versions, refused, zxid: zxid.0 })
 }
