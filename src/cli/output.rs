@@ -1,4 +1,4 @@
-//! Output formats as pure functions, and exit codes.
+//! Output formatting, CLI errors and exit statuses.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,21 +13,21 @@ use crate::client;
 use crate::client::model::{Cluster, NodeStatus, Payload, Service, Stat, full_name};
 use crate::sdk::Instance;
 
-/// From how many ms apart on `status` speaks of two clocks.
+/// The smallest clock offset that `status` reports.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 
-/// Why a command ended without being done.
+/// The error of a failed command.
 #[derive(Debug)]
 pub enum CliError {
-    /// The cluster refused or could not be reached.
+    /// The cluster rejected the request or was unreachable.
     Client(client::Error),
-    /// The words make no sense together.
+    /// The arguments are invalid or contradict each other.
     Usage(String),
-    /// Something on this machine failed; the text names it and what to do.
+    /// Something failed on this machine. The message says what, and how to fix it.
     Local(String),
-    /// The cluster accepts no writes; the text says why.
+    /// The cluster does not accept writes, for the given reason.
     NoWrites(String),
-    /// The reader of the output has ended, so there is nothing more to print.
+    /// Stdout was closed by its reader, so there is nothing left to do.
     Pipe,
 }
 
@@ -42,14 +42,14 @@ impl fmt::Display for CliError {
         match self {
             CliError::Client(error) => error.fmt(f),
             CliError::Usage(text) | CliError::Local(text) => f.write_str(text),
-            CliError::NoWrites(why) => write!(f, "the cluster accepts no writes: {why}"),
+            CliError::NoWrites(reason) => write!(f, "the cluster accepts no writes: {reason}"),
             CliError::Pipe => f.write_str("stdout is closed"),
         }
     }
 }
 
 impl CliError {
-    /// Returns the exit code that the help of `roost` promises.
+    /// Returns the exit status that `roost --help` documents for this error.
     pub fn exit_code(&self) -> u8 {
         match self {
             CliError::Pipe => 0,
@@ -65,15 +65,16 @@ impl CliError {
         }
     }
 
-    /// Prints the one line on stderr; nothing for [`CliError::Pipe`].
+    /// Prints the error as one line on stderr. Prints nothing for [`CliError::Pipe`].
     pub fn report(&self, as_json: bool) {
         let (code, message) = match self {
             CliError::Pipe => return,
             CliError::Client(error) => (error.code(), error.message()),
             CliError::Usage(text) => ("usage", text.as_str()),
             CliError::Local(text) => ("local", text.as_str()),
-            CliError::NoWrites(why) => ("no_writes", why.as_str()),
+            CliError::NoWrites(reason) => ("no_writes", reason.as_str()),
         };
+
         if as_json {
             eprintln!("{}", json!({ "code": code, "message": message }));
         } else {
@@ -82,12 +83,13 @@ impl CliError {
     }
 }
 
-/// Returns a failure of something on this machine.
-pub(super) fn local(why: impl ToString) -> CliError {
-    CliError::Local(why.to_string())
+/// Builds the error for a failure on this machine.
+pub(super) fn local(reason: impl ToString) -> CliError {
+    CliError::Local(reason.to_string())
 }
 
-/// Returns the failure of an operation on a file or a directory.
+/// Returns a function that converts an I/O error on the file or directory `name`, for use with
+/// `map_err`.
 pub(super) fn at(name: impl fmt::Display) -> impl FnOnce(io::Error) -> CliError {
     move |err| match err.kind() {
         io::ErrorKind::AlreadyExists => {
@@ -97,18 +99,20 @@ pub(super) fn at(name: impl fmt::Display) -> impl FnOnce(io::Error) -> CliError 
     }
 }
 
+/// Returns the directory that contains `file`, or `.` for a bare file name.
 pub(super) fn directory(file: &Path) -> &Path {
     file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Where results go: stdout, as text for people or as JSON.
+/// Prints results to stdout, either as human-readable text or as JSON.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Output {
     pub json: bool,
 }
 
 impl Output {
-    /// Prints a result: the value in one line of JSON, or the text, which ends its own lines.
+    /// Prints a result: `value` as one line of JSON in JSON mode, and the output of `text`
+    /// otherwise. `text` must include its own newlines.
     pub(super) fn result<T: Into<Vec<u8>>>(
         self,
         value: &impl Serialize,
@@ -117,20 +121,21 @@ impl Output {
         if !self.json {
             return self.write(&text().into());
         }
+
         let mut line = serde_json::to_vec(value).map_err(local)?;
         line.push(b'\n');
         self.write(&line)
     }
 
-    /// Prints an answer: the whole as JSON, or as text a table of one list in it.
+    /// Prints `response`: in full in JSON mode, and otherwise as a table of its array field `list`.
     pub(super) fn table<const N: usize>(
         self,
-        answer: &Value,
+        response: &Value,
         list: &str,
         heading: [&str; N],
         row: impl Fn(&Value) -> Vec<String>,
     ) -> Result<(), CliError> {
-        self.result(answer, || headed(heading, items(&answer[list]).map(row)))
+        self.result(response, || headed(heading, items(&response[list]).map(row)))
     }
 
     pub(super) fn write(self, bytes: &[u8]) -> Result<(), CliError> {
@@ -142,17 +147,19 @@ impl Output {
     }
 }
 
+/// Iterates over a JSON array. Any other value yields nothing.
 pub(super) fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// Returns a field of an answer for people: a time if its name ends with `_ms`, the texts of a list, and nothing if it is missing.
-pub(super) fn cell(of: &Value, field: &str) -> String {
-    match &of[field] {
+/// Formats a field of a JSON object for display. A field whose name ends in `_ms` is shown as a
+/// time, an array as its strings, and a missing field as an empty string.
+pub(super) fn cell(object: &Value, field: &str) -> String {
+    match &object[field] {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
         Value::Array(_) => {
-            items(&of[field]).filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
+            items(&object[field]).filter_map(Value::as_str).collect::<Vec<_>>().join(" ")
         }
         value => match value.as_u64().filter(|_| field.ends_with("_ms")) {
             Some(ms) => time(ms),
@@ -161,17 +168,17 @@ pub(super) fn cell(of: &Value, field: &str) -> String {
     }
 }
 
-/// Returns several fields as [`cell`] does.
-pub(super) fn cells<const N: usize>(of: &Value, fields: [&str; N]) -> Vec<String> {
-    fields.map(|field| cell(of, field)).to_vec()
+/// Formats several fields with [`cell`].
+pub(super) fn cells<const N: usize>(object: &Value, fields: [&str; N]) -> Vec<String> {
+    fields.map(|field| cell(object, field)).to_vec()
 }
 
-/// Returns the name of a service, with its namespace if it has one.
-pub(super) fn qualified(of: &Value, name: &str) -> String {
-    full_name(&cell(of, "namespace"), &cell(of, name))
+/// Returns the service name in the field `name`, prefixed with its namespace if it has one.
+pub(super) fn qualified(object: &Value, name: &str) -> String {
+    full_name(&cell(object, "namespace"), &cell(object, name))
 }
 
-/// Returns the lines of a stat in zkCli's format.
+/// Formats a stat like zkCli does.
 pub(super) fn stat_lines(stat: &Stat) -> String {
     format!(
         "cZxid = {:#x}\nctime = {}\nmZxid = {:#x}\nmtime = {}\npZxid = {:#x}\ncversion = {}\ndataVersion = {}\n\
@@ -190,27 +197,27 @@ pub(super) fn stat_lines(stat: &Stat) -> String {
     )
 }
 
-/// Returns a time of the wall clock, ms since 1970, for people.
+/// Formats a timestamp, given in milliseconds since the Unix epoch.
 pub(super) fn time(ms: u64) -> String {
     httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(ms.min(MS_MAX)))
 }
 
-/// The last ms of the year 9999, the latest that httpdate can print.
+/// The last millisecond of the year 9999, which is the latest time that httpdate can format.
 const MS_MAX: u64 = 253_402_300_799_999;
 
-/// Returns the line of a znode's data: the bytes as they are, `null` when there are none.
+/// Formats a znode's data as a line: the raw bytes, or `null` if it has none.
 pub(super) fn data_line(payload: &Payload) -> Vec<u8> {
     let mut line = payload.0.clone().unwrap_or_else(|| b"null".to_vec());
     line.push(b'\n');
     line
 }
 
-/// Returns the line of a change: a sign, the path, and the data on one line if there are any.
+/// Formats a change as one line: `sign`, the path, and the data if there is any.
 pub(super) fn change_line(sign: char, path: &str, payload: &Payload) -> Vec<u8> {
     let mut line = format!("{sign} {path}").into_bytes();
     if let Some(data) = &payload.0 {
         line.push(b' ');
-        // One change is one line, whatever the data hold.
+        // Replace line breaks, so that each change takes exactly one line.
         line.extend(
             data.iter().map(|&byte| if byte == b'\n' || byte == b'\r' { b' ' } else { byte }),
         );
@@ -219,12 +226,14 @@ pub(super) fn change_line(sign: char, path: &str, payload: &Payload) -> Vec<u8> 
     line
 }
 
-/// Returns rows as columns, as wide as their widest cell and two spaces apart; the first row is the head.
+/// Aligns `rows` in columns that are as wide as their widest cell and two spaces apart. The first
+/// row is the heading.
 pub(super) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.first().map_or(0, Vec::len);
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
+
     let mut out = String::new();
     for row in rows {
         let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:<width$}"));
@@ -235,7 +244,7 @@ pub(super) fn table(rows: &[Vec<String>]) -> String {
     out
 }
 
-/// Returns a table with this heading, or the word for an empty one.
+/// Formats `rows` as a table under `heading`, or as `(none)` if there are no rows.
 pub(super) fn headed<const N: usize>(
     heading: [&str; N],
     rows: impl Iterator<Item = Vec<String>>,
@@ -244,6 +253,7 @@ pub(super) fn headed<const N: usize>(
     if rows.peek().is_none() {
         return format!("{}\n(none)\n", heading.join("  "));
     }
+
     let heading = heading.map(str::to_owned).to_vec();
     table(&std::iter::once(heading).chain(rows).collect::<Vec<_>>())
 }
@@ -251,8 +261,11 @@ pub(super) fn headed<const N: usize>(
 pub(super) fn service_table(service: &Service) -> String {
     let has_groups = service.providers.iter().any(|provider| provider.group.is_some());
     let mut head = vec!["ID", "ADDRESS", "WEIGHT", "STATUS", "HEALTH", "SESSION"];
-    head.extend(has_groups.then_some("GROUP"));
+    if has_groups {
+        head.push("GROUP");
+    }
     head.push("METADATA");
+
     let mut rows = vec![head.into_iter().map(str::to_owned).collect()];
     for provider in &service.providers {
         let metadata: Vec<_> =
@@ -265,10 +278,13 @@ pub(super) fn service_table(service: &Service) -> String {
             provider.health.clone(),
             provider.session.clone().unwrap_or_default(),
         ];
-        row.extend(has_groups.then(|| provider.group.clone().unwrap_or_default()));
+        if has_groups {
+            row.push(provider.group.clone().unwrap_or_default());
+        }
         row.push(metadata.join(" "));
         rows.push(row);
     }
+
     let mut out = table(&rows);
     out.push_str(&format!("{} consumers\n", service.consumers.len()));
     for provider in &service.gone {
@@ -280,11 +296,14 @@ pub(super) fn service_table(service: &Service) -> String {
     out
 }
 
-/// Returns whether a cluster accepts writes, and its members as a table; `digests` are each node's own word, in the order of the
-/// members.
+/// Formats the output of `roost status`: whether the cluster accepts writes, followed by a table of
+/// its members.
+///
+/// `no_writes_reason` is set if it does not accept writes. `digests` holds each member's own status
+/// or an error code, in the order of the members.
 pub(super) fn status_table(
     cluster: &Cluster,
-    obstacle: Option<&str>,
+    no_writes_reason: Option<&str>,
     digests: &[Result<NodeStatus, String>],
 ) -> String {
     let number = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
@@ -292,21 +311,27 @@ pub(super) fn status_table(
     let leader = number(cluster.leader);
     let level = cluster.feature_level;
     let facts = format!("cluster {cluster_id}, term {}, feature level {level}", cluster.term);
-    let mut out = match obstacle {
+
+    let mut out = match no_writes_reason {
         None => format!("accepts writes, leader {leader}, {facts}\n"),
-        Some(why) => {
-            let silent = cluster.members.iter().zip(digests).filter(|(_, digest)| digest.is_err());
-            let silent: Vec<_> = silent.map(|(status, _)| status.member.node.to_string()).collect();
-            let silent = match &silent[..] {
+        Some(reason) => {
+            let unresponsive =
+                cluster.members.iter().zip(digests).filter(|(_, digest)| digest.is_err());
+            let unresponsive: Vec<_> =
+                unresponsive.map(|(status, _)| status.member.node.to_string()).collect();
+            let unresponsive = match &unresponsive[..] {
                 [] => String::new(),
                 nodes => format!("no answer from node {}, ", nodes.join(", ")),
             };
-            format!("ACCEPTS NO WRITES: {why}\n{silent}last known leader {leader}, {facts}\n")
+            format!(
+                "ACCEPTS NO WRITES: {reason}\n{unresponsive}last known leader {leader}, {facts}\n"
+            )
         }
     };
     if let Some(change) = &cluster.change {
         out += &format!("in progress: {change}\n");
     }
+
     let heading =
         ["NODE", "ROLE", "HTTP", "PEER", "MATCHED", "LAG", "STALLED", "APPLIED", "ZXID", "DIGEST"];
     let rows = cluster.members.iter().zip(digests).map(|(status, digest)| {
@@ -319,33 +344,42 @@ pub(super) fn status_table(
             number(status.matched),
             number(status.lag),
         ];
-        let told = match digest {
+        let reported = match digest {
             Ok(NodeStatus { state, stalled_percent, .. }) => {
-                let stalled = stalled_percent.map_or("-".to_owned(), |part| format!("{part}%"));
+                let stalled =
+                    stalled_percent.map_or("-".to_owned(), |percent| format!("{percent}%"));
                 [stalled, number(state.applied), state.zxid.to_string(), state.digest.clone()]
             }
             Err(code) => ["-".to_owned(), "-".to_owned(), "-".to_owned(), code.clone()],
         };
-        [&known[..], &told].concat()
+        [&known[..], &reported].concat()
     });
+
+    // List the addresses at which the nodes serve each protocol.
     let mut serves: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, address) in digests.iter().flatten().flat_map(|status| &status.serves) {
         serves.entry(name).or_default().push(address);
     }
-    let serves = serves.iter().map(|(name, at)| format!("{name} clients: {}\n", at.join(", ")));
-    // Without writes, the first line says why none of them is ready.
-    let unready = digests.iter().flatten().filter(|_| obstacle.is_none()).filter_map(|status| {
-        let why = status.not_ready.as_ref()?;
-        Some(format!("node {} is not ready: {why}\n", status.state.node))
-    });
+    let serves = serves
+        .iter()
+        .map(|(name, addresses)| format!("{name} clients: {}\n", addresses.join(", ")));
+
+    // If the cluster accepts no writes, the first line already explains why no node is ready.
+    let unready =
+        digests.iter().flatten().filter(|_| no_writes_reason.is_none()).filter_map(|status| {
+            let reason = status.not_ready.as_ref()?;
+            Some(format!("node {} is not ready: {reason}\n", status.state.node))
+        });
+
     let more: String = serves.chain(unready).collect();
     out + &headed(heading, rows) + &more + &status_remarks(cluster)
 }
 
-/// Returns a line for each member that keeps the cluster at an older feature level, or whose clock is wrong.
+/// Returns a warning line for each member that holds back the feature level or whose clock is off.
 fn status_remarks(cluster: &Cluster) -> String {
-    let known = cluster.members.iter().filter_map(|status| status.feature_level).max();
-    let next = known.filter(|known| *known > cluster.feature_level);
+    let highest = cluster.members.iter().filter_map(|status| status.feature_level).max();
+    let next = highest.filter(|highest| *highest > cluster.feature_level);
+
     let mut remarks = String::new();
     for status in &cluster.members {
         let node = status.member.node;
@@ -356,12 +390,13 @@ fn status_remarks(cluster: &Cluster) -> String {
                 "feature level {next} waits for node {node}: start the node with the same version as the others\n"
             );
         }
+
         let ahead_ms = status.clock_ahead_ms.unwrap_or(0);
         if ahead_ms.unsigned_abs() >= CLOCK_DIFFERENCE_MS {
-            let apart = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
+            let offset_s = Duration::from_millis(ahead_ms.unsigned_abs()).as_secs_f64();
             let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
             remarks += &format!(
-                "the clock of node {node} is {apart:.0} s {side} the leader's: correct the wrong one\n"
+                "the clock of node {node} is {offset_s:.0} s {side} the leader's: correct the wrong one\n"
             );
         }
     }
@@ -378,7 +413,7 @@ mod tests {
     use crate::client::{Error, Refusal};
 
     #[test]
-    fn status_names_who_keeps_the_feature_level_back_and_whose_clock_is_wrong() {
+    fn status_reports_outdated_nodes_and_clock_offsets() {
         let member = |node: u64, level: Option<u32>, ahead_ms: i64| {
             serde_json::json!({"node": node, "peer_addr": "p", "http_addr": "h", "role": "voter",
                 "feature_level": level, "clock_ahead_ms": ahead_ms})
@@ -390,6 +425,7 @@ mod tests {
                 "digest": "d", "feature_level": level, "members": members});
             status_remarks(&serde_json::from_value(cluster).unwrap())
         };
+
         let clock = "the clock of node 3 is 172800 s behind the leader's: correct the wrong one\n";
         let level = "feature level 2 waits for node 2: start the node with the same version as the others\n";
         assert_eq!(remarks(1), format!("{level}{clock}"));
@@ -408,6 +444,7 @@ mod tests {
         let shown = |obstacle| {
             status_table(&cluster, obstacle, &[Ok(serde_json::from_value(node.clone()).unwrap())])
         };
+
         assert!(shown(None).ends_with("node 3 is not ready: it is cut off\n"));
         assert!(!shown(Some("there is no leader")).contains("not ready"), "all of them are not");
     }
@@ -463,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_one_line_whatever_the_data() {
+    fn a_change_is_printed_on_one_line() {
         let payload = |data: &[u8]| Payload(Some(data.to_vec()));
         assert_eq!(change_line('+', "/a", &payload(b"x\ny")), b"+ /a x y\n");
         assert_eq!(change_line('-', "/a", &Payload(None)), b"- /a\n");

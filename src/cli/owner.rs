@@ -1,5 +1,8 @@
-//! The node on this machine. A user who can read its data directory has the whole state anyway, and needs no other login to read a running
-//! cluster: for `roost doctor`, and for backups from cron. The configuration of the node says where it is.
+//! Finds the node that runs on this machine, and its local credentials.
+//!
+//! A user who can read the node's data directory already has the whole state, and so needs no other
+//! credentials to read from the running cluster. This is meant for `roost doctor` and for backups
+//! from cron. The node's configuration gives the location of the data directory.
 
 use std::path::PathBuf;
 
@@ -10,35 +13,38 @@ use crate::file_access::{self, BACKUP_CREDENTIAL, CREDENTIAL};
 use crate::server::{endpoint_of, is_running};
 use crate::tls::TlsFiles;
 
-/// The environment variable with the data directory of a node on this machine.
+/// The environment variable that names the data directory of a local node.
 const DATA_DIR: &str = "ROOST_DATA_DIR";
-/// The configurations of nodes on this machine: that of `roost dev` in this directory, and that of the packages.
+/// Where to look for a local node's configuration: `roost dev` in the current directory, then the
+/// packaged installation.
 const CONFIGS: [&str; 2] = ["data/dev/1/node.toml", "/etc/roost/node.toml"];
-/// Where the node of the packages has its data if nothing else is known.
+/// The packaged installation's data directory, used as a last resort.
 const DATA_DIR_DEFAULT: &str = "/var/lib/roost";
 
-/// Returns the configuration of the first node that runs, as far as this user may know.
+/// Returns the configuration of the first local node that is running, or that this user cannot tell
+/// is stopped.
 fn config() -> Option<Config> {
     let mut all = CONFIGS.iter().filter_map(|file| Config::load(file.as_ref()).ok());
     all.find(|config| is_running(&config.node.data_dir) != Some(false))
 }
 
-/// Returns the credentials for reading and for backups of the node on this machine, if this user may read its data directory. An earlier
-/// version has written only the first, which then permits both.
+/// Returns the local node's read and backup credentials, if this user can read its data directory.
+/// Earlier versions only write the read credential, which then also permits backups.
 pub(super) fn credentials() -> Vec<String> {
-    let named = std::env::var_os(DATA_DIR).filter(|dir| !dir.is_empty()).map(PathBuf::from);
-    let dir = named.or_else(|| Some(config()?.node.data_dir));
+    let from_env = std::env::var_os(DATA_DIR).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let dir = from_env.or_else(|| Some(config()?.node.data_dir));
     let dir = dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into());
     let files = [CREDENTIAL, BACKUP_CREDENTIAL].map(|name| dir.join(name));
     files.iter().filter_map(|file| file_access::read(file).ok()).collect()
 }
 
-/// Returns the address of the node on this machine, and the files for TLS, if this user may read its configuration.
+/// Returns the local node's address and TLS files, if this user can read its configuration.
 pub(super) fn node() -> Option<(String, TlsFiles)> {
     endpoint_of(config()?)
 }
 
-/// Adds to the refusal of a client without a login how the owner of a node's data can do without one.
+/// Extends an anonymous client's authentication error with a hint on how to use the local node's
+/// credentials.
 pub(super) fn explain(failure: CliError) -> CliError {
     match failure {
         CliError::Client(Error::Refused(refusal))
@@ -59,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_refused_without_a_login_learns_where_to_name_the_data() {
+    fn authentication_errors_mention_the_data_dir_variable() {
         let refused = |code: &str| {
             let (code, message) = (code.to_owned(), "log in".to_owned());
             explain(CliError::Client(Error::Refused(Refusal {

@@ -1,4 +1,4 @@
-//! Parsers for values on the command line. Errors say what was expected.
+//! Parsers for command-line values. Their errors say what was expected.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,7 +7,8 @@ use crate::client::model::{AclRule, Member};
 use crate::limits::TTL_MS_MAX;
 use crate::types::ensure;
 
-/// Reads how long something on this machine may take: `500ms`, `10s`, `2m`, `1h`, `1d`; a bare number is seconds. From 1 ms to a day.
+/// Parses a duration between 1 ms and one day, such as `500ms`, `10s`, `2m`, `1h` or `1d`. A bare
+/// number means seconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     match milliseconds(text)? {
         ms @ 1..=DAY_MS => Ok(Duration::from_millis(ms)),
@@ -15,12 +16,12 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Reads how long something in the cluster shall live, which is whole seconds: `90s`, `2h`, `7d`. Returns seconds, from 1 to what a
-/// znode can live.
+/// Parses a TTL such as `90s`, `2h` or `7d` into seconds. It must be a whole number of seconds,
+/// between 1 and the maximum TTL of a znode.
 pub(super) fn ttl(text: &str) -> Result<u64, String> {
     let ms = milliseconds(text)?;
-    let is_possible = (1..=TTL_MS_MAX).contains(&ms);
-    ensure!(is_possible, "expected between 1s and {}d", TTL_MS_MAX / DAY_MS);
+    let is_in_range = (1..=TTL_MS_MAX).contains(&ms);
+    ensure!(is_in_range, "expected between 1s and {}d", TTL_MS_MAX / DAY_MS);
     match ms % 1_000 {
         0 => Ok(ms / 1_000),
         _ => Err("expected whole seconds".to_owned()),
@@ -29,23 +30,25 @@ pub(super) fn ttl(text: &str) -> Result<u64, String> {
 
 pub(super) type AclRules = Vec<AclRule>;
 
-/// Reads an access control list, whose rules are separated by commas. The subject of a certificate may contain commas, too.
+/// Parses a comma-separated access control list. The subject of a certificate may itself contain
+/// commas.
 pub(super) fn acl(text: &str) -> Result<AclRules, String> {
-    let (mut rules, mut begin) = (Vec::new(), 0);
-    for end in text.match_indices(',').map(|(at, _)| at).chain([text.len()]) {
-        let rule = &text[begin..end];
+    let (mut rules, mut start) = (Vec::new(), 0);
+    for end in text.match_indices(',').map(|(index, _)| index).chain([text.len()]) {
+        let rule = &text[start..end];
         match rule.parse::<AclRule>() {
+            // An incomplete `x509:` rule continues after the comma.
             Err(_) if rule.starts_with("x509:") && end < text.len() => continue,
             parsed => rules.push(parsed?),
         }
-        begin = end + 1;
+        start = end + 1;
     }
     Ok(rules)
 }
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Returns `u64::MAX` for what is longer.
+/// Parses a number with a time unit into milliseconds, saturating at `u64::MAX`.
 fn milliseconds(text: &str) -> Result<u64, String> {
     let (number, unit) =
         text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
@@ -57,13 +60,14 @@ fn milliseconds(text: &str) -> Result<u64, String> {
         "d" => DAY_MS,
         _ => 0,
     };
+
     let is_known = !number.is_empty() && ms_per_unit > 0;
     ensure!(is_known, "expected a whole number and ms, s, m, h or d");
-    // These are digits: what cannot be read is too long.
+    // `number` is all digits, so parsing can only fail on overflow.
     Ok(number.parse().unwrap_or(u64::MAX).saturating_mul(ms_per_unit))
 }
 
-/// Reads the path of a znode. A slash at the end, which people add to names of directories, does not count.
+/// Parses a znode path. Ignores trailing slashes, which people tend to add to directory names.
 pub(super) fn path(text: &str) -> Result<String, String> {
     match text.trim_end_matches('/') {
         "" if !text.is_empty() => Ok("/".to_owned()),
@@ -71,14 +75,14 @@ pub(super) fn path(text: &str) -> Result<String, String> {
     }
 }
 
-/// Reads a secret, or the file that an `@` before its name stands for.
+/// Parses a secret, which is given either literally or as `@FILE`.
 pub(super) fn secret(text: &str) -> Result<String, String> {
     let Some(file) = text.strip_prefix('@') else { return Ok(text.to_owned()) };
     let read = crate::text::read(file.as_ref());
-    read.map(|text| text.trim().to_owned()).map_err(|why| format!("cannot read {file}: {why}"))
+    read.map(|text| text.trim().to_owned()).map_err(|err| format!("cannot read {file}: {err}"))
 }
 
-/// Reads a zxid, decimal or hex with `0x`.
+/// Parses a zxid, in decimal or in hex with a `0x` prefix.
 pub(super) fn zxid(text: &str) -> Result<u64, String> {
     let parsed = match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16),
@@ -87,7 +91,7 @@ pub(super) fn zxid(text: &str) -> Result<u64, String> {
     parsed.map_err(|_| "expected a decimal number, or a hex number with 0x".to_owned())
 }
 
-/// Reads `ID=PEER,HTTP` or `ID=PEER,HTTP,ZK`, each address being `HOST:PORT`.
+/// Parses `ID=PEER,HTTP` or `ID=PEER,HTTP,ZK`, where each address is `HOST:PORT`.
 pub(super) fn member(text: &str) -> Result<Member, String> {
     let parse = || {
         let (node, addresses) = text.split_once('=')?;
@@ -95,19 +99,18 @@ pub(super) fn member(text: &str) -> Result<Member, String> {
         let mut addresses = addresses.split(',').map(str::to_owned);
         let (peer_addr, http_addr) = (addresses.next()?, addresses.next()?);
         let zk_addr = addresses.next();
+
         let all = [Some(&peer_addr), Some(&http_addr), zk_addr.as_ref()];
-        let valid = all.into_iter().flatten().all(|addr| host_port(addr).is_ok());
-        (valid && addresses.next().is_none()).then_some(Member {
-            node,
-            peer_addr,
-            http_addr,
-            zk_addr,
-        })
+        let is_valid = all.into_iter().flatten().all(|addr| host_port(addr).is_ok());
+        if !is_valid || addresses.next().is_some() {
+            return None;
+        }
+        Some(Member { node, peer_addr, http_addr, zk_addr })
     };
     parse().ok_or_else(|| "expected ID=HOST:PORT,HOST:PORT[,HOST:PORT]".to_owned())
 }
 
-/// Reads `KEY=VALUE`; the value may hold more of `=`.
+/// Parses `KEY=VALUE`. The value may contain further `=` characters.
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
@@ -115,7 +118,7 @@ pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Reads `HOST:PORT`; an IPv6 host stands in brackets, which are not returned.
+/// Parses `HOST:PORT`. An IPv6 host must be in brackets, which are stripped.
 pub(super) fn host_port(text: &str) -> Result<(String, u16), String> {
     if let Ok(addr) = text.parse::<SocketAddr>() {
         return Ok((addr.ip().to_string(), addr.port()));
@@ -139,8 +142,8 @@ mod tests {
         let text = "world:anyone:r,x509:CN=ann,O=Example:cdrwa,digest:ann:HASH:r";
         let ids: Vec<String> = acl(text).unwrap().into_iter().map(|rule| rule.id).collect();
         assert_eq!(ids, ["anyone", "CN=ann,O=Example", "ann:HASH"]);
-        for wrong in ["", "world", "world:anyone,ip:10.0.0.1:r", "x509:CN=ann,O=Example"] {
-            assert!(acl(wrong).unwrap_err().contains("scheme:id:perms"), "{wrong:?}");
+        for invalid in ["", "world", "world:anyone,ip:10.0.0.1:r", "x509:CN=ann,O=Example"] {
+            assert!(acl(invalid).unwrap_err().contains("scheme:id:perms"), "{invalid:?}");
         }
     }
 
@@ -158,16 +161,18 @@ mod tests {
         ] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text:?}");
         }
+
         for text in ["", "s", "h", "-1s", "+1s", "1.5h", "1 h", "1H", "1w", "1h30m", "1hs", "²s"] {
-            for refused in [duration(text).map(drop), ttl(text).map(drop)] {
+            for result in [duration(text).map(drop), ttl(text).map(drop)] {
                 assert_eq!(
-                    refused.unwrap_err(),
+                    result.unwrap_err(),
                     "expected a whole number and ms, s, m, h or d",
                     "{text:?}"
                 );
             }
         }
-        // The last are more than 64 bits hold: in the product, and before.
+
+        // The last two overflow 64 bits: one in the multiplication, the other in the number itself.
         let long = ["0s", "25h", "2d", "999999999999999999d", "99999999999999999999999ms"];
         for text in long {
             assert_eq!(duration(text).unwrap_err(), "expected between 1ms and 1d", "{text:?}");
@@ -175,12 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn a_ttl_is_whole_seconds_that_a_znode_can_live() {
+    fn a_ttl_is_whole_seconds_within_the_znode_limit() {
         for (text, seconds) in
             [("1", 1), ("5000ms", 5), ("2h", 7_200), ("7d", 604_800), ("12725d", 1_099_440_000)]
         {
             assert_eq!(ttl(text), Ok(seconds), "{text:?}");
         }
+
         for text in ["0s", "12726d", "999999999999999999d", "99999999999999999999999s"] {
             assert_eq!(ttl(text).unwrap_err(), "expected between 1s and 12725d", "{text:?}");
         }
@@ -190,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slash_at_the_end_of_a_path_does_not_count() {
+    fn a_trailing_slash_is_ignored() {
         for (text, expected) in [("/a/", "/a"), ("/a", "/a"), ("/", "/"), ("", "")] {
             assert_eq!(path(text).as_deref(), Ok(expected));
         }
@@ -206,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_values_are_refused() {
+    fn malformed_values_are_rejected() {
         for text in ["", "host", "host:", ":80", "host:70000", "http://host:80", "::1:80"] {
             assert!(host_port(text).is_err(), "{text:?}");
         }

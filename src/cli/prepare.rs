@@ -1,4 +1,5 @@
-//! `roost prepare`: writes everything that a new, secured cluster needs, in a directory for each node.
+//! `roost prepare`: generates everything that a new, secured cluster needs, with one directory per
+//! node.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -16,45 +17,45 @@ use crate::interface::About;
 use crate::node::{Founder, new_secret};
 use crate::tls::{Authority, Subject, check_name};
 
-/// The user who may do everything.
+/// The name of the initial administrator.
 const ADMINISTRATOR: &str = "admin";
-/// How long the authority and the certificates of the nodes are valid.
+/// The validity periods of the CA and of the node certificates.
 const AUTHORITY_DAYS: u32 = 3_650;
 const NODE_DAYS: u32 = 365;
 const HTTP: u16 = 8_081;
 const PEER: u16 = 7_081;
 const ZK: u16 = 2_181;
-/// The most nodes that have a vote.
+/// The maximum number of voters.
 const NODES_MAX: usize = 7;
 
 #[derive(Debug, clap::Args)]
 pub struct PrepareArgs {
-    /// A node: the name or IP address by which clients and other nodes reach it. Further names for its certificate follow after commas.
+    /// Host name or IP address at which clients and other nodes reach a node. Append any additional
+    /// names for its certificate, separated by commas. Give one argument per node.
     #[arg(required = true, value_name = "NAME[,NAME...]", value_parser = names)]
     nodes: Vec<NodeNames>,
-    /// Directory of the files. It must not exist.
+    /// Output directory. Must not exist yet.
     #[arg(long, default_value = "cluster")]
     dir: PathBuf,
-    /// Where the files of a node will be on its machine.
+    /// Directory in which each node's files will be installed on its machine.
     #[arg(long, value_name = "DIR", default_value = "/etc/roost")]
     config_dir: PathBuf,
-    /// Where a node keeps its data.
+    /// Directory in which each node stores its data.
     #[arg(long, value_name = "DIR", default_value = "/var/lib/roost")]
     data_dir: PathBuf,
 }
 
-/// The names of a node, the first of which is its address.
+/// The names in a node's certificate. The first one is its address.
 #[derive(Clone, Debug)]
 struct NodeNames(Vec<String>);
 
 fn names(text: &str) -> Result<NodeNames, String> {
-    let all: Result<Vec<String>, String> =
-        text.split(',').map(|name| check_name(name.trim())).collect();
-    let all = all?;
-    match all[0].contains('*') {
-        true => Err("the first name is the node's address: write it without *".to_owned()),
-        false => Ok(NodeNames(all)),
+    let parsed: Vec<String> =
+        text.split(',').map(|name| check_name(name.trim())).collect::<Result<_, String>>()?;
+    if parsed[0].contains('*') {
+        return Err("the first name is the node's address: write it without *".to_owned());
     }
+    Ok(NodeNames(parsed))
 }
 
 pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), CliError> {
@@ -63,14 +64,15 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
     addresses.sort_unstable();
     addresses.dedup();
     if addresses.len() < nodes.len() || nodes.len() > NODES_MAX {
-        let why = format!("expected up to {NODES_MAX} nodes with different names");
-        return Err(CliError::Usage(why));
+        let message = format!("expected up to {NODES_MAX} nodes with different names");
+        return Err(CliError::Usage(message));
     }
+
     let dir = &args.dir;
     if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         fs::create_dir_all(parent).map_err(at(parent.display()))?;
     }
-    // Only the owner can read the files in it, whatever their own modes are.
+    // The directory's mode keeps its files private, whatever their own modes are.
     fs::DirBuilder::new().mode(0o700).create(dir).map_err(at(dir.display()))?;
     let write = |path: PathBuf, text: &str, mode| {
         cert::create(&path, text, mode).map_err(at(path.display()))
@@ -82,39 +84,42 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
     let secret = new_cluster_secret();
     let password = new_secret();
     let founder = Founder::new(ADMINISTRATOR, &password).to_string();
+
     for (index, NodeNames(names)) in nodes.iter().enumerate() {
         let node = dir.join(&names[0]);
         fs::create_dir(&node).map_err(at(node.display()))?;
         let issued = cert::issue(dir, Subject::Node(names), NODE_DAYS, now_s)?;
         let settings = settings(index + 1, &names[0], args, (&secret, &founder));
-        // On its machine, the group of the node's user has to read them.
+        // Group-readable, because the node reads these files through its user's group.
         write(node.join("node.toml"), &settings, 0o640)?;
         cert::write_node(&node, &issued)?;
         write(node.join("ca.crt"), &authority.certificate, 0o640)?;
     }
-    write(dir.join("login"), &format!("{ADMINISTRATOR}:{password}\n"), 0o600)?;
-    let whole = fs::canonicalize(dir).map_err(at(dir.display()))?;
-    write(dir.join("env"), &env(nodes, &whole), 0o600)?;
 
-    let value =
-        json!({ "dir": whole, "nodes": nodes.iter().map(|node| &node.0[0]).collect::<Vec<_>>() });
+    write(dir.join("login"), &format!("{ADMINISTRATOR}:{password}\n"), 0o600)?;
+    let absolute_dir = fs::canonicalize(dir).map_err(at(dir.display()))?;
+    write(dir.join("env"), &env(nodes, &absolute_dir), 0o600)?;
+
+    let value = json!({ "dir": absolute_dir, "nodes": nodes.iter().map(|node| &node.0[0]).collect::<Vec<_>>() });
     Output { json: global.json }.result(&value, || next_steps(args))
 }
 
-/// Returns the configuration of a node, given the secret of the cluster and the first administrator.
+/// Renders a node's configuration file, given the cluster secret and the initial administrator.
 fn settings(id: usize, name: &str, args: &PrepareArgs, (secret, founder): (&str, &str)) -> String {
-    // TOML has the same strings as JSON.
+    // A JSON string is also a valid TOML string.
     let quoted = |text: &str| Value::from(text).to_string();
     let path = |file: &str| quoted(&args.config_dir.join(file).display().to_string());
     let data_dir = quoted(&args.data_dir.display().to_string());
     let (certificate, key, ca) = (path("node.crt"), path("node.key"), path("ca.crt"));
     let (secret, founder) = (quoted(secret), quoted(founder));
+
     let interfaces = INTERFACES.iter().filter(|about| about.has_tls).map(|about| {
         let About { name, port, .. } = about;
-        let closed = if *port == ZK { "" } else { "# " };
-        format!("[{name}]\n{closed}listen = \"0.0.0.0:{port}\"\ntls = \"required\"\n\n")
+        let comment_prefix = if *port == ZK { "" } else { "# " };
+        format!("[{name}]\n{comment_prefix}listen = \"0.0.0.0:{port}\"\ntls = \"required\"\n\n")
     });
     let interfaces: String = interfaces.collect();
+
     format!(
         r#"# Node {id} of a secured cluster: {name}. `roost manual CONFIGURATION` explains every key.
 
@@ -146,26 +151,29 @@ administrator = {founder}
     )
 }
 
-/// Returns the variables with which `roost` and the SDKs use the cluster.
+/// Renders a shell script with the environment variables that point `roost` and the SDKs at the
+/// cluster.
 fn env(nodes: &[NodeNames], dir: &Path) -> String {
-    let each = |say: &dyn Fn(usize, &str) -> String, between: &str| {
-        let all = nodes.iter().enumerate().map(|(at, node)| say(at + 1, &host(&node.0[0])));
-        all.collect::<Vec<_>>().join(between)
+    let join_nodes = |render: &dyn Fn(usize, &str) -> String, separator: &str| {
+        let all =
+            nodes.iter().enumerate().map(|(index, node)| render(index + 1, &host(&node.0[0])));
+        all.collect::<Vec<_>>().join(separator)
     };
     let quoted = |file: &str| {
         let path = dir.join(file).display().to_string();
         format!("'{}'", path.replace('\'', r"'\''"))
     };
+
     format!(
         "# For the shell: . ./env\nexport ROOST_ENDPOINTS={}\nexport ROOST_CA={}\nexport ROOST_AUTH_FILE={}\nexport ROOST_MEMBERS='{}'\n",
-        each(&|_, host| format!("https://{host}:{HTTP}"), ","),
+        join_nodes(&|_, host| format!("https://{host}:{HTTP}"), ","),
         quoted("ca.crt"),
         quoted("login"),
-        each(&|id, host| format!("{id}={host}:{PEER},{host}:{HTTP},{host}:{ZK}"), " "),
+        join_nodes(&|id, host| format!("{id}={host}:{PEER},{host}:{HTTP},{host}:{ZK}"), " "),
     )
 }
 
-/// Returns a host as a URL has it.
+/// Formats a host for use in a URL, with brackets around an IPv6 address.
 fn host(name: &str) -> String {
     if name.contains(':') { format!("[{name}]") } else { name.to_owned() }
 }

@@ -1,4 +1,4 @@
-//! The commands for removal protection.
+//! `roost protection`: inspects and confirms the expiries that removal protection holds back.
 
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -9,31 +9,31 @@ use super::output::{CliError, cell, cells, headed, items};
 
 #[derive(Debug, Subcommand)]
 pub enum ProtectionCommand {
-    /// List silent sessions whose expiry is delayed, and the affected services.
+    /// List the unresponsive sessions whose expiry is being held, and the affected services.
     Ls,
-    /// Confirm that the clients of such sessions are dead, and end the sessions.
+    /// Confirm that the clients of held sessions are dead, and expire those sessions.
     Confirm {
         #[command(flatten)]
         whose: Whose,
-        /// Reason, shown in the audit.
+        /// Reason for the confirmation, recorded in the audit log.
         #[arg(long)]
         reason: String,
     },
 }
 
-/// The sessions to end.
+/// Selects the sessions to expire.
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub struct Whose {
-    /// Id of a session, 0x…
+    /// Id of the session to expire (0x…).
     session: Option<String>,
-    /// End all delayed sessions of this service, given as the parent path of its instances.
+    /// Expire all held sessions of this service, given as the parent path of its instances.
     #[arg(long, value_name = "PATH")]
     service: Option<String>,
-    /// End all delayed sessions of this incident.
+    /// Expire all held sessions of this incident.
     #[arg(long, value_name = "ID")]
     incident: Option<String>,
-    /// End all delayed sessions.
+    /// Expire all held sessions.
     #[arg(long)]
     all: bool,
 }
@@ -45,15 +45,15 @@ pub(super) async fn execute(
     match command {
         ProtectionCommand::Ls => list(context).await,
         ProtectionCommand::Confirm { whose, reason } => {
-            let what = match whose {
+            let target = match whose {
                 Whose { session: Some(session), .. } => ("session", json!(session)),
                 Whose { service: Some(service), .. } => ("service", json!(service)),
                 Whose { incident: Some(incident), .. } => ("incident", json!(incident)),
                 _ => ("all", json!(true)),
             };
-            let answer = context.client.confirm_removal(what, reason).await?;
-            context.output.result(&answer, || {
-                let ended = items(&answer["ended"]).filter_map(Value::as_str);
+            let response = context.client.confirm_removal(target, reason).await?;
+            context.output.result(&response, || {
+                let ended = items(&response["ended"]).filter_map(Value::as_str);
                 ended.map(|session| format!("{session}\n")).collect::<String>()
             })
         }
@@ -61,18 +61,21 @@ pub(super) async fn execute(
 }
 
 async fn list(context: &Context) -> Result<(), CliError> {
-    let page = async |after: Option<String>| context.client.protection(after.as_deref()).await;
-    let answer = all_pages(["suspects"], page).await?;
-    context.output.result(&answer, || {
-        let service =
-            |one: &Value| cells(one, ["service", "policy", "mode", "present", "lost", "budget"]);
+    let fetch_page =
+        async |after: Option<String>| context.client.protection(after.as_deref()).await;
+    let response = all_pages(["suspects"], fetch_page).await?;
+    context.output.result(&response, || {
+        let service = |entry: &Value| {
+            cells(entry, ["service", "policy", "mode", "present", "lost", "budget"])
+        };
         let heading = ["SERVICE", "POLICY", "MODE", "PRESENT", "LOST", "BUDGET"];
-        let services = headed(heading, items(&answer["services"]).map(service));
-        let suspects = items(&answer["suspects"]).map(|one| {
+        let services = headed(heading, items(&response["services"]).map(service));
+
+        let suspects = items(&response["suspects"]).map(|entry| {
             let seconds =
-                |name: &str| format!("{}s", one[name].as_u64().unwrap_or_default() / 1000);
+                |name: &str| format!("{}s", entry[name].as_u64().unwrap_or_default() / 1000);
             let times = vec![seconds("since_ms"), seconds("left_ms")];
-            [vec![cell(one, "session")], times, cells(one, ["services", "reason"])].concat()
+            [vec![cell(entry, "session")], times, cells(entry, ["services", "reason"])].concat()
         });
         let suspects = headed(["SUSPECT", "SINCE", "LEFT", "SERVICES", "REASON"], suspects);
         format!("{services}\n{suspects}")

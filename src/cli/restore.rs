@@ -1,4 +1,5 @@
-//! `roost restore`: starts a new cluster with the state of a backup, or [restores one path](super::restore_path) in a running one.
+//! `roost restore`: starts a new cluster from a backup, or [restores one path](super::restore_path)
+//! into a running cluster.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,47 +20,51 @@ use crate::backup::{Head, Part, Reader};
 use crate::client::Client;
 use crate::client::model::Member;
 
-/// Pieces of the file that wait to be sent.
+/// The number of file chunks that may be queued for upload.
 const PIECES_WAITING_MAX: usize = 2;
-/// How long the nodes may take to elect a leader that has the state, unless the user says it.
+/// The default timeout for the nodes to elect a leader that has the restored state.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(300);
-/// Pause before the cluster is asked again whether it accepts writes.
+/// How often to poll whether the cluster accepts writes.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The backup, or - for stdin.
+    /// Backup file, or - for standard input.
     pub file: PathBuf,
     #[command(flatten)]
     pub identity: IdentityArgs,
-    /// A voter of the new cluster: its id, its address for other nodes, its address for clients, and optionally its address for
-    /// ZooKeeper clients. Repeat for each voter. Default: the voters of the old cluster, at their old addresses.
+    /// A voting member of the new cluster: its id, peer address, client address and optional
+    /// ZooKeeper address. Repeat for each voter. Defaults to the old cluster's voters, at their old
+    /// addresses.
     #[arg(long, value_name = "ID=PEER_ADDR,HTTP_ADDR[,ZK_ADDR]", value_parser = parse::member)]
     pub member: Vec<Member>,
-    /// Restore only this znode and everything below it, in the running cluster. The command first prints the difference, and asks.
+    /// Restore only this znode and its descendants, into the running cluster. Shows the differences
+    /// and asks for confirmation first.
     #[arg(long, value_name = "PATH", value_parser = parse::path, conflicts_with = "member")]
     pub path: Option<String>,
-    /// With --path: also reset the data that have changed since the backup.
+    /// With --path, also revert data that has changed since the backup.
     #[arg(long, requires = "path")]
     pub overwrite: bool,
-    /// With --path: do not ask.
+    /// With --path, skip the confirmation prompt.
     #[arg(long, requires = "path")]
     pub force: bool,
 }
 
-/// Sends a backup to one of the new nodes, and waits until their cluster accepts writes.
+/// Uploads a backup to one of the new nodes and waits until their cluster accepts writes. With
+/// `--path`, restores one subtree instead.
 pub(super) async fn execute(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError> {
     if let Some(path) = args.path.clone() {
         let context = Context::new(global)?;
         context.client.prefer_ready_endpoint().await;
         return restore_path::execute(&context, &path, args).await;
     }
+
     tokio::select! {
         biased;
         () = interrupted() => Err(local(
             "interrupted: `roost status` says whether the cluster has begun; if it has not, repeat the command"
         )),
-        done = restore(args, global) => done,
+        result = restore(args, global) => result,
     }
 }
 
@@ -68,11 +73,13 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
     let client = global.client()?;
     client.prefer_ready_endpoint().await;
     refuse_data(&client).await?;
-    let (pieces, receiver) = mpsc::channel(PIECES_WAITING_MAX);
-    let (begun, head) = oneshot::channel();
-    let reading = tokio::task::spawn_blocking(move || read(&file, &identity, begun, &pieces));
+
+    // Read the file on another thread, and wait for its metadata before starting the upload.
+    let (chunks, receiver) = mpsc::channel(PIECES_WAITING_MAX);
+    let (head_sender, head) = oneshot::channel();
+    let reading = tokio::task::spawn_blocking(move || read(&file, &identity, head_sender, &chunks));
     let Ok(head) = head.await else {
-        // It ends before the first part only with an error.
+        // The reader only exits before the metadata if it has failed.
         return reading.await.map_err(local)?;
     };
     if member.is_empty() && head.voters.is_empty() {
@@ -80,25 +87,28 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
             "this backup does not name the voters of its cluster: name those of the new one with --member".to_owned(),
         ));
     }
+
     eprintln!(
         "restoring {}Later writes are lost. Clients that have seen any of them get new sessions and register again.",
         described(&head)
     );
-    let given = (!member.is_empty()).then_some(member.as_slice());
-    let sent = client.restore(given, receiver).await;
-    // What is wrong with the file says more than the request that it has ended.
+    let members = (!member.is_empty()).then_some(member.as_slice());
+    let sent = client.restore(members, receiver).await;
+    // Report a problem with the file first. It explains more than the request error that it caused.
     reading.await.map_err(local)??;
-    let answer = sent?;
+    let response = sent?;
+
     let deadline = Instant::now() + global.timeout.unwrap_or(ELECTION_TIMEOUT);
     accept_writes(&client, deadline).await?;
     Output { json: global.json }
-        .result(&answer, || b"restored: the new cluster accepts writes\n".to_vec())
+        .result(&response, || b"restored: the new cluster accepts writes\n".to_vec())
 }
 
-/// Fails if the node belongs to a cluster. The node checks it too, but only when it has received the file.
+/// Fails if the node already belongs to a cluster. The node checks this too, but only after it has
+/// received the whole file.
 async fn refuse_data(client: &Client) -> Result<(), CliError> {
     let cluster = match client.cluster().await {
-        // It answers nothing else to a stranger.
+        // This is all that an uninitialized node tells an anonymous client.
         Err(error) if error.is("not_initialized") => return Ok(()),
         cluster => cluster?,
     };
@@ -111,40 +121,44 @@ async fn refuse_data(client: &Client) -> Result<(), CliError> {
     }
 }
 
-/// Reads a backup, checks it, and passes on its beginning and all its bytes.
+/// Reads and verifies a backup. Sends its metadata to `head_sender` and all of its bytes to
+/// `chunks`.
 fn read(
     file: &Path,
     identity: &IdentityArgs,
-    begun: oneshot::Sender<Head>,
-    pieces: &mpsc::Sender<io::Result<Vec<u8>>>,
+    head_sender: oneshot::Sender<Head>,
+    chunks: &mpsc::Sender<io::Result<Vec<u8>>>,
 ) -> Result<(), CliError> {
-    let (mut reader, mut begun, mut is_wanted) = (Reader::default(), Some(begun), true);
-    let passed = each_piece(file, identity, |piece| {
-        for part in reader.push(&piece)? {
-            if let (Part::Head(head), Some(begun)) = (part, begun.take()) {
-                // The receiver may be gone.
-                let _ = begun.send(head);
+    let (mut reader, mut head_sender, mut is_wanted) = (Reader::default(), Some(head_sender), true);
+    let result = each_piece(file, identity, |chunk| {
+        for part in reader.push(&chunk)? {
+            if let (Part::Head(head), Some(head_sender)) = (part, head_sender.take()) {
+                // The receiver may have been dropped.
+                let _ = head_sender.send(head);
             }
         }
-        // Otherwise, the node has answered already.
-        is_wanted = pieces.blocking_send(Ok(piece)).is_ok();
+        // If the channel is closed, the node has already responded.
+        is_wanted = chunks.blocking_send(Ok(chunk)).is_ok();
         Ok(is_wanted)
     });
-    let complete = passed.and_then(|()| if is_wanted { reader.finish() } else { Ok(()) });
-    complete.map_err(|why| {
-        // The request must not look complete. If it has ended already, nobody listens.
-        let _ = pieces.blocking_send(Err(io::Error::other(why.clone())));
-        local(format!("{}: {why}; nothing was restored", file.display()))
+
+    let complete = result.and_then(|()| if is_wanted { reader.finish() } else { Ok(()) });
+    complete.map_err(|reason| {
+        // Abort the upload, so that it does not look complete. If it has already ended, the send
+        // fails harmlessly.
+        let _ = chunks.blocking_send(Err(io::Error::other(reason.clone())));
+        local(format!("{}: {reason}; nothing was restored", file.display()))
     })
 }
 
 async fn accept_writes(client: &Client, deadline: Instant) -> Result<(), CliError> {
     eprintln!("Stored on the first node. Waiting until a majority of the nodes has the state.");
     loop {
-        let why = match client.cluster().await {
+        let reason = match client.cluster().await {
             Ok(cluster) if cluster.accepts_writes == Some(true) => return Ok(()),
             Ok(cluster) => cluster.obstacle.unwrap_or_default(),
-            // The backup has brought its users, and with them mandatory logins. Whether a node is ready is no secret.
+            // The backup has restored its users, and now requires authentication. The readiness
+            // endpoint is public, so use that.
             Err(error) if error.is("auth_failed") => {
                 let node = client.with_endpoints(vec![client.endpoint().to_owned()])?.impatient();
                 match node.ready().await {
@@ -154,9 +168,10 @@ async fn accept_writes(client: &Client, deadline: Instant) -> Result<(), CliErro
             }
             Err(error) => error.to_string(),
         };
+
         if Instant::now() >= deadline {
             return Err(CliError::NoWrites(format!(
-                "{why}; the state is restored on {}: start the other nodes, and see `roost status`",
+                "{reason}; the state is restored on {}: start the other nodes, and see `roost status`",
                 client.address()
             )));
         }

@@ -1,4 +1,5 @@
-//! `roost restore --path`: compares a path of a backup with the running cluster, and restores what is missing there.
+//! `roost restore --path`: compares a subtree of a backup with the running cluster, and restores
+//! what is missing.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdin};
@@ -21,58 +22,55 @@ use crate::limits::RESTORED_AT_ONCE_MAX;
 use crate::tree::{Tree, Znode};
 use crate::types::ZnodePath;
 
-/// The data in one request, in bytes.
+/// The approximate maximum size of one request, in bytes.
 const REQUEST_BYTES: usize = 1 << 20;
+
+/// The maximum number of paths that are printed per kind of difference.
 const PRINTED_MAX: usize = 50;
 
 const COORDINATION_DATA: &str =
     "it is ephemeral and not an instance, so it may be a lock that has been released";
 
-/// What the paths of policies begin with.
+/// The path prefix of policies.
 const POLICIES: &str = "/roost/policies/";
 
-/// What the running cluster has at a path: the data and the stat, if the data can be read.
+/// The znodes that the running cluster has, by path, with their data and stat if they are readable.
 type Present = BTreeMap<String, Option<(Payload, Stat)>>;
 
-/// How a path of the running cluster differs from the backup.
+/// How a subtree in the running cluster differs from the backup.
 #[derive(Debug, Default, Serialize)]
 struct Difference {
     /// Znodes that are missing in the cluster and can be restored.
     missing: Vec<String>,
     /// Znodes that are missing in the cluster and cannot be restored.
     refused: Vec<NotRestored>,
-    /// Existing znodes whose sequence counter is lower than it has been.
+    /// Existing znodes whose sequence counter is lower than in the backup.
     counters: Vec<String>,
-    /// Znodes with other data than in the backup.
+    /// Znodes whose data differs from the backup.
     changed: Vec<String>,
     /// The number of znodes that only the cluster has.
     newer: usize,
     /// Whether the missing znodes have been restored.
     restored: bool,
-    /// Whether the changed znodes have their old data again.
+    /// Whether the changed znodes have been reverted to the backup's data.
     overwritten: bool,
 }
 
 impl Difference {
+    /// Formats the difference for the confirmation prompt.
     fn text(&self, overwrite: bool) -> String {
         let mut text = String::new();
-        let mut list = |sign: &str, paths: &mut dyn Iterator<Item = String>| {
-            let mut count = 0;
-            for path in paths {
-                count += 1;
-                if count <= PRINTED_MAX {
-                    text += &format!("{sign} {path}\n");
-                }
-            }
-            if count > PRINTED_MAX {
-                text += &format!("{sign} … and {} more\n", count - PRINTED_MAX);
-            }
-        };
-        list("+", &mut self.missing.iter().cloned());
-        list("+", &mut self.counters.iter().map(|path| format!("the sequence counter of {path}")));
-        list("!", &mut self.refused.iter().map(|one| format!("{}: {}", one.path, one.message)));
-        let fate = if overwrite { "gets its old data" } else { "has changed since: it stays" };
-        list("~", &mut self.changed.iter().map(|path| format!("{path} {fate}")));
+        push_list(&mut text, "+", self.missing.iter().cloned());
+
+        let counters = self.counters.iter().map(|path| format!("the sequence counter of {path}"));
+        push_list(&mut text, "+", counters);
+
+        let refused = self.refused.iter().map(|entry| format!("{}: {}", entry.path, entry.message));
+        push_list(&mut text, "!", refused);
+
+        let effect = if overwrite { "gets its old data" } else { "has changed since: it stays" };
+        push_list(&mut text, "~", self.changed.iter().map(|path| format!("{path} {effect}")));
+
         if self.newer > 0 {
             text += &format!("znodes that are newer than the backup, and stay: {}\n", self.newer);
         }
@@ -80,7 +78,19 @@ impl Difference {
     }
 }
 
-/// Prints how a path differs from the backup, asks, and restores it.
+/// Appends the first few `lines` to `text`, each prefixed with `sign`, and counts the rest.
+fn push_list(text: &mut String, sign: &str, lines: impl ExactSizeIterator<Item = String>) {
+    let count = lines.len();
+    for line in lines.take(PRINTED_MAX) {
+        *text += &format!("{sign} {line}\n");
+    }
+    if count > PRINTED_MAX {
+        *text += &format!("{sign} … and {} more\n", count - PRINTED_MAX);
+    }
+}
+
+/// Prints how the subtree at `path` differs from the backup, asks for confirmation, and restores
+/// it.
 pub(super) async fn execute(
     context: &Context,
     path: &str,
@@ -88,17 +98,18 @@ pub(super) async fn execute(
 ) -> Result<(), CliError> {
     let RestoreArgs { file, identity, overwrite, force, .. } = args;
     let (head, tree) = read(file, identity).await?;
-    let top = ZnodePath::parse(path).map_err(|why| local(why.reason))?;
+    let root = ZnodePath::parse(path).map_err(|err| local(err.reason))?;
     if tree.get(path).is_none() {
         return Err(local(format!("the backup has no {path}")));
     }
-    let present = present(&context.client, &tree, &top).await?;
-    let wanted = || tree.subtree(path).filter(|(path, _)| is_restorable(path));
+
+    let present = present(&context.client, &tree, &root).await?;
+    let restorable = || tree.subtree(path).filter(|(path, _)| is_restorable(path));
 
     // Only the backup knows how its etcd keys were created, which tells a lock from an instance.
     let mut missing = Vec::new();
     let mut skipped = Vec::new();
-    for (path, znode) in wanted().filter(|(path, _)| !present.contains_key(path.as_str())) {
+    for (path, znode) in restorable().filter(|(path, _)| !present.contains_key(path.as_str())) {
         if znode.ephemeral_owner().is_none() || tree.is_instance(path, znode) {
             missing.push(former(&tree, path, znode));
         } else {
@@ -107,11 +118,12 @@ pub(super) async fn execute(
         }
     }
     let existing =
-        wanted().map(|(path, _)| path.as_str()).filter(|path| present.contains_key(*path));
+        restorable().map(|(path, _)| path.as_str()).filter(|path| present.contains_key(*path));
     let requests = plan_requests(&tree, existing, &missing);
 
+    // Find the znodes whose data has changed. Leave those alone that a session now owns.
     let mut changes = Vec::new();
-    for update in wanted().filter_map(|(path, znode)| change(path, znode, &present)) {
+    for update in restorable().filter_map(|(path, znode)| change(path, znode, &present)) {
         if let Some(Some((_, stat))) = present.get(&update.0)
             && stat.ephemeral_owner.is_some()
         {
@@ -122,6 +134,7 @@ pub(super) async fn execute(
         }
     }
 
+    // Do a dry run to show what would be restored.
     let mut difference = Difference {
         refused: skipped.clone(),
         changed: changes.iter().map(|(path, ..)| path.clone()).collect(),
@@ -129,6 +142,7 @@ pub(super) async fn execute(
         ..Difference::default()
     };
     send(&context.client, &requests, true, &mut difference).await?;
+
     eprintln!("the backup is from {}", super::output::time(head.last_write_ms));
     if head.plain && !missing.is_empty() {
         eprintln!(
@@ -136,34 +150,38 @@ pub(super) async fn execute(
         );
     }
     eprint!("{}", difference.text(overwrite));
+
     let has_work = !difference.missing.is_empty()
         || !difference.counters.is_empty()
         || overwrite && !changes.is_empty();
     if has_work {
-        let may = force || stdin().is_terminal() && is_confirmed("Restore this?")?;
-        if !may {
+        let is_approved = force || stdin().is_terminal() && is_confirmed("Restore this?")?;
+        if !is_approved {
             return Err(local("nothing was restored: confirm it on the terminal, or add --force"));
         }
+
         difference.missing.clear();
         difference.counters.clear();
         difference.refused = skipped;
         send(&context.client, &requests, false, &mut difference).await?;
         difference.restored = true;
+
         if overwrite {
             let size =
                 |(path, data, _): &ZnodeUpdate| path.len() + data.0.as_ref().map_or(0, Vec::len);
-            for some in batches(&changes, size) {
+            for batch in batches(&changes, size) {
                 let set = |(path, payload, version): ZnodeUpdate| MultiOp::Set {
                     path,
                     payload,
                     version: Some(version),
                 };
-                let ops: Vec<MultiOp> = some.iter().cloned().map(set).collect();
+                let ops: Vec<MultiOp> = batch.iter().cloned().map(set).collect();
                 context.client.multi(&ops).await?;
             }
             difference.overwritten = true;
         }
     }
+
     context.output.result(&difference, || {
         let restored = if difference.restored { difference.missing.len() } else { 0 };
         let reset = if difference.overwritten { difference.changed.len() } else { 0 };
@@ -184,35 +202,37 @@ async fn read(file: std::path::PathBuf, identity: IdentityArgs) -> Result<(Head,
     tokio::task::spawn_blocking(move || load(&file, &identity)).await.map_err(local)?
 }
 
-/// Returns whether a znode can be restored by itself. The registry's own znodes, except policies, describe a moment.
+/// Returns whether a znode can be restored on its own. System znodes other than policies cannot,
+/// because they describe one moment of the cluster's state.
 fn is_restorable(path: &ZnodePath) -> bool {
     let path = path.as_str();
-    let is_own = ["/roost", "/zookeeper"].into_iter().any(|top| {
-        path.strip_prefix(top).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    let is_system = ["/roost", "/zookeeper"].into_iter().any(|root| {
+        path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
-    path != "/" && (!is_own || path.starts_with(POLICIES))
+    path != "/" && (!is_system || path.starts_with(POLICIES))
 }
 
-/// Returns what the cluster has at a path and below it.
-async fn present(client: &Client, tree: &Tree, top: &ZnodePath) -> Result<Present, CliError> {
+/// Fetches the subtree at `root` from the running cluster.
+async fn present(client: &Client, tree: &Tree, root: &ZnodePath) -> Result<Present, CliError> {
     let mut present = Present::new();
-    let first = match client.get(top.as_str(), ReadOptions::Linearizable).await {
+    let first = match client.get(root.as_str(), ReadOptions::Linearizable).await {
         Ok(znode) => znode,
         Err(error) if error.is("no_node") => return Ok(present),
         Err(error) => return Err(error.into()),
     };
-    present.insert(top.to_string(), Some((first.payload, first.stat)));
-    descend(client, top.as_str(), true, &mut |path, child| {
+    present.insert(root.to_string(), Some((first.payload, first.stat)));
+
+    descend(client, root.as_str(), true, &mut |path, child| {
         let found = child.stat.map(|stat| (child.payload, stat));
         present.insert(path.to_owned(), found);
-        // What is below a znode that the backup does not have is newer, too.
+        // Only descend into znodes that the backup has. Everything under the others is newer too.
         tree.get(path).is_some()
     })
     .await?;
     Ok(present)
 }
 
-/// Returns a znode of the backup as the cluster takes it.
+/// Converts a znode from the backup to the form that the undo API accepts.
 fn former(backup: &Tree, path: &ZnodePath, znode: &Znode) -> FormerZnode {
     let (mode, ttl_ms) = mode_of(znode);
     let former = FormerZnode {
@@ -229,10 +249,11 @@ fn former(backup: &Tree, path: &ZnodePath, znode: &Znode) -> FormerZnode {
     }
 }
 
-/// The path of a znode, its old data, and its present version.
+/// A znode's path, its data in the backup, and its current version.
 type ZnodeUpdate = (String, Payload, i32);
 
-/// Returns how a znode gets its old data, if it has others. Registrations change all the time.
+/// Returns the update that reverts a znode to the backup's data, if its data has changed. Ephemeral
+/// znodes are skipped, because registrations change all the time.
 fn change(path: &ZnodePath, znode: &Znode, present: &Present) -> Option<ZnodeUpdate> {
     let (data, stat) = present.get(path.as_str())?.as_ref()?;
     let payload = Payload(znode.data().map(|data| data.to_vec()));
@@ -240,8 +261,8 @@ fn change(path: &ZnodePath, znode: &Znode, present: &Present) -> Option<ZnodeUpd
     is_changed.then(|| (path.to_string(), payload, stat.version))
 }
 
-/// Returns the requests that raise the counters of the `existing` znodes and create the `missing`
-/// ones. A folder travels with its counter, so that both return in one transaction.
+/// Builds the requests that raise the counters of the `existing` znodes and create the `missing`
+/// ones. A folder is sent together with its counter, so that both are restored in one transaction.
 fn plan_requests<'a>(
     backup: &Tree,
     existing: impl Iterator<Item = &'a str>,
@@ -273,7 +294,8 @@ fn plan_requests<'a>(
     requests
 }
 
-/// Restores znodes, or finds out which of them can be restored, and adds the result.
+/// Sends `requests` and adds their results to `difference`. With `dry_run`, only finds out what can
+/// be restored.
 async fn send(
     client: &Client,
     requests: &[Undo],
@@ -282,7 +304,7 @@ async fn send(
 ) -> Result<(), CliError> {
     for request in requests {
         let mut request = Undo { dry_run, ..request.clone() };
-        let done = match client.undo(&request).await {
+        let response = match client.undo(&request).await {
             // Nodes before version 0.6.0 reject the field.
             Err(Error::Refused(refusal))
                 if refusal.code == "bad_request" && refusal.message.contains("counters") =>
@@ -296,9 +318,9 @@ async fn send(
             result => result?,
         };
 
-        difference.missing.extend(done.restored);
-        difference.counters.extend(done.counters);
-        difference.refused.extend(done.refused);
+        difference.missing.extend(response.restored);
+        difference.counters.extend(response.counters);
+        difference.refused.extend(response.refused);
     }
 
     // A folder appears in every request that has one of its children.
@@ -309,19 +331,20 @@ async fn send(
     Ok(())
 }
 
-/// Divides a list for requests that are neither too long nor too large.
-fn batches<T>(mut all: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
+/// Splits `items` into batches that stay within the count and size limits of a request.
+fn batches<T>(mut items: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
     std::iter::from_fn(move || {
         let (mut bytes, mut count) = (0, 0);
-        while let Some(one) = all.get(count).filter(|_| count < RESTORED_AT_ONCE_MAX) {
-            bytes += size(one);
+        while let Some(item) = items.get(count).filter(|_| count < RESTORED_AT_ONCE_MAX) {
+            bytes += size(item);
             if count > 0 && bytes > REQUEST_BYTES {
                 break;
             }
             count += 1;
         }
-        let (some, rest) = all.split_at(count);
-        all = rest;
-        (!some.is_empty()).then_some(some)
+
+        let (batch, rest) = items.split_at(count);
+        items = rest;
+        (!batch.is_empty()).then_some(batch)
     })
 }

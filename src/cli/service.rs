@@ -1,4 +1,4 @@
-//! The commands for services.
+//! `roost service`: inspects services, and registers and deregisters instances.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -15,28 +15,29 @@ use crate::sdk::ServiceProvider;
 /// The namespace of a service.
 #[derive(Debug, clap::Args)]
 pub struct NamespaceArgs {
-    /// Namespace of the service. Without it, the default namespace is used.
+    /// Namespace of the service. Defaults to the default namespace.
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub namespace: String,
 }
 
-/// The description of an instance.
+/// Options that describe an instance.
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = ArgGroup::new("place").required(true).args(["addr", "port"]))]
 pub struct InstanceArgs {
     /// Address at which consumers reach the instance.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse::host_port)]
     pub addr: Option<(String, u16)>,
-    /// Port at which consumers reach the instance, at the address from which this machine reaches the cluster.
+    /// Port at which consumers reach the instance. The host is the local address that this machine
+    /// uses to reach the cluster.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
-    /// Id of the instance. The default is HOST:PORT.
+    /// Id of the instance. Defaults to HOST:PORT.
     #[arg(long)]
     pub id: Option<String>,
     /// Metadata for consumers. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::pair)]
     pub meta: Vec<(String, String)>,
-    /// Share of the traffic, relative to the other instances. 0 for none. The default is 100.
+    /// Share of traffic relative to the other instances, or 0 for none. Defaults to 100.
     #[arg(long)]
     pub weight: Option<u32>,
 }
@@ -58,25 +59,28 @@ impl InstanceArgs {
     }
 }
 
-/// Returns the address from which this machine reaches a node.
+/// Returns the local IP address that this machine uses to reach `node`.
 fn own_address(node: &str) -> Result<String, CliError> {
-    let place = node.split_once("://").map_or(node, |(_, rest)| rest);
-    let place = place.split('/').next().unwrap_or(place);
-    let found = || {
-        let found = place.to_socket_addrs().or_else(|_| (place, 80).to_socket_addrs());
-        let node = found?.next().ok_or(ErrorKind::NotFound)?;
+    let authority = node.split_once("://").map_or(node, |(_, rest)| rest);
+    let authority = authority.split('/').next().unwrap_or(authority);
+
+    let find_route = || {
+        let resolved = authority.to_socket_addrs().or_else(|_| (authority, 80).to_socket_addrs());
+        let node = resolved?.next().ok_or(ErrorKind::NotFound)?;
         let any: IpAddr = match node {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
-        // This sends nothing, but chooses the way there.
+
+        // Connecting a UDP socket sends nothing, but makes the kernel pick a route.
         let socket = UdpSocket::bind((any, 0))?;
         socket.connect(node)?;
         Ok(socket.local_addr()?.ip().to_string())
     };
-    found().map_err(|err: io::Error| {
+
+    find_route().map_err(|err: io::Error| {
         CliError::Usage(format!(
-            "no way to {place} is found ({err}): use --addr HOST:PORT instead of --port"
+            "no way to {authority} is found ({err}): use --addr HOST:PORT instead of --port"
         ))
     })
 }
@@ -101,7 +105,8 @@ pub(super) async fn execute(
             let token = session.as_deref().or(context.held_token());
             let client = context.client.in_namespace(&of.namespace);
             let client = token.map_or(client.clone(), |token| client.with_session(token));
-            let done = client.deregister(name, id, *force).await.map_err(|error| {
+
+            let response = client.deregister(name, id, *force).await.map_err(|error| {
                 if error.is("bad_arguments") && token.is_none() && !force {
                     return CliError::Usage(format!(
                         "{id} belongs to a session: give its token with --session, or use --force"
@@ -110,7 +115,7 @@ pub(super) async fn execute(
                 let hint = format!("`roost service get {name}` lists all");
                 explain::named(error, &format!("the instance {id} of {name}"), &hint)
             })?;
-            context.output.result(&done, String::new)
+            context.output.result(&response, String::new)
         }
     }
 }
@@ -121,12 +126,14 @@ async fn register(context: &mut Context, args: &RegisterArgs) -> Result<(), CliE
     let registration = args.instance.registration(client.endpoint())?;
     let provider = ServiceProvider::new(&args.name, registration);
     let token = args.session.as_deref().or(context.held_token()).unwrap_or_default();
+
     let registered = client.register(&provider.name, &provider.registration).await;
     let registered = registered.map_err(|error| match error.code() {
         "auth_failed" | "session_expired" => explain::session(error, token),
         "node_exists" => explain::taken(error, &provider, &args.of.namespace),
         _ => CliError::Client(error),
     })?;
+
     context.output.result(&registered, || format!("Registered {}\n", registered.path))?;
     if args.session.is_none() {
         context.stay().await?;

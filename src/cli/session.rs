@@ -1,4 +1,4 @@
-//! The commands for sessions, and the session that a command or a shell keeps for its own znodes.
+//! `roost session`, and the session that a command or shell holds for its own ephemeral znodes.
 
 use std::time::Duration;
 
@@ -15,36 +15,37 @@ use crate::threads::spawn;
 pub enum SessionCommand {
     /// Open a session and print its token.
     Open {
-        /// Milliseconds after which the session expires if it is not renewed.
+        /// Session timeout in milliseconds. The session expires unless it is renewed within this
+        /// time.
         #[arg(long, default_value_t = 30_000)]
         timeout_ms: u64,
     },
     /// Renew a session.
     Renew {
-        /// Token of the session, or @FILE.
+        /// Session token, or @FILE to read it from a file.
         #[arg(value_parser = parse::secret)]
         token: String,
     },
     /// Close a session and delete its ephemeral znodes.
     Close {
-        /// Token of the session, or @FILE.
+        /// Session token, or @FILE to read it from a file.
         #[arg(value_parser = parse::secret)]
         token: String,
     },
     /// List all sessions.
     Ls,
-    /// Print a session and the paths of its ephemeral znodes.
+    /// Show a session and the paths of its ephemeral znodes.
     Show {
-        /// Id of the session, 0x….
+        /// Id of the session (0x…).
         session: String,
     },
 }
 
-/// Timeout of a session that a command holds for itself, ms: short, so that a killed command is soon
-/// forgotten.
+/// The timeout of a command's own session. It is short so that a killed command's ephemeral znodes
+/// disappear soon.
 const OWN_SESSION_TIMEOUT_MS: u64 = 10_000;
 
-/// A session kept alive by a background task until it is closed.
+/// A session that a background task keeps alive until it is closed.
 #[derive(Debug)]
 pub(super) struct HeldSession {
     client: Client,
@@ -63,16 +64,19 @@ impl HeldSession {
         &self.token
     }
 
+    /// Returns whether the session has expired.
     pub(super) fn is_lost(&self) -> bool {
         self.renewal.is_finished()
     }
 
+    /// Waits until the session expires.
     pub(super) async fn lost(&mut self) {
-        // The task is never aborted while somebody waits for it, and it does not panic.
+        // The join cannot fail: the task does not panic, and is never aborted while this waits.
         let _ = (&mut self.renewal).await;
     }
 
-    /// Closes it: its ephemerals are gone when this returns. A session that has expired is closed.
+    /// Closes the session, which deletes its ephemeral znodes before this returns. An expired
+    /// session counts as closed.
     pub(super) async fn close(self) -> Result<(), CliError> {
         self.renewal.abort();
         match self.client.close_session(&self.token).await {
@@ -82,11 +86,13 @@ impl HeldSession {
     }
 }
 
-/// Renews a session three times per timeout, or as the cluster asks, until the cluster says that it has expired.
+/// Renews a session until the cluster reports that it has expired. Renews three times per timeout,
+/// unless the cluster asks for a different interval.
 async fn renew(client: Client, token: String, timeout_ms: u64) {
     let interval = Duration::from_millis(timeout_ms / 3);
     let client = client.with_timeout(interval.max(Duration::from_secs(1)));
     let (mut failures, mut next) = (0, interval);
+
     loop {
         sleep(if failures == 0 { next } else { jittered(failures).min(interval) }).await;
         match client.renew_session(&token).await {

@@ -1,4 +1,4 @@
-//! `roost shell`: the same commands at a prompt with history and completion.
+//! `roost shell`: an interactive prompt for the CLI's commands, with history and completion.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use super::signal::interrupted;
 use super::{Context, execute_verb};
 use crate::client::{Client, ReadOptions};
 
-/// Completion must not make the prompt wait longer.
+/// The longest that completion may block the prompt.
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
 const CANDIDATES_MAX: usize = 200;
 
-/// One line of the shell.
+/// One line of shell input.
 #[derive(Debug, Parser)]
 #[command(name = "", no_binary_name = true, disable_version_flag = true)]
 struct Line {
-    /// Print JSON.
+    /// Print results as JSON.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -43,8 +43,8 @@ enum LineVerb {
     Quit,
 }
 
-/// Splits and parses a line; `None` for an empty one. The error is to be printed as it is, and may be the
-/// help.
+/// Splits and parses a line. Returns `None` if it is empty. The error is ready to print, and may be
+/// a help text.
 fn parse(line: &str) -> Result<Option<Line>, String> {
     let words = shlex::split(line).ok_or_else(|| "a quote is not closed\n".to_owned())?;
     if words.is_empty() {
@@ -53,13 +53,17 @@ fn parse(line: &str) -> Result<Option<Line>, String> {
     Line::try_parse_from(words).map(Some).map_err(|err| err.render().to_string())
 }
 
-/// Reads and carries out lines until `quit` or the end of the input. A failed line does not end the shell.
+/// Reads and runs commands until `quit` or the end of input. A failed command does not exit the
+/// shell.
 pub(super) async fn execute(global: &GlobalArgs) -> Result<(), CliError> {
     let mut context = Context::new(global)?;
     context.is_shell = true;
     let mut editor = open_editor(&context.client)?;
+
     loop {
         let prompt = format!("roost {}> ", context.client.address().trim_start_matches("http://"));
+
+        // `readline` blocks, so move the editor to another thread and back.
         let reading = tokio::task::spawn_blocking(move || {
             let line = editor.readline(&prompt);
             (editor, line)
@@ -67,13 +71,15 @@ pub(super) async fn execute(global: &GlobalArgs) -> Result<(), CliError> {
         let (returned, line) =
             reading.await.map_err(|err| local(format!("the line editor failed: {err}")))?;
         editor = returned;
+
         let line = match line {
             Ok(line) => line,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => break,
             Err(err) => return Err(local(format!("cannot read a line: {err}"))),
         };
-        // A history that cannot be kept is not worth a word.
+
+        // History is best effort, so errors are ignored.
         let _ = editor.add_history_entry(&line);
         match parse(&line) {
             Ok(None) => {}
@@ -86,25 +92,29 @@ pub(super) async fn execute(global: &GlobalArgs) -> Result<(), CliError> {
             Err(text) => eprint!("{text}"),
         }
     }
+
     if let Some(file) = history_file() {
-        let _ = file.parent().map(std::fs::create_dir_all);
+        if let Some(dir) = file.parent() {
+            let _ = std::fs::create_dir_all(dir);
+        }
         let _ = editor.save_history(&file);
     }
     context.leave().await
 }
 
-/// Carries a verb out until it is done or interrupted, and reports how it failed. Error: nobody reads the
-/// output.
+/// Runs a verb until it finishes or is interrupted, and prints its error, if any. Only fails if
+/// stdout is closed.
 async fn run_verb(verb: Verb, context: &mut Context) -> Result<(), CliError> {
     let as_json = context.output.json;
     let result = tokio::select! {
         result = execute_verb(verb, context) => result,
         () = interrupted() => Ok(()),
     };
+
     match result {
         Err(CliError::Pipe) => Err(CliError::Pipe),
-        Err(failure) => {
-            failure.report(as_json);
+        Err(err) => {
+            err.report(as_json);
             Ok(())
         }
         Ok(()) => Ok(()),
@@ -112,7 +122,7 @@ async fn run_verb(verb: Verb, context: &mut Context) -> Result<(), CliError> {
 }
 
 fn open_editor(client: &Client) -> Result<Editor<Completion, DefaultHistory>, CliError> {
-    // As in bash: what is common is completed, and a second tab lists what there is.
+    // Like bash: tab completes the common prefix, and a second tab lists the candidates.
     let config = Config::builder().completion_type(CompletionType::List).build();
     let mut editor = Editor::with_config(config)
         .map_err(|err| local(format!("cannot open the terminal: {err}")))?;
@@ -120,14 +130,16 @@ fn open_editor(client: &Client) -> Result<Editor<Completion, DefaultHistory>, Cl
         client: client.with_timeout(COMPLETION_TIMEOUT).impatient(),
         runtime: Handle::current(),
     }));
+
     if let Some(file) = history_file() {
-        // There is none at the first start.
+        // The file does not exist on the first run.
         let _ = editor.load_history(&file);
     }
     Ok(editor)
 }
 
-/// Returns where the history is kept: the user's state directory. `None` without a home.
+/// Returns the path of the history file in the user's state directory, or `None` if there is no
+/// home directory.
 fn history_file() -> Option<PathBuf> {
     let absolute =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -136,13 +148,13 @@ fn history_file() -> Option<PathBuf> {
     Some(state.join("roost/history"))
 }
 
-/// Completes verbs from the command tree and paths from the cluster.
+/// Completes verbs from the command tree, and paths from the cluster.
 struct Completion {
     client: Client,
     runtime: Handle,
 }
 
-// The line editor demands all of these; completion is the only one of use here.
+// rustyline requires all of these traits, although only completion is used.
 impl Helper for Completion {}
 impl Highlighter for Completion {}
 impl Validator for Completion {}
@@ -162,36 +174,37 @@ impl Completer for Completion {
         let (start, word) = last_word(&line[..pos]);
         let replacements = match path_parent(word) {
             Some(parent) => {
-                let asked = self.client.children(parent, false, false, ReadOptions::Stale);
-                let children = self.runtime.block_on(asked);
+                let request = self.client.children(parent, false, false, ReadOptions::Stale);
+                let children = self.runtime.block_on(request);
                 let names = children.into_iter().flat_map(|children| children.children);
                 complete_path(word, names.map(|child| child.name))
             }
             None => complete_verb(&line[..start], word),
         };
+
         let pair = |replacement: String| Pair { display: replacement.clone(), replacement };
         Ok((start, replacements.into_iter().map(pair).collect()))
     }
 }
 
-/// Returns the word before the cursor and where it begins.
+/// Returns the offset and text of the word before the cursor.
 fn last_word(line: &str) -> (usize, &str) {
-    let start = line.rfind(char::is_whitespace).map_or(0, |at| at + 1);
+    let start = line.rfind(char::is_whitespace).map_or(0, |index| index + 1);
     (start, &line[start..])
 }
 
-/// Returns the parent of the path that a word begins; `None` when it is no path.
+/// Returns the parent of the partial path `word`, or `None` if `word` is not a path.
 fn path_parent(word: &str) -> Option<&str> {
     match word.rfind('/')? {
         _ if !word.starts_with('/') => None,
         0 => Some("/"),
-        at => Some(&word[..at]),
+        index => Some(&word[..index]),
     }
 }
 
-/// Returns the paths that a word may become, given the names of the children of its parent.
+/// Returns the completions of the partial path `word`, given the `names` of its parent's children.
 fn complete_path(word: &str, names: impl Iterator<Item = String>) -> Vec<String> {
-    let (base, prefix) = word.split_at(word.rfind('/').map_or(0, |at| at + 1));
+    let (base, prefix) = word.split_at(word.rfind('/').map_or(0, |index| index + 1));
     names
         .filter(|name| name.starts_with(prefix))
         .take(CANDIDATES_MAX)
@@ -199,7 +212,7 @@ fn complete_path(word: &str, names: impl Iterator<Item = String>) -> Vec<String>
         .collect()
 }
 
-/// Returns the subcommands that a word may become after these words.
+/// Returns the subcommands that complete `word` after the words in `before`.
 fn complete_verb(before: &str, word: &str) -> Vec<String> {
     let mut command = Line::command();
     for word in before.split_whitespace() {
@@ -208,6 +221,7 @@ fn complete_verb(before: &str, word: &str) -> Vec<String> {
             None => return Vec::new(),
         }
     }
+
     let names = command.get_subcommands().map(|command| command.get_name().to_owned());
     names.filter(|name| name.starts_with(word)).collect()
 }
@@ -218,13 +232,14 @@ mod tests {
     use crate::cli::args::Verb;
 
     #[test]
-    fn a_line_is_split_like_a_shells_and_parsed_like_the_command_lines() {
+    fn lines_use_shell_quoting_and_the_cli_grammar() {
         let line = parse(r#"create -e /a '{"x": 1}' --json"#).unwrap().unwrap();
         assert!(line.json);
         let LineVerb::Verb(verb) = line.verb else { panic!("not a command") };
         let Verb::Create(create) = *verb else { panic!("not a create") };
         assert!(create.ephemeral);
         assert_eq!(create.data, r#"{"x": 1}"#);
+
         assert!(matches!(parse("exit"), Ok(Some(Line { verb: LineVerb::Quit, .. }))));
         assert!(matches!(parse("  "), Ok(None)));
         assert!(parse("get '").unwrap_err().contains("quote"));
@@ -233,15 +248,17 @@ mod tests {
     }
 
     #[test]
-    fn words_become_verbs_at_their_place_and_paths_anywhere() {
+    fn completes_verbs_by_position_and_paths_anywhere() {
         let verbs = ["set", "setacl", "session", "services", "service", "search"];
         assert_eq!(complete_verb("", "se"), verbs);
         assert_eq!(complete_verb("session ", "c"), ["close"]);
         assert!(complete_verb("ls ", "x").is_empty());
+
         assert_eq!(last_word("ls /a/b"), (3, "/a/b"));
         assert_eq!(path_parent("/a/b"), Some("/a"));
         assert_eq!(path_parent("/a"), Some("/"));
         assert_eq!(path_parent("a/b"), None);
+
         let names = ["web", "weather", "db"].map(str::to_owned);
         assert_eq!(complete_path("/s/we", names.into_iter()), ["/s/web", "/s/weather"]);
     }

@@ -1,9 +1,9 @@
-//! The signals that end a command.
+//! Handles the signals that interrupt a command.
 
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Returns at the next SIGINT or SIGTERM. From the first call on these no longer end the process by
-/// themselves.
+/// Waits for the next SIGINT or SIGTERM. After the first call, these signals no longer terminate
+/// the process by default.
 pub(super) async fn interrupted() {
     let listen = |kind| signal(kind).expect("the runtime was built with signals");
     let mut interrupt = listen(SignalKind::interrupt());

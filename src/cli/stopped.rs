@@ -1,4 +1,4 @@
-//! The data directory of a stopped node, for `dump` and `backup --offline`.
+//! Reads a stopped node's data directory, for `dump` and `backup --offline`.
 
 use std::fs;
 use std::io;
@@ -14,53 +14,58 @@ use crate::storage::{Log, LogRecord, SnapshotStore, look_at_log};
 use crate::tree::Tree;
 use crate::types::Member;
 
-/// Entries read from the log at once, bytes.
+/// How many bytes of entries to read from the log at a time.
 const PIECE_BYTES: usize = 4 << 20;
 
-/// Where an entry of the log is.
+/// The position and status of a log entry.
 pub(super) struct EntryPosition {
     pub(super) index: u64,
     pub(super) term: u64,
-    /// Whether the node knew that it is committed.
+    /// Whether the node knew the entry to be committed.
     pub(super) committed: bool,
+
+    /// Whether the newest snapshot already includes the entry.
     pub(super) in_snapshot: bool,
 }
 
-/// What a stopped node has on its disk. Reading it changes nothing.
+/// The data on a stopped node's disk. Reading it changes nothing.
 pub(super) struct Stopped {
     log: Log,
-    /// The node's [`Identity`](crate::node::Identity), encoded, if it has started before.
+    /// The node's encoded [`Identity`](crate::node::Identity), if it has ever started.
     pub(super) identity: Option<Vec<u8>>,
     /// The last index that the node knew to be committed.
     committed: Option<u64>,
-    /// The state in the newest snapshot, or the state before the first transaction.
+    /// The state in the newest snapshot, or the empty state if there is none.
     pub(super) tree: Tree,
-    /// Term and index of the last entry in this state.
+    /// The term and index of the last entry that `tree` includes.
     pub(super) in_snapshot: Option<(u64, u64)>,
     pub(super) voters: Vec<Member>,
-    /// The last field, because the store writes files when it is closed.
+    /// Must be the last field, so that it is dropped after the store, which writes files when it
+    /// closes.
     _owner: Owner,
 }
 
-/// The data directory. Dropped, it gives its owner the files of the store that root's process has created: they would keep the node from
-/// starting.
+/// On drop, hands any store files that root created over to the owner of the data directory.
+/// Root-owned files would prevent the node from starting.
 struct Owner(PathBuf);
 
 impl Drop for Owner {
     fn drop(&mut self) {
         for part in ["raft", "snap"] {
-            // Only root can give files away, and nobody else needs to.
+            // Ignore errors: only root can change ownership, and nobody else needs to.
             let _ = fs::metadata(&self.0)
                 .and_then(|dir| give(&self.0.join(part), (dir.uid(), dir.gid())));
         }
     }
 }
 
-/// Gives an owner the files of root in a directory.
+/// Changes the owner of the root-owned files in `dir`.
 fn give(dir: &Path, (user, group): (u32, u32)) -> io::Result<()> {
     let flags = OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW;
     let dir = fs::OpenOptions::new().read(true).custom_flags(flags.bits()).open(dir)?;
-    // By way of the open directory, which its owner cannot replace by a link to another one meanwhile.
+
+    // Go through the open descriptor, so that the directory's owner cannot swap it for a symlink in
+    // the meantime.
     for entry in fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))? {
         let entry = entry?;
         if entry.metadata()?.uid() == 0 {
@@ -71,7 +76,8 @@ fn give(dir: &Path, (user, group): (u32, u32)) -> io::Result<()> {
 }
 
 impl Stopped {
-    /// Opens the directory. Error: it is not the data directory of a node, the node runs, or its store is damaged.
+    /// Opens the data directory `dir`. Fails if it is not a node's data directory, the node is
+    /// running, or the store is damaged.
     pub(super) fn open(dir: &Path) -> Result<Stopped, CliError> {
         if !dir.join("raft").is_dir() {
             let dir = dir.display();
@@ -79,10 +85,12 @@ impl Stopped {
                 "{dir} is not the data directory of a node, because it has no raft/: use `node.data_dir` of the configuration"
             )));
         }
+
         let owner = Owner(dir.to_owned());
         let disk = look_at_log(&dir.join("raft")).map_err(local)?;
         let (log, recovered) = Log::open(disk).map_err(local)?;
         let committed = inspect_committed(&recovered).map_err(local)?;
+
         let store = SnapshotStore::look(&dir.join("snap"));
         let (tree, in_snapshot, voters) = inspect_snapshot(&recovered, &store).map_err(local)?;
         let committed = committed.max(in_snapshot.map(|(_, index)| index));
@@ -90,10 +98,10 @@ impl Stopped {
         Ok(Stopped { log, identity, committed, tree, in_snapshot, voters, _owner: owner })
     }
 
-    /// Passes all entries of the log to `take`, in their order.
+    /// Calls `visit` for each entry of the log, in order.
     pub(super) fn each_entry(
         &self,
-        mut take: impl FnMut(EntryPosition, Content) -> Result<(), CliError>,
+        mut visit: impl FnMut(EntryPosition, Content) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let reader = self.log.reader();
         let mut next = reader.bounds().map_or(0, |(first, _)| first);
@@ -101,12 +109,13 @@ impl Stopped {
             let entries = reader.read(next..u64::MAX, PIECE_BYTES).map_err(local)?;
             let Some(last) = entries.last() else { return Ok(()) };
             next = last.index + 1;
+
             for entry in &entries {
                 let (term, content) = inspect_entry(entry).map_err(local)?;
                 let index = entry.index;
                 let committed = Some(index) <= self.committed;
                 let in_snapshot = self.in_snapshot.is_some_and(|(_, last)| index <= last);
-                take(EntryPosition { index, term, committed, in_snapshot }, content)?;
+                visit(EntryPosition { index, term, committed, in_snapshot }, content)?;
             }
         }
     }

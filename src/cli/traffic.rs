@@ -1,4 +1,4 @@
-//! The commands `deregister` and `override`.
+//! `roost deregister` and `roost override`.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdin};
@@ -18,44 +18,46 @@ use crate::types::map_of;
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("target").required(true).args(["instance", "session", "ip", "selector"]))]
 pub struct DeregisterArgs {
-    /// Path of a registration, or its id in any service.
+    /// Path of a registration, or an instance id in any service.
     #[arg(long, value_name = "PATH|ID")]
     pub instance: Option<String>,
-    /// Id of a session. The session is closed.
+    /// Remove all registrations of this session, and close it.
     #[arg(long, value_name = "ID", conflicts_with_all = ["service", "pattern"])]
     pub session: Option<String>,
-    /// All registrations with this address.
+    /// Remove all registrations at this address.
     #[arg(long, value_name = "ADDR[:PORT]")]
     pub ip: Option<String>,
-    /// All registrations with this metadata or these URL parameters. Can be repeated.
+    /// Remove all registrations with this metadata or URL parameter. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::pair)]
     pub selector: Vec<(String, String)>,
-    /// Only instances of this service, in any layout. Can be repeated.
+    /// Only match instances of this service, in any layout. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub service: Vec<String>,
-    /// Namespace of the service. Without it, the default namespace is used.
+    /// Namespace of the service. Defaults to the default namespace.
     #[arg(long, value_name = "NAME", requires = "service")]
     pub namespace: Option<String>,
-    /// Only registrations whose path matches: `*` stands for one element, `**` at the end for any number.
+    /// Only match registrations at these paths. `*` matches one path element, and a trailing `**`
+    /// matches any number.
     #[arg(long)]
     pub pattern: Option<String>,
-    /// Prevent new registrations of the same instances for this time, e.g. 10m or 2h, at most 1d.
+    /// Block the same instances from registering again for this long, e.g. 10m or 2h. At most 1d.
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     pub block: Option<Duration>,
-    /// Reason, shown in the audit.
+    /// Reason for the removal, recorded in the audit log.
     #[arg(long)]
     pub reason: Option<String>,
-    /// Only print what would be removed.
+    /// Show what would be removed, without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask if a service loses living instances. Only a terminal is asked.
+    /// Skip the confirmation prompt when a service would lose live instances. Scripts are never
+    /// prompted.
     #[arg(long)]
     pub force: bool,
 }
 
 pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Result<(), CliError> {
     let client = context.client.in_namespace(args.namespace.as_deref().unwrap_or_default());
-    let wish = Deregistration {
+    let request = Deregistration {
         instance: args.instance,
         session: args.session,
         ip: args.ip,
@@ -67,54 +69,62 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
         dry_run: args.dry_run,
         ..Deregistration::default()
     };
-    // A script that deregisters instances means them.
-    if !wish.dry_run && stdin().is_terminal() {
-        let trial = Deregistration { dry_run: true, ..wish.clone() };
+
+    // Only prompt on a terminal. A script that deregisters instances does so on purpose.
+    if !request.dry_run && stdin().is_terminal() {
+        let dry_run_request = Deregistration { dry_run: true, ..request.clone() };
         let preview = async {
-            let answer = client.deregister_all(&trial).await;
-            answer.map(|answer| json!(answer))
+            let result = client.deregister_all(&dry_run_request).await;
+            result.map(|result| json!(result))
         };
         confirm::before(preview, "Remove them nevertheless?", args.force).await?;
     }
-    let mut done = client.deregister_all(&wish).await?;
-    let mut is_partial = wish.session.is_some() && !wish.dry_run && !done.removed.is_empty();
-    while is_partial && !done.session_closed {
-        let more = client.deregister_all(&wish).await?;
-        is_partial = !more.removed.is_empty();
-        done.removed.extend(more.removed);
-        (done.session_closed, done.zxid) = (more.session_closed, more.zxid);
+
+    // A session can have more registrations than one request removes, so repeat until it is closed.
+    let mut response = client.deregister_all(&request).await?;
+    let mut may_have_more =
+        request.session.is_some() && !request.dry_run && !response.removed.is_empty();
+    while may_have_more && !response.session_closed {
+        let more = client.deregister_all(&request).await?;
+        may_have_more = !more.removed.is_empty();
+        response.removed.extend(more.removed);
+        (response.session_closed, response.zxid) = (more.session_closed, more.zxid);
     }
-    if done.removed.is_empty() && wish.session.is_none() {
-        explain::warn_no_match(wish.services.as_deref().unwrap_or_default(), client.namespace());
+
+    if response.removed.is_empty() && request.session.is_none() {
+        explain::warn_no_match(request.services.as_deref().unwrap_or_default(), client.namespace());
     }
-    context.output.result(&done, || {
-        let [removed, blocked] = match done.dry_run {
+    context.output.result(&response, || {
+        let [removed, blocked] = match response.dry_run {
             true => ["would remove", "would block by"],
             false => ["removed", "blocked by"],
         };
-        let removed = done.removed.iter().map(|path| format!("{removed} {path}\n"));
-        let blocked = done.tombstones.iter().map(|path| format!("{blocked} {path}\n"));
+        let removed = response.removed.iter().map(|path| format!("{removed} {path}\n"));
+        let blocked = response.tombstones.iter().map(|path| format!("{blocked} {path}\n"));
         removed.chain(blocked).collect::<String>()
     })
 }
 
 #[derive(Debug, Subcommand)]
 pub enum OverrideCommand {
-    /// Create or replace an override. It stays in force when its instances register again.
+    /// Create or replace an override.
+    ///
+    /// The override stays in effect when its instances register again.
     Set(Box<OverrideArgs>),
     /// List all overrides.
     Ls,
-    /// List the values that overrides and drains have changed: by whom, why, and until when.
+    /// List the values that overrides and drains have changed, with who changed them, why, and
+    /// until when.
     Effects {
-        /// Only instances at this path or below it, such as /services/web.
+        /// Show only instances at or under this path, such as /services/web.
         #[arg(value_parser = parse::path)]
         path: Option<String>,
     },
-    /// Remove an override and undo its effect.
+    /// Remove an override and revert its effect.
     Rm {
         /// Name of the override.
         name: String,
-        /// Reason, shown in the audit.
+        /// Reason for the removal, recorded in the audit log.
         #[arg(long)]
         reason: Option<String>,
     },
@@ -124,33 +134,34 @@ pub enum OverrideCommand {
 #[command(group = ArgGroup::new("where").required(true).args(["service", "dubbo", "pattern"]))]
 #[command(group = ArgGroup::new("which").args(["instance", "ip", "selector"]))]
 pub struct OverrideArgs {
-    /// Name of the override. An existing one with this name is replaced.
+    /// Name of the override. Replaces an existing override with the same name.
     pub name: String,
     /// Apply to the instances of this service, in all layouts that it currently uses.
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
-    /// Namespace of the service. Without it, the default namespace is used.
+    /// Namespace of the service. Defaults to the default namespace.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["dubbo", "pattern"])]
     pub namespace: Option<String>,
     /// Apply to the instances of this Dubbo interface.
     #[arg(long, value_name = "INTERFACE")]
     pub dubbo: Option<String>,
-    /// Apply to instances whose path matches: `*` stands for one element, `**` at the end for any number.
+    /// Apply to the instances at these paths. `*` matches one path element, and a trailing `**`
+    /// matches any number.
     #[arg(long)]
     pub pattern: Option<String>,
-    /// Only the instance with this id or HOST:PORT.
+    /// Only match the instance with this id or HOST:PORT.
     #[arg(long)]
     pub instance: Option<String>,
-    /// Only instances at this address.
+    /// Only match instances at this address.
     #[arg(long, value_name = "ADDR[:PORT]")]
     pub ip: Option<String>,
-    /// Only instances with this metadata. Can be repeated.
+    /// Only match instances with this metadata. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::pair)]
     pub selector: Vec<(String, String)>,
-    /// New status: up, starting, draining or out_of_service.
+    /// Status to set: up, starting, draining or out_of_service.
     #[arg(long)]
     pub status: Option<String>,
-    /// New weight. 0 for no traffic.
+    /// Weight to set. Use 0 to stop all traffic.
     #[arg(long)]
     pub weight: Option<u32>,
     /// Metadata to add. Can be repeated.
@@ -159,29 +170,31 @@ pub struct OverrideArgs {
     /// Reason for the override.
     #[arg(long)]
     pub reason: String,
-    /// Remove the override automatically after this time, e.g. 90s, 2h or 7d.
+    /// Remove the override automatically after this long, e.g. 90s, 2h or 7d.
     #[arg(long, value_name = "TIME", value_parser = parse::ttl)]
     pub ttl: Option<u64>,
-    /// Go on although living instances lose their traffic.
+    /// Proceed even if live instances would lose their traffic.
     #[arg(long)]
     pub force: bool,
 }
 
 impl OverrideArgs {
+    /// Converts the flags to the JSON of an override policy.
     fn policy(&self) -> Value {
         let pattern = match &self.dubbo {
             Some(interface) => Some(format!("/dubbo/{interface}/providers/*")),
             None => self.pattern.clone(),
         };
-        let texts = |pairs: &[(String, String)]| {
-            let all: BTreeMap<String, String> = map_of(pairs.iter().cloned());
-            (!all.is_empty()).then_some(all)
+        let to_map = |pairs: &[(String, String)]| {
+            let map: BTreeMap<String, String> = map_of(pairs.iter().cloned());
+            (!map.is_empty()).then_some(map)
         };
+
         let mut policy = json!({
             "service": self.service, "namespace": self.namespace,
             "pattern": pattern, "reason": self.reason, "instance": self.instance, "ip": self.ip,
-            "selector": texts(&self.selector), "status": self.status, "weight": self.weight,
-            "labels": texts(&self.label), "ttl_s": self.ttl,
+            "selector": to_map(&self.selector), "status": self.status, "weight": self.weight,
+            "labels": to_map(&self.label), "ttl_s": self.ttl,
         });
         policy.as_object_mut().expect("it is an object").retain(|_, value| !value.is_null());
         policy
@@ -227,7 +240,7 @@ mod tests {
     use crate::cli::args::{Args, Command, Verb};
 
     #[test]
-    fn an_override_is_the_policy_that_its_words_mean() {
+    fn override_flags_map_to_a_policy() {
         for (words, policy) in [
             (
                 "--service web --ip 10.0.0.5 --weight 0 --ttl 2h",
@@ -252,6 +265,7 @@ mod tests {
             expected["reason"] = json!("r");
             assert_eq!(set.policy(), expected, "{line}");
         }
+
         for words in ["", "--service web --dubbo a", "--service web --ip a --instance b"] {
             let line = format!("roost override set one --reason r {words}");
             assert!(Args::from_words(line.split_whitespace()).is_err(), "{line}");

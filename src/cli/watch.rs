@@ -1,4 +1,4 @@
-//! `roost watch`: prints changes as lines.
+//! `roost watch`: prints one line per change.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,11 @@ use crate::client::{Error, WatchFilter, WatchKind};
 
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// What to watch.
+    /// Kind of changes to watch.
     #[arg(long, value_parser = kinds(), default_value = "subtree")]
     pub kind: WatchKind,
-    /// Start with the changes after this zxid (decimal, or hex with 0x) instead of the current state.
+    /// Start with the changes after this zxid (decimal, or hex with 0x), instead of with the
+    /// current state.
     #[arg(long, value_name = "ZXID", value_parser = parse::zxid)]
     pub since: Option<u64>,
     /// Path of the znode.
@@ -24,9 +25,9 @@ pub struct WatchArgs {
     pub path: String,
 }
 
-/// Accepts the names of the kinds.
+/// Parses a watch kind, and lists the possible values in the help.
 fn kinds() -> impl TypedValueParser<Value = WatchKind> {
-    let named = WatchKind::ALL.map(|kind| {
+    let values = WatchKind::ALL.map(|kind| {
         let help = match kind {
             WatchKind::Children => "Children that are created or deleted",
             WatchKind::Data => "The data of the znode",
@@ -35,20 +36,21 @@ fn kinds() -> impl TypedValueParser<Value = WatchKind> {
         };
         PossibleValue::new(kind.name()).help(help)
     });
-    PossibleValuesParser::new(named).map(|name| {
+    PossibleValuesParser::new(values).map(|name| {
         let kind = WatchKind::ALL.into_iter().find(|kind| kind.name() == name);
         kind.expect("the name is a possible value")
     })
 }
 
-/// What has been shown, so that the snapshot after a reset can be shown as differences.
+/// Tracks what has been printed, so that the snapshot after a reset can be printed as a diff.
 #[derive(Debug, Default)]
 struct Shown {
-    /// Path to the zxid of its last change, 0 where the stream does not say.
+    /// The zxid of each path's last change, or 0 if the stream did not report it.
     mzxids: BTreeMap<String, u64>,
 }
 
 impl Shown {
+    /// Records `event` and returns the lines to print for it.
     fn lines(&mut self, event: &WatchEvent) -> Vec<u8> {
         match event {
             WatchEvent::Snapshot(snapshot) => self.difference(snapshot),
@@ -73,9 +75,11 @@ impl Shown {
         }
     }
 
+    /// Returns the lines that lead from the printed state to `snapshot`, deletions first.
     fn difference(&mut self, snapshot: &Snapshot) -> Vec<u8> {
         let mut before = std::mem::take(&mut self.mzxids);
         let mut out = Vec::new();
+
         for znode in snapshot.watches.iter().flat_map(|watch| &watch.znodes) {
             let mzxid = znode.stat.as_ref().map_or(0, |stat| stat.mzxid);
             match before.remove(&znode.path) {
@@ -87,20 +91,23 @@ impl Shown {
             }
             self.mzxids.insert(znode.path.clone(), mzxid);
         }
-        let gone = before.keys().flat_map(|path| change_line('-', path, &Payload(None)));
-        gone.chain(out).collect()
+
+        let deleted = before.keys().flat_map(|path| change_line('-', path, &Payload(None)));
+        deleted.chain(out).collect()
     }
 }
 
-/// Prints events until interrupted. If no node can be reached, it prints that once and keeps trying.
+/// Prints events until interrupted. If the cluster becomes unreachable, reports that once and keeps
+/// retrying.
 pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), CliError> {
     let filter = WatchFilter { kind: args.kind, path: args.path.clone() };
     let mut watch = context.client.watch(&[filter], args.since);
     let mut shown = Shown::default();
     let stop = interrupted();
     tokio::pin!(stop);
-    let mut is_away = false;
-    let mut heard_once = false;
+
+    let mut is_disconnected = false;
+    let mut has_connected = false;
     loop {
         let next = tokio::select! {
             next = watch.next() => next,
@@ -108,18 +115,22 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
         };
         let event = match next {
             Ok(event) => event,
-            Err(error @ (Error::Unreachable(_) | Error::Timeout(_))) if heard_once => {
-                if !std::mem::replace(&mut is_away, true) {
+            Err(error @ (Error::Unreachable(_) | Error::Timeout(_))) if has_connected => {
+                if !is_disconnected {
+                    is_disconnected = true;
                     eprintln!("roost: {error}; retrying");
                 }
                 continue;
             }
             Err(error) => return Err(error.into()),
         };
-        heard_once = true;
-        if std::mem::take(&mut is_away) {
+
+        has_connected = true;
+        if is_disconnected {
+            is_disconnected = false;
             eprintln!("roost: reconnected, no change was missed");
         }
+
         if let WatchEvent::Reset(reset) = &event
             && !context.output.json
         {
@@ -166,16 +177,18 @@ mod tests {
     }
 
     #[test]
-    fn a_second_snapshot_is_shown_as_what_differs_from_what_was_shown() {
+    fn a_later_snapshot_is_printed_as_a_diff() {
         let mut shown = Shown::default();
         let first = shown.lines(&snapshot(&[("/s/a", 1), ("/s/b", 2), ("/s/c", 3)]));
         assert_eq!(first, b"+ /s/a d\n+ /s/b d\n+ /s/c d\n");
+
         let change = format!(
             r#"{{"zxid":5,"changes":[{{"kind":"changed","path":"/s/a","data":"e","stat":{}}},
             {{"kind":"deleted","path":"/s/b"}}]}}"#,
             stat(5)
         );
         assert_eq!(shown.lines(&event("change", &change)), b"~ /s/a e\n- /s/b\n");
+
         let second = shown.lines(&snapshot(&[("/s/a", 5), ("/s/b", 6), ("/s/d", 7), ("/s/e", 8)]));
         assert_eq!(second, b"- /s/c\n+ /s/b d\n+ /s/d d\n+ /s/e d\n");
         let third = shown.lines(&snapshot(&[("/s/a", 5), ("/s/b", 9), ("/s/d", 7), ("/s/e", 8)]));

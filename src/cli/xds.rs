@@ -1,4 +1,4 @@
-//! `roost xds`: what gRPC programs need to follow services.
+//! `roost xds`: sets up service discovery for gRPC clients.
 
 use std::path::PathBuf;
 
@@ -11,21 +11,25 @@ use crate::xds::{ABOUT, Channel, bootstrap};
 
 #[derive(Debug, Subcommand)]
 pub enum XdsCommand {
-    /// Print the bootstrap file of a gRPC program.
+    /// Print an xDS bootstrap file for a gRPC client.
     ///
-    /// Save it, and start the program with GRPC_XDS_BOOTSTRAP=FILE. With --ca or an address that begins with https://, the program uses
-    /// TLS, unless the address begins with http://. With --cert and --key, it has a certificate.
+    /// Save the output, and start the client with GRPC_XDS_BOOTSTRAP=FILE. The client uses TLS if
+    /// you pass --ca or an https:// address, unless the address starts with http://. Pass --cert
+    /// and --key to give it a client certificate.
     Bootstrap {
-        /// One name that has the addresses of all nodes, or the addresses of one or more nodes, with the port of the section `[xds]`.
+        /// Addresses of one or more nodes, or a single DNS name that resolves to all of them. Use
+        /// the port from the `[xds]` section.
         #[arg(required = true, value_name = "HOST:PORT", value_parser = node)]
         nodes: Vec<Node>,
     },
 }
 
-/// A node.
+/// The address of a node's xDS listener.
 #[derive(Clone, Debug)]
 pub struct Node {
     address: String,
+
+    /// Whether the address had the scheme `https` or `http`. `None` if it had no scheme.
     is_secure: Option<bool>,
 }
 
@@ -35,6 +39,7 @@ fn node(text: &str) -> Result<Node, String> {
         (None, Some(rest)) => (Some(false), rest),
         (None, None) => (None, text),
     };
+
     let (host, port) = parse_address(address.trim_end_matches('/'))
         .ok_or("expected a host and a port, such as 10.0.0.1:18000")?;
     let port = port.unwrap_or(ABOUT.port);
@@ -48,12 +53,14 @@ fn node(text: &str) -> Result<Node, String> {
 pub(super) fn execute(command: &XdsCommand, global: &GlobalArgs) -> Result<(), CliError> {
     let XdsCommand::Bootstrap { nodes } = command;
     let files = global.tls.files();
-    // Programs are started in other directories.
+
+    // Use absolute paths, because the client runs in a different directory.
     let absolute = |path: &PathBuf| std::path::absolute(path).map_err(at(path.display()));
     let ca = files.ca.as_ref().map(absolute).transpose()?;
     let certificate = files.certificate.as_ref().map(absolute).transpose()?;
-    // Both can be in one file.
+    // The key may be in the same file as the certificate.
     let key = files.key.as_ref().map(absolute).transpose()?.or_else(|| certificate.clone());
+
     let is_secure = nodes.iter().find_map(|node| node.is_secure);
     let is_secure = is_secure.unwrap_or(ca.is_some() || certificate.is_some());
     let channel = match is_secure {
@@ -63,6 +70,7 @@ pub(super) fn execute(command: &XdsCommand, global: &GlobalArgs) -> Result<(), C
         },
         false => Channel::Plain,
     };
+
     let addresses: Vec<String> = nodes.iter().map(|node| node.address.clone()).collect();
     let file = bootstrap(&addresses, &channel);
     let output = Output { json: global.json };

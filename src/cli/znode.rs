@@ -1,4 +1,4 @@
-//! The commands for znodes.
+//! The commands that read and write znodes.
 
 use clap::ArgGroup;
 use futures::{StreamExt, stream};
@@ -11,18 +11,18 @@ use super::{Context, confirm};
 use crate::client::model::{Child, Create, Mode, MultiOp, Stat, Znode};
 use crate::client::{Client, Error, ReadOptions};
 
-/// Znodes that one transaction of `rm -r` deletes at most, and the bytes of their paths.
+/// The limits for one `rm -r` transaction: the number of znodes, and the total size of their paths.
 const BATCH_ZNODES: usize = 1_000;
 const BATCH_BYTES: usize = 1 << 20;
-/// Lists of children that are requested at the same time.
+/// The number of list requests that run concurrently.
 const LISTS_AT_ONCE: usize = 16;
 
 #[derive(Debug, clap::Args)]
 pub struct LsArgs {
-    /// Also print the stat.
+    /// Also print the znode's stat.
     #[arg(short)]
     pub stat: bool,
-    /// Print the paths of the whole subtree, one on each line.
+    /// List the whole subtree recursively, one path per line.
     #[arg(short = 'R', conflicts_with = "stat")]
     pub recursive: bool,
     /// Path of the znode.
@@ -32,7 +32,7 @@ pub struct LsArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct GetArgs {
-    /// Also print the stat.
+    /// Also print the znode's stat.
     #[arg(short)]
     pub stat: bool,
     /// Path of the znode.
@@ -42,26 +42,26 @@ pub struct GetArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct SetArgs {
-    /// Write only if the data has this version.
+    /// Only write if the data is at this version.
     #[arg(short = 'v', value_name = "N")]
     pub data_version: Option<i32>,
     /// Path of the znode.
     #[arg(value_parser = parse::path)]
     pub path: String,
-    /// The new data.
+    /// New data for the znode.
     #[arg(allow_hyphen_values = true)]
     pub data: String,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct SetAclArgs {
-    /// Write only if the list has this version.
+    /// Only write if the access control list is at this version.
     #[arg(short = 'v', value_name = "N")]
     pub aversion: Option<i32>,
     /// Path of the znode.
     #[arg(value_parser = parse::path)]
     pub path: String,
-    /// The rules, separated by commas, e.g. world:anyone:r,digest:ann:HASH:cdrwa.
+    /// Comma-separated rules, e.g. world:anyone:r,digest:ann:HASH:cdrwa.
     #[arg(required = true, value_name = "SCHEME:ID:PERMS", value_parser = parse::acl)]
     pub acl: Vec<parse::AclRules>,
 }
@@ -69,43 +69,45 @@ pub struct SetAclArgs {
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("lifetime").args(["ephemeral", "container", "ttl_ms"]))]
 pub struct CreateArgs {
-    /// Append a unique number of ten digits to the path.
+    /// Append a unique ten-digit sequence number to the path.
     #[arg(short, long)]
     pub sequential: bool,
-    /// Delete the znode when its session ends. Without --session, the command keeps a session until you interrupt it.
+    /// Delete the znode when its session ends. Without --session, the command holds a session until
+    /// you interrupt it.
     #[arg(short, long)]
     pub ephemeral: bool,
-    /// Delete the znode automatically some time after its last child.
+    /// Delete the znode automatically some time after its last child is deleted.
     #[arg(short, long)]
     pub container: bool,
-    /// Delete the znode automatically if it was not changed and had no children for this many milliseconds.
+    /// Delete the znode automatically once it has been unmodified and childless for this many
+    /// milliseconds.
     #[arg(short, long = "ttl", value_name = "MS")]
     pub ttl_ms: Option<u64>,
     /// Also create missing parents.
     #[arg(short, long)]
     pub parents: bool,
-    /// Token of the session that owns the ephemeral znode, or @FILE.
+    /// Token of the session that will own the ephemeral znode, or @FILE to read it from a file.
     #[arg(long, value_name = "TOKEN", requires = "ephemeral", value_parser = parse::secret)]
     pub session: Option<String>,
     /// Path of the znode.
     pub path: String,
-    /// The data.
+    /// Initial data for the znode.
     #[arg(default_value = "", allow_hyphen_values = true)]
     pub data: String,
-    /// Access control list. The default allows everything to everyone.
+    /// Access control list. Defaults to full access for everyone.
     #[arg(long, value_name = "SCHEME:ID:PERMS", value_parser = parse::acl)]
     pub acl: Vec<parse::AclRules>,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct RmArgs {
-    /// Delete only if the data has this version.
+    /// Only delete if the data is at this version.
     #[arg(short = 'v', value_name = "N", conflicts_with = "recursive")]
     pub data_version: Option<i32>,
-    /// Also delete everything below the znode. Not atomic.
+    /// Delete the whole subtree recursively. This is not atomic.
     #[arg(short)]
     pub recursive: bool,
-    /// Go on although a service loses living instances.
+    /// Proceed even if a service would lose live instances.
     #[arg(long)]
     pub force: bool,
     /// Path of the znode.
@@ -126,22 +128,25 @@ pub(super) async fn ls(context: &Context, args: &LsArgs) -> Result<(), CliError>
     })
 }
 
-/// Prints the subtree, each znode before what is below it, names in order. A child that is deleted meanwhile is left out. Error: also if the
-/// user may not list all znodes; then the others are printed, and these are named.
+/// Prints the subtree depth-first, with siblings in name order. Skips znodes that are deleted
+/// concurrently.
+///
+/// If the user may not list some znodes, reports each of them, prints the rest, and then fails.
 async fn ls_recursive(context: &Context, root: &str) -> Result<(), CliError> {
     let mut stack: Vec<(String, Option<Stat>)> = vec![(root.to_owned(), None)];
-    let mut hidden = 0;
-    while let Some((path, known)) = stack.pop() {
-        let leaf = known.filter(|stat| stat.num_children == 0);
+    let mut forbidden = 0;
+
+    while let Some((path, known_stat)) = stack.pop() {
+        let leaf = known_stat.filter(|stat| stat.num_children == 0);
         let (stat, children) = match leaf {
-            // Most of a tree needs no request.
+            // Leaves, which make up most of a tree, need no request.
             Some(stat) => (Some(stat), Vec::new()),
             None => {
                 match context.client.children(&path, false, true, context.client.reads()).await {
                     Ok(found) => (Some(found.stat), found.children),
                     Err(error) if error.is("no_node") && path != root => continue,
                     Err(error) if error.is("no_auth") && path != root => {
-                        hidden += 1;
+                        forbidden += 1;
                         explain::znode(error, &path).report(context.output.json);
                         (None, Vec::new())
                     }
@@ -149,14 +154,16 @@ async fn ls_recursive(context: &Context, root: &str) -> Result<(), CliError> {
                 }
             }
         };
+
         let line = json!({ "path": path, "stat": stat });
         context.output.result(&line, || format!("{path}\n"))?;
-        let below = children.into_iter().rev();
-        stack.extend(below.map(|child| (join(&path, &child.name), child.stat)));
+        let reversed = children.into_iter().rev();
+        stack.extend(reversed.map(|child| (join(&path, &child.name), child.stat)));
     }
-    match hidden {
+
+    match forbidden {
         0 => Ok(()),
-        _ => Err(local(format!("the list lacks what is below {hidden} znodes"))),
+        _ => Err(local(format!("the list lacks what is below {forbidden} znodes"))),
     }
 }
 
@@ -186,12 +193,12 @@ pub(super) async fn stat(context: &Context, path: &str) -> Result<(), CliError> 
 }
 
 pub(super) async fn get_acl(context: &Context, args: &GetArgs) -> Result<(), CliError> {
-    let found = context.client.acl(&args.path, context.client.reads()).await;
-    let found = found.map_err(|error| explain::znode(error, &args.path))?;
-    context.output.result(&found, || {
-        let mut text: String = found.acl.iter().map(|rule| format!("{rule}\n")).collect();
+    let response = context.client.acl(&args.path, context.client.reads()).await;
+    let response = response.map_err(|error| explain::znode(error, &args.path))?;
+    context.output.result(&response, || {
+        let mut text: String = response.acl.iter().map(|rule| format!("{rule}\n")).collect();
         if args.stat {
-            text += &stat_lines(&found.stat);
+            text += &stat_lines(&response.stat);
         }
         text
     })
@@ -212,7 +219,8 @@ pub(super) async fn set(context: &Context, args: &SetArgs) -> Result<(), CliErro
 
 pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError> {
     let path = args.path.as_str();
-    // With -r, everything below would be deleted first.
+    // Check this up front. With `-r`, the descendants would otherwise be deleted before the
+    // failure.
     explain::system(path)?;
     confirm::before(
         context.client.ask("/v1/emptied", &[("path", Some(path))]),
@@ -220,33 +228,38 @@ pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError>
         args.force,
     )
     .await?;
+
     if args.recursive {
         let removed = remove_subtree(&context.client, path).await?;
         return context.output.result(&json!({ "removed": removed }), String::new);
     }
-    let done = context.client.delete(path, args.data_version).await;
-    context.output.result(&done.map_err(|error| explain::znode(error, path))?, String::new)
+
+    let result = context.client.delete(path, args.data_version).await;
+    context.output.result(&result.map_err(|error| explain::znode(error, path))?, String::new)
 }
 
-/// Deletes a znode and everything below it, children first, in batches. Returns the number of deleted znodes. Znodes that another
-/// client deletes meanwhile do not matter. If another client creates one meanwhile, this fails with `not_empty`.
+/// Deletes a subtree in batches, children first, and returns the number of deleted znodes.
+///
+/// Concurrent deletes are tolerated. A concurrent create makes this fail with `not_empty`.
 pub(super) async fn remove_subtree(client: &Client, root: &str) -> Result<u64, CliError> {
-    // This refusal names a permission that is enough for the list, too.
+    // Try the root first. If that is denied, the error names a permission that also allows listing.
     match client.delete(root, None).await {
         Ok(_) => return Ok(1),
         Err(error) if error.is("not_empty") => {}
         Err(error) => return Err(explain::znode(error, root)),
     }
+
     let mut paths = vec![root.to_owned()];
     descend(client, root, false, &mut |path, _| {
         paths.push(path.to_owned());
         true
     })
     .await?;
+
     let mut removed = 0;
     let mut batch: Vec<String> = Vec::new();
     let mut bytes = 0;
-    // Parents come before their children there.
+    // `paths` has parents before their children, so go through it backwards.
     for path in paths.into_iter().rev() {
         if batch.len() == BATCH_ZNODES || bytes + path.len() > BATCH_BYTES {
             removed += remove_all(client, std::mem::take(&mut batch)).await?;
@@ -258,7 +271,8 @@ pub(super) async fn remove_subtree(client: &Client, root: &str) -> Result<u64, C
     Ok(removed + remove_all(client, batch).await?)
 }
 
-/// Passes on everything below a znode, parents before their children. `visit` gets the path of each, and returns whether to go on below it.
+/// Visits the descendants of `root` breadth-first. `visit` returns whether to descend into that
+/// znode. `values` also fetches each znode's data.
 pub(super) async fn descend(
     client: &Client,
     root: &str,
@@ -272,15 +286,17 @@ pub(super) async fn descend(
             (path, children)
         });
         let mut lists = std::pin::pin!(lists.buffered(LISTS_AT_ONCE));
+
         while let Some((parent, children)) = lists.next().await {
             let children = match children {
                 Ok(children) => children.children,
                 Err(error) if error.is("no_node") && parent != root => continue,
                 Err(error) => return Err(explain::znode(error, &parent)),
             };
+
             for child in children {
                 let path = join(&parent, &child.name);
-                // Leaves, which are most of a tree, need no request.
+                // Leaves, which make up most of a tree, need no request.
                 let is_leaf = child.stat.as_ref().is_some_and(|stat| stat.num_children == 0);
                 if visit(&path, child) && !is_leaf {
                     parents.push(path);
@@ -291,18 +307,22 @@ pub(super) async fn descend(
     Ok(())
 }
 
-/// Deletes these znodes in one transaction and skips missing ones. Returns how many it deleted.
+/// Deletes `paths` in one transaction, skipping those that no longer exist. Returns the number
+/// deleted.
 async fn remove_all(client: &Client, mut paths: Vec<String>) -> Result<u64, CliError> {
     while !paths.is_empty() {
         let delete = |path: &String| MultiOp::Delete { path: path.clone(), version: None };
         let ops: Vec<MultiOp> = paths.iter().map(delete).collect();
         let Err(error) = client.multi(&ops).await else { break };
-        let failed = match &error {
+
+        let failed_index = match &error {
             Error::Refused(refusal) => refusal.multi_index.map(|index| index as usize),
             _ => None,
         };
-        match failed.filter(|index| *index < paths.len()) {
-            Some(index) if error.is("no_node") => drop(paths.remove(index)),
+        match failed_index.filter(|index| *index < paths.len()) {
+            Some(index) if error.is("no_node") => {
+                paths.remove(index);
+            }
             Some(index) if error.is("not_empty") => {
                 return Err(explain::refilled(error, &paths[index]));
             }
@@ -320,7 +340,7 @@ pub(super) async fn create(context: &mut Context, args: &CreateArgs) -> Result<(
         (_, _, Some(_)) => Mode::Ttl,
         _ => Mode::Persistent,
     };
-    let wish = Create {
+    let request = Create {
         path: args.path.clone(),
         data: args.data.clone().into_bytes(),
         mode,
@@ -329,17 +349,20 @@ pub(super) async fn create(context: &mut Context, args: &CreateArgs) -> Result<(
         parents: args.parents,
         acl: args.acl.concat(),
     };
+
     let client = match mode {
         Mode::Ephemeral => context.client_with(args.session.as_deref()).await?,
         _ => context.client.clone(),
     };
-    let created = client.create(&wish).await.map_err(|error| match args.path.rsplit_once('/') {
-        Some((parent, _)) if error.is("no_node") => {
-            let hint = format!("create it first, or add -p to create {} with it", args.path);
-            explain::named(error, &format!("the parent {parent}"), &hint)
-        }
-        _ => explain::znode(error, &args.path),
-    })?;
+    let created =
+        client.create(&request).await.map_err(|error| match args.path.rsplit_once('/') {
+            Some((parent, _)) if error.is("no_node") => {
+                let hint = format!("create it first, or add -p to create {} with it", args.path);
+                explain::named(error, &format!("the parent {parent}"), &hint)
+            }
+            _ => explain::znode(error, &args.path),
+        })?;
+
     context.output.result(&created, || format!("Created {}\n", created.path))?;
     if mode == Mode::Ephemeral && args.session.is_none() {
         context.stay().await?;

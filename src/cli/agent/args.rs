@@ -16,60 +16,66 @@ pub struct RunArgs {
     pub of: NamespaceArgs,
     #[command(flatten)]
     pub instance: InstanceArgs,
-    /// Milliseconds after which the registration expires if this command cannot deregister.
+    /// Time in milliseconds after which the registration expires if roost cannot deregister it.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1_000..=600_000))]
     pub timeout_ms: u64,
-    /// Register the command only while this health check passes: tcp://HOST:PORT accepts a connection, http://HOST:PORT/PATH answers
-    /// 2xx without a redirect, grpc://HOST:PORT[/SERVICE] reports SERVING, or cmd:COMMAND in a shell exits with 0.
+    /// Only keep the command registered while this health check passes. tcp://HOST:PORT must accept
+    /// a connection, http://HOST:PORT/PATH must return 2xx without a redirect,
+    /// grpc://HOST:PORT[/SERVICE] must report SERVING, and cmd:COMMAND must exit with status 0 in a
+    /// shell.
     #[arg(long, value_name = "CHECK")]
     pub check: Option<Check>,
-    /// Interval between checks.
+    /// Interval between health checks.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "2s")]
     pub check_interval: Duration,
-    /// Timeout of a check.
+    /// Timeout for each health check.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "1s")]
     pub check_timeout: Duration,
-    /// Register after K of the last N checks have passed. Counting starts again after each change.
+    /// Register once K of the last N checks have passed. The count resets whenever the state
+    /// changes.
     #[arg(long, value_name = "K/N", default_value = "1/1")]
     pub check_pass: Threshold,
-    /// Deregister after K of the last N checks have failed.
+    /// Deregister once K of the last N checks have failed.
     #[arg(long, value_name = "K/N", default_value = "3/3")]
     pub check_fail: Threshold,
-    /// Terminate the command if it could not be registered within this time after its start, or after the first passed check.
+    /// Terminate the command if it is not registered within this long after it starts, or after its
+    /// check first passes.
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     pub exit_if_cannot_register: Option<Duration>,
-    /// Directory in which to store the session. After a restart, the command takes over its earlier registration at once. Several commands
-    /// can share the directory.
+    /// Directory in which to persist the session, so that a restarted command immediately takes
+    /// over its previous registration. Several commands can share one directory.
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// The command to run, with its arguments.
+    /// Command to run, with its arguments.
     #[arg(last = true, required = true)]
     pub command: Vec<std::ffi::OsString>,
 }
 
 #[derive(Debug, clap::Args)]
 pub struct RenderArgs {
-    /// The template file.
+    /// Template file.
     pub template: PathBuf,
     #[command(flatten)]
     pub of: NamespaceArgs,
-    /// The file to write.
+    /// Output file.
     #[arg(long, short, value_name = "FILE")]
     pub output: PathBuf,
-    /// Shell command to execute after the file has changed. If it fails, it is executed again every 10 seconds, but not with --once. After
-    /// a minute, it is killed with its child processes.
+    /// Shell command to run after the file changes. If it fails, it is retried every 10 seconds,
+    /// except with --once. If it runs for more than a minute, it is killed together with its child
+    /// processes.
     #[arg(long, value_name = "COMMAND")]
     pub exec: Option<String>,
-    /// Wait until there was no change for this long before writing the file.
+    /// Wait for this long without changes before writing the file.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "1s")]
     pub wait_min: Duration,
-    /// Write the file at the latest this long after a change, even if changes continue.
+    /// Write the file at most this long after a change, even if changes keep arriving.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "10s")]
     pub wait_max: Duration,
-    /// Directory in which to store the lists of instances, for a start while the registry is unavailable.
+    /// Directory in which to cache instance lists, so that the command can start while the registry
+    /// is unavailable.
     #[arg(long, value_name = "DIR")]
     pub cache: Option<PathBuf>,
-    /// Write the file once and exit, with 3 if the registry does not answer.
+    /// Write the file once and exit. Exits with status 3 if the registry does not respond.
     #[arg(long)]
     pub once: bool,
 }

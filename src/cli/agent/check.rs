@@ -1,4 +1,4 @@
-//! Health checks of a command: a single check, and the thresholds that decide.
+//! Health checks for `roost run`, and the thresholds that turn their results into a health state.
 
 use std::collections::VecDeque;
 use std::str::FromStr;
@@ -12,15 +12,15 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::shell;
 use crate::client::Probe;
 
-/// The most checks that a decision may look back on.
+/// The maximum number of recent checks that a threshold can cover.
 const WINDOW_MAX: usize = 100;
 
-/// How to find out whether the instance works.
+/// A health check for the instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// Ask it over the network.
+    /// Probes the instance over the network.
     Probe(Probe),
-    /// Execute this with a shell: exit code 0 means that it works.
+    /// Runs a shell command, which passes if it exits with status 0.
     Command(String),
 }
 
@@ -33,32 +33,32 @@ impl FromStr for Check {
             Some(_) => Err("expected a command after cmd:".to_owned()),
             None => match text.parse() {
                 Ok(probe) => Ok(Check::Probe(probe)),
-                Err(why) => Err(format!("{why}, or cmd:COMMAND")),
+                Err(reason) => Err(format!("{reason}, or cmd:COMMAND")),
             },
         }
     }
 }
 
 impl Check {
-    /// Carries it out once. Error: it failed, and why.
-    async fn run(&self, within: Duration) -> Result<(), String> {
-        let outcome = match self {
+    /// Runs the check once. Fails with the reason if it does not pass within `limit`.
+    async fn run(&self, limit: Duration) -> Result<(), String> {
+        let result = match self {
             Check::Probe(probe) => {
-                let asking = probe.run().map_err(|failure| failure.why);
-                timeout(within, asking).await
+                let probing = probe.run().map_err(|failure| failure.why);
+                timeout(limit, probing).await
             }
-            Check::Command(command) => timeout(within, shell::run(command, true)).await,
+            Check::Command(command) => timeout(limit, shell::run(command, true)).await,
         };
-        outcome.unwrap_or_else(|_| Err(format!("no answer within {} ms", within.as_millis())))
+        result.unwrap_or_else(|_| Err(format!("no answer within {} ms", limit.as_millis())))
     }
 }
 
-/// A number of equal results among the latest ones.
+/// A "K of the last N checks" threshold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Threshold {
-    /// How many have to agree. Range: 1..=`of`.
+    /// How many checks must agree, from 1 to `of`.
     pub count: usize,
-    /// Of the last how many. Range: 1..=100.
+    /// How many recent checks are considered, from 1 to 100.
     pub of: usize,
 }
 
@@ -70,40 +70,45 @@ impl FromStr for Threshold {
             Some(Threshold { count: count.parse().ok()?, of: of.parse().ok()? })
         });
         match parsed {
-            Some(found)
-                if found.count >= 1 && found.count <= found.of && found.of <= WINDOW_MAX =>
+            Some(threshold)
+                if threshold.count >= 1
+                    && threshold.count <= threshold.of
+                    && threshold.of <= WINDOW_MAX =>
             {
-                Ok(found)
+                Ok(threshold)
             }
             _ => Err(format!("expected K/N with 1 <= K <= N <= {WINDOW_MAX}")),
         }
     }
 }
 
-/// What the last checks say together. Not healthy at first.
+/// The health state that follows from recent checks. It starts out unhealthy.
 #[derive(Clone, Debug)]
 pub(super) struct CheckHealth {
     is_healthy: bool,
     pass: Threshold,
     fail: Threshold,
-    /// Outcomes since the last change of mind, the newest last.
+    /// The results since the last state change, oldest first.
     recent: VecDeque<bool>,
 }
 
 impl CheckHealth {
-    /// Returns one that becomes healthy by `pass` and unhealthy by `fail`.
+    /// Creates a state that becomes healthy at the `pass` threshold and unhealthy at the `fail`
+    /// threshold.
     pub(super) fn new(pass: Threshold, fail: Threshold) -> CheckHealth {
         CheckHealth { is_healthy: false, pass, fail, recent: VecDeque::new() }
     }
 
+    /// Records the result of a check and returns whether the instance is now healthy.
     pub(super) fn note(&mut self, has_passed: bool) -> bool {
         let threshold = if self.is_healthy { self.fail } else { self.pass };
         self.recent.push_back(has_passed);
         while self.recent.len() > threshold.of {
             self.recent.pop_front();
         }
-        let against = self.recent.iter().filter(|&&passed| passed != self.is_healthy).count();
-        if against >= threshold.count {
+
+        let disagreeing = self.recent.iter().filter(|&&passed| passed != self.is_healthy).count();
+        if disagreeing >= threshold.count {
             self.is_healthy = !self.is_healthy;
             self.recent.clear();
         }
@@ -111,36 +116,39 @@ impl CheckHealth {
     }
 }
 
-/// Runs the check repeatedly, and reports when its result changes, with `tell` for people. Ends when nobody listens.
+/// Runs `check` periodically and publishes the health state to `report`. Logs each state change
+/// through `log`. Returns once `report` has no receivers.
 pub(super) async fn watch_over(
     check: Check,
     mut health: CheckHealth,
-    every: Duration,
-    within: Duration,
+    period: Duration,
+    check_timeout: Duration,
     report: watch::Sender<bool>,
-    tell: impl Fn(&Value, &str),
+    log: impl Fn(&Value, &str),
 ) {
-    let mut ticks = interval(every);
+    let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told = None;
+    let mut last_logged = None;
+
     while !report.is_closed() {
         ticks.tick().await;
-        let outcome = check.run(within).await;
-        let is_healthy = health.note(outcome.is_ok());
+        let result = check.run(check_timeout).await;
+        let is_healthy = health.note(result.is_ok());
         report.send_if_modified(|before| std::mem::replace(before, is_healthy) != is_healthy);
-        if told == Some(is_healthy) {
+
+        if last_logged == Some(is_healthy) {
             continue;
         }
-        told = Some(is_healthy);
-        match (is_healthy, outcome) {
-            (true, _) => tell(&json!({ "event": "check_passes" }), "the check passes"),
-            (false, Err(why)) => {
-                let line = json!({ "event": "check_fails", "message": why });
-                tell(&line, &format!("the check fails: {why}"));
+        last_logged = Some(is_healthy);
+        match (is_healthy, result) {
+            (true, _) => log(&json!({ "event": "check_passes" }), "the check passes"),
+            (false, Err(reason)) => {
+                let line = json!({ "event": "check_fails", "message": reason });
+                log(&line, &format!("the check fails: {reason}"));
             }
             (false, Ok(())) => {
                 let text = "the check passed, but not often enough yet (--check-pass)";
-                tell(&json!({ "event": "check_not_yet" }), text);
+                log(&json!({ "event": "check_not_yet" }), text);
             }
         }
     }
@@ -164,12 +172,12 @@ mod tests {
         assert_eq!(after(health("1/1", "3/3"), "-+--+---+"), "dUUUUUUdU");
         assert_eq!(after(health("2/3", "2/3"), "+-+-+-"), "ddUUUd");
         assert_eq!(after(health("2/2", "1/1"), "+-++-+"), "dddUdd");
-        // What was before the change of mind does not count again.
+        // Results from before a state change are not counted again.
         assert_eq!(after(health("1/1", "2/4"), "+--+-+++-"), "UUdUUUUUU");
     }
 
     #[test]
-    fn thresholds_and_checks_that_make_no_sense_are_refused() {
+    fn invalid_thresholds_and_checks_are_rejected() {
         for bad in ["", "1", "0/1", "2/1", "1/101", "a/b"] {
             assert!(bad.parse::<Threshold>().is_err(), "{bad}");
         }
@@ -181,13 +189,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_passes_by_its_exit_code_and_in_its_time() {
-        let within = std::time::Duration::from_secs(10);
-        let run = async |text: &str| text.parse::<Check>().unwrap().run(within).await;
+    async fn a_command_check_depends_on_exit_status_and_timeout() {
+        let limit = std::time::Duration::from_secs(10);
+        let run = async |text: &str| text.parse::<Check>().unwrap().run(limit).await;
         assert_eq!(run("cmd:exit 0").await, Ok(()));
         assert!(run("cmd:exit 3").await.unwrap_err().contains("3"));
+
         let slow = "cmd:sleep 60".parse::<Check>().unwrap();
-        let why = slow.run(std::time::Duration::from_millis(10)).await.unwrap_err();
-        assert!(why.contains("10 ms"), "{why}");
+        let reason = slow.run(std::time::Duration::from_millis(10)).await.unwrap_err();
+        assert!(reason.contains("10 ms"), "{reason}");
     }
 }

@@ -1,22 +1,25 @@
-//! Lines of a template that consist of tags leave nothing in the file. All other lines keep their whitespace and their end.
+//! Preprocesses a template so that lines that contain only tags produce no output. All other lines
+//! keep their whitespace and line break.
 //!
-//! The template engine itself can only drop the end of every line that ends with a tag, also if the line has other text.
+//! The template engine's own option would also drop the line break after a tag on a line that has
+//! other text.
 
-/// A piece of a template.
+/// A token of a template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TemplatePart<'a> {
     /// `{% … %}` or `{# … #}`.
     Tag(&'a str),
-    /// Text, and expressions that are printed.
+    /// Literal text, or an expression that is printed.
     Text(&'a str),
 }
 
-/// Returns a template in which tags that have a line for themselves have no whitespace around them. The end of the line moves into a
-/// comment, so that errors still name the right line.
+/// Strips the whitespace from the lines of `template` that contain only tags. The line break moves
+/// into a comment, so that line numbers in errors stay correct.
 pub(super) fn without_tag_lines(template: &str) -> String {
     let mut out = String::with_capacity(template.len());
     let mut line = Vec::new();
     let (mut rest, mut is_raw) = (template, false);
+
     while !rest.is_empty() {
         let part = if is_raw { TemplatePart::Text(raw_text(rest)) } else { first_part(rest) };
         is_raw = false;
@@ -28,36 +31,45 @@ pub(super) fn without_tag_lines(template: &str) -> String {
             }
             TemplatePart::Text(text) => {
                 rest = &rest[text.len()..];
-                for piece in text.split_inclusive('\n') {
-                    line.push(TemplatePart::Text(piece));
-                    if piece.ends_with('\n') {
+                for segment in text.split_inclusive('\n') {
+                    line.push(TemplatePart::Text(segment));
+                    if segment.ends_with('\n') {
                         finish(&mut out, &std::mem::take(&mut line));
                     }
                 }
             }
         }
     }
+
     finish(&mut out, &line);
     out
 }
 
+/// Appends one line to `out`, without its whitespace if it contains only tags.
 fn finish(out: &mut String, line: &[TemplatePart<'_>]) {
     let tags = line.iter().filter_map(|part| match part {
         TemplatePart::Tag(tag) => Some(*tag),
         TemplatePart::Text(_) => None,
     });
     let tags: Vec<&str> = tags.collect();
-    // With a plus sign, a tag asks for the whitespace around it.
-    let is_kept = |tag: &&str| tag[2..].starts_with('+') || tag[..tag.len() - 2].ends_with('+');
-    let has_text =
-        line.iter().any(|part| matches!(part, TemplatePart::Text(it) if !it.trim().is_empty()));
+
+    // A plus sign in a tag asks to keep the surrounding whitespace.
+    let keeps_whitespace =
+        |tag: &&str| tag[2..].starts_with('+') || tag[..tag.len() - 2].ends_with('+');
+    let has_text = line
+        .iter()
+        .any(|part| matches!(part, TemplatePart::Text(content) if !content.trim().is_empty()));
+
     match tags.split_last() {
-        Some((last, others)) if !has_text && !tags.iter().any(is_kept) => {
-            let is_whole =
+        Some((last, others)) if !has_text && !tags.iter().any(keeps_whitespace) => {
+            let has_line_break =
                 matches!(line.last(), Some(TemplatePart::Text(text)) if text.ends_with('\n'));
             let trims = last[..last.len() - 2].ends_with('-');
             out.extend(others.iter().copied());
-            if !is_whole {
+
+            // Hide the line break in a comment. After `raw` a comment would be printed, so put the
+            // break inside the tag.
+            if !has_line_break {
                 out.push_str(last);
             } else if last.starts_with("{#") || word_of(last) == "raw" {
                 let end = last.len() - if trims { 3 } else { 2 };
@@ -72,50 +84,54 @@ fn finish(out: &mut String, line: &[TemplatePart<'_>]) {
     }
 }
 
-/// Returns the first piece of a template that is not empty.
+/// Returns the first token of the non-empty `template`.
 fn first_part(template: &str) -> TemplatePart<'_> {
-    let whole = |end: Option<usize>| end.map_or(template, |end| &template[..end]);
-    let is_open = |text: &str| ["{%", "{#", "{{"].iter().any(|start| text.starts_with(start));
+    let up_to = |end: Option<usize>| end.map_or(template, |end| &template[..end]);
+    let starts_tag = |text: &str| ["{%", "{#", "{{"].iter().any(|start| text.starts_with(start));
     match template.get(..2) {
-        // A tag without an end is an error, which the template engine explains.
+        // Pass an unterminated tag on as text, so that the template engine reports the error.
         Some("{%") => end_of(template, "%}")
             .map_or(TemplatePart::Text(template), |end| TemplatePart::Tag(&template[..end])),
         Some("{#") => {
             let end = template[2..].find("#}");
             end.map_or(TemplatePart::Text(template), |end| TemplatePart::Tag(&template[..end + 4]))
         }
-        Some("{{") => TemplatePart::Text(whole(end_of(template, "}}"))),
+        Some("{{") => TemplatePart::Text(up_to(end_of(template, "}}"))),
         _ => {
-            let mut starts = template.match_indices('{').map(|(at, _)| at);
-            TemplatePart::Text(whole(starts.find(|at| is_open(&template[*at..]))))
+            let mut starts = template.match_indices('{').map(|(index, _)| index);
+            TemplatePart::Text(up_to(starts.find(|index| starts_tag(&template[*index..]))))
         }
     }
 }
 
-/// Returns where an expression ends, behind its end mark. The mark does not count within strings.
-fn end_of(template: &str, mark: &str) -> Option<usize> {
+/// Returns the offset just past the closing `delimiter` of a tag or expression. Ignores delimiters
+/// inside strings.
+fn end_of(template: &str, delimiter: &str) -> Option<usize> {
     let mut quote = None;
     let mut is_escaped = false;
-    for (at, c) in template.char_indices().skip(2) {
+    for (index, c) in template.char_indices().skip(2) {
         match quote {
             Some(_) if is_escaped => is_escaped = false,
             Some(_) if c == '\\' => is_escaped = true,
             Some(open) if c == open => quote = None,
             Some(_) => {}
-            None if template[at..].starts_with(mark) => return Some(at + mark.len()),
+            None if template[index..].starts_with(delimiter) => {
+                return Some(index + delimiter.len());
+            }
             None => quote = Some(c).filter(|c| matches!(c, '"' | '\'')),
         }
     }
     None
 }
 
-/// Returns the text up to the tag `endraw`, in which nothing else is a tag.
+/// Returns the text before the `endraw` tag. Other tags in it are literal text.
 fn raw_text(template: &str) -> &str {
-    let mut tags = template.match_indices("{%").map(|(at, _)| at);
-    let end = tags.find(|at| word_of(&template[*at..]) == "endraw");
+    let mut tags = template.match_indices("{%").map(|(index, _)| index);
+    let end = tags.find(|index| word_of(&template[*index..]) == "endraw");
     end.map_or(template, |end| &template[..end])
 }
 
+/// Returns the keyword that a tag starts with.
 fn word_of(tag: &str) -> &str {
     let inner = tag[2..].trim_start_matches(['-', '+']).trim_start();
     let end = inner.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -138,7 +154,7 @@ mod tests {
     fn only_lines_that_consist_of_tags_vanish() {
         for (template, expected) in [
             ("a\n{% if all %}\n  b\n  {% endif %}  \nc\n", "a\n  b\nc\n"),
-            // Other text keeps its line.
+            // A line with other text keeps its line break.
             ("  x{% if all %} y{% endif %}\nz\n", "  x y\nz\n"),
             ("  {% if all %}y{% endif %}\nz", "  y\nz"),
             ("{{ all[0] }}{% if all %}{% endif %}\r\nz", "1\r\nz"),
@@ -166,7 +182,7 @@ mod tests {
             ("{", 0),
             ("a\n{# b", 2),
         ] {
-            let found = rendered(template).err().and_then(|why| why.line()).unwrap_or_default();
+            let found = rendered(template).err().and_then(|err| err.line()).unwrap_or_default();
             assert_eq!(found, line, "{template:?}");
         }
     }

@@ -1,15 +1,19 @@
-//! `roost run` and `roost render`: the registry for programs that do not know it.
+//! `roost run` and `roost render`: service registration and discovery for applications that do not
+//! know about roost.
 //!
-//! `run` registers a command while it runs, and, with a check, only while the check passes. `render` writes a file from a
-//! template and executes a command when the instances of a service change. The [`sdk`](crate::sdk) does the work.
+//! `run` keeps a command registered while it runs and, if there is a health check, while that check
+//! passes. `render` writes a file from a template and runs a command when a service's instances
+//! change. Both are built on the [`sdk`](crate::sdk).
 //!
 //! Rules:
 //!
-//! - A failure of the registry affects neither the command nor a file that is already written.
-//! - Files are replaced as a whole, and the last state is always written, however fast changes arrive.
-//! - Registrations are untrusted input: a template sees only hosts that are a name or an address.
+//! - A registry outage affects neither the command nor a file that has already been written.
+//! - Files are replaced atomically, and the latest state is always written, however fast changes
+//!   arrive.
+//! - Registrations are untrusted input. A template only sees hosts that are valid names or
+//!   addresses.
 //!
-//! Restarting or supervising the command is the job of the program that starts `roost`.
+//! Restarting and supervising the command is left to whatever starts `roost`.
 
 pub(super) mod args;
 pub(super) mod check;
@@ -25,10 +29,10 @@ use super::warn_of_secret;
 use crate::client::Error;
 use crate::sdk::Registry;
 
-/// Returns the registry and the namespace that the command line names.
-fn registry(of: &NamespaceArgs, global: &GlobalArgs) -> Result<Registry, Error> {
+/// Builds a registry client for the cluster and namespace given on the command line.
+fn registry(namespace_args: &NamespaceArgs, global: &GlobalArgs) -> Result<Registry, Error> {
     let registry = Registry::new("registry", &global.endpoint)?.with_tls(global.tls.files());
-    // The registry itself reads the environment.
+    // Credentials in the environment need no handling here, because the registry reads them itself.
     let registry = match (global.credentials()?, &global.auth_file) {
         (Some(credentials), _) if global.auth.is_some() => {
             warn_of_secret("ROOST_AUTH or --auth-file");
@@ -37,7 +41,8 @@ fn registry(of: &NamespaceArgs, global: &GlobalArgs) -> Result<Registry, Error> 
         (_, Some(file)) => registry.with_login_file(file)?,
         _ => registry,
     };
-    Ok(match &*of.namespace {
+
+    Ok(match &*namespace_args.namespace {
         "" => registry,
         namespace => registry.in_namespace(namespace),
     })
