@@ -1,7 +1,11 @@
-//! The content of one Raft entry: the leader's clocks and the transactions of many clients. Each transaction stays encoded as
-//! its origin encoded it. The leader only concatenates them; every node decodes them when it applies the entry.
+//! A batch is the payload of one Raft entry: the leader's clock readings and the transactions of
+//! many clients.
 //!
-//! Layout: `format u8 · wall_ms u64 · cluster_ms u64 · count u32 · (length u32 · bytes)*`, little-endian.
+//! Each transaction keeps the encoding that its origin gave it. The leader only concatenates them,
+//! and every node decodes them when it applies the entry.
+//!
+//! Layout: `format u8 · wall_ms u64 · cluster_ms u64 · count u32 · (length u32 · bytes)*`,
+//! little-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -11,21 +15,28 @@ use crate::types::{Txn, TxnTime, ensure};
 
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 1 + 8 + 8 + 4;
-/// `Txn.origin` is the first field and `seq` its last, both fixed in width: that is where [`set_seq`] writes.
+/// The offset of `Txn::origin.seq` in an encoded transaction, where [`set_seq`] writes. It is
+/// constant because `origin` is the first field and all of its fields have a fixed width.
 const SEQ_AT: usize = 16;
 
-/// Encodes a transaction as it travels to the leader and lies in the log.
+/// Encodes a transaction in the form in which it is sent to the leader and stored in the log.
 pub fn encode_txn(txn: &Txn) -> Vec<u8> {
     codec::encode(txn)
 }
 
-/// Decodes a transaction.
+/// Decodes a transaction that was encoded with [`encode_txn`].
 pub fn decode_txn(bytes: &[u8]) -> Result<Txn, String> {
     codec::decode(bytes, TXN_BYTES_MAX)
 }
 
-/// Replaces the sequence number inside an encoded transaction, so that the expensive encoding happens before the origin's
-/// queue is locked and the number is given inside. Panics when the bytes are too short to be a transaction.
+/// Overwrites the sequence number in an encoded transaction.
+///
+/// This lets the origin do the expensive encoding before it locks its queue, and assign the number
+/// under the lock.
+///
+/// # Panics
+///
+/// Panics if `encoded` is too short to be a transaction.
 pub fn set_seq(encoded: &mut [u8], seq: u64) {
     encoded[SEQ_AT..SEQ_AT + 8].copy_from_slice(&seq.to_le_bytes());
 }
@@ -34,35 +45,44 @@ pub fn set_seq(encoded: &mut [u8], seq: u64) {
 pub fn encode(time: TxnTime, txns: &[Bytes]) -> Bytes {
     let size = HEADER_BYTES + txns.iter().map(|txn| 4 + txn.len()).sum::<usize>();
     let mut out = BytesMut::with_capacity(size);
+
     out.put_u8(FORMAT);
     out.put_u64_le(time.wall_ms);
     out.put_u64_le(time.cluster_ms);
     out.put_u32_le(txns.len() as u32);
+
     for txn in txns {
         out.put_u32_le(txn.len() as u32);
         out.put_slice(txn);
     }
+
     out.freeze()
 }
 
-/// Splits a batch into its time and the still encoded transactions. The error names what is wrong.
+/// Splits a batch into its time and its still encoded transactions. Fails with a description of the
+/// problem if the batch is malformed.
 pub fn decode(batch: &Bytes) -> Result<(TxnTime, Vec<Bytes>), String> {
     let mut rest = batch.clone();
-    let cut_off = |_| format!("the batch is cut off at byte {}", batch.len());
-    let format = rest.try_get_u8().map_err(cut_off)?;
+    let truncated = |_| format!("the batch is cut off at byte {}", batch.len());
+
+    let format = rest.try_get_u8().map_err(truncated)?;
     ensure!(
         format == FORMAT,
         "the batch has format {format}, but this program reads only format {FORMAT}"
     );
-    let wall_ms = rest.try_get_u64_le().map_err(cut_off)?;
-    let cluster_ms = rest.try_get_u64_le().map_err(cut_off)?;
-    let count = rest.try_get_u32_le().map_err(cut_off)?;
+
+    let wall_ms = rest.try_get_u64_le().map_err(truncated)?;
+    let cluster_ms = rest.try_get_u64_le().map_err(truncated)?;
+    let count = rest.try_get_u32_le().map_err(truncated)?;
+
+    // `count` is untrusted, so bound the allocation by the size of the input.
     let mut txns = Vec::with_capacity((count as usize).min(batch.len() / 4));
     for _ in 0..count {
-        let length = rest.try_get_u32_le().map_err(cut_off)? as usize;
+        let length = rest.try_get_u32_le().map_err(truncated)? as usize;
         ensure!(length <= rest.len(), "the batch is cut off at byte {}", batch.len());
         txns.push(rest.split_to(length));
     }
+
     ensure!(rest.is_empty(), "the batch has {} bytes after its last transaction", rest.len());
     Ok((TxnTime { wall_ms, cluster_ms }, txns))
 }
@@ -84,12 +104,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_decodes_to_the_same() {
+    fn a_batch_round_trips() {
         let txns: Vec<Bytes> = (1..=3).map(|seq| encode_txn(&txn(seq)).into()).collect();
         let time = TxnTime { wall_ms: 5, cluster_ms: u64::MAX };
-        let (got_time, got) = decode(&encode(time, &txns)).unwrap();
-        assert_eq!((got_time, &got), (time, &txns));
-        assert_eq!(decode_txn(&got[1]).unwrap(), txn(2));
+        let (decoded_time, decoded) = decode(&encode(time, &txns)).unwrap();
+        assert_eq!((decoded_time, &decoded), (time, &txns));
+        assert_eq!(decode_txn(&decoded[1]).unwrap(), txn(2));
     }
 
     #[test]
@@ -100,11 +120,12 @@ mod tests {
     }
 
     #[test]
-    fn every_prefix_and_every_wrong_format_is_refused() {
+    fn truncated_batches_and_unknown_formats_are_rejected() {
         let batch = encode(TxnTime::default(), &[encode_txn(&txn(1)).into()]);
         for end in 0..batch.len() {
             assert!(decode(&batch.slice(..end)).is_err(), "prefix of {end} bytes");
         }
+
         let mut other = batch.to_vec();
         other[0] = FORMAT + 1;
         assert!(decode(&other.into()).unwrap_err().contains("format"));

@@ -1,6 +1,8 @@
-//! The only place that knows bincode: values to bytes and back, little-endian, fixed-width integers, bounded.
+//! Binary encoding with bincode: little-endian, with fixed-width integers and a size limit. No
+//! other module uses bincode directly.
 //!
-//! The layout is not self-describing. Code that stores or sends such bytes puts a format version before them.
+//! The encoding is not self-describing, so code that stores or sends it must prefix a format
+//! version.
 
 use bincode::Options;
 use serde::Serialize;
@@ -10,18 +12,22 @@ fn options() -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding()
 }
 
-/// Encodes a value. Cannot fail for the types of this crate: they hold no unsized sequences and no floats.
+/// Encodes `value`. This cannot fail for roost's types, which contain no sequences of unknown
+/// length and no floats.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let why = "the crate's own types always encode";
-    let length = options().serialized_size(value).expect(why);
+    let message = "the crate's own types always encode";
+    let length = options().serialized_size(value).expect(message);
     let mut bytes = Vec::with_capacity(length as usize);
-    // `Options::serialize` has the code for the length twice, for each type.
-    value.serialize(&mut bincode::Serializer::new(&mut bytes, options())).expect(why);
+
+    // Avoid `Options::serialize`, which would compile the size computation twice for every type.
+    value.serialize(&mut bincode::Serializer::new(&mut bytes, options())).expect(message);
     bytes
 }
 
-/// Decodes a value from exactly these bytes. Trailing bytes, a length that exceeds `limit` bytes, or a value that its
-/// type refuses (such as a malformed path) is an error with the reason. Allocates at most about `limit` bytes.
+/// Decodes a value that takes up all of `bytes`, allocating at most about `limit` bytes.
+///
+/// Fails with the reason if there are trailing bytes, a length exceeds `limit`, or the value is
+/// invalid for its type, such as a malformed path.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, String> {
     if bytes.len() > limit {
         return Err(format!("{} bytes, the limit is {limit}", bytes.len()));

@@ -1,112 +1,142 @@
-//! Decides whether the deadlines can be trusted, and so whether sessions may expire.
+//! Decides whether the deadlines can be trusted, and therefore whether sessions may expire.
 
 /// What the leader knows at one tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observation {
-    /// The monotonic clock, ms. The queue then gets the same time.
+    /// The monotonic clock in milliseconds. The same value must be passed to the queue.
     pub now_ms: u64,
-    /// The term in which this node leads, if it does.
+    /// The current term if this node is the leader, or else `None`.
     pub leading_term: Option<u64>,
-    /// How long ago a quorum last acknowledged this leader, ms. `None` if none has in this term.
+    /// The time since a quorum last acknowledged this leader, or `None` if that has not happened in
+    /// this term.
     pub quorum_ack_age_ms: Option<u64>,
 }
 
-/// What the leader does at one tick.
+/// What the leader should do at one tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Nothing: this node does not lead, or has no quorum.
+    /// Do nothing, because this node is not the leader or has no quorum.
     Wait,
-    /// Restart the timeout of every session, because nobody could be heard for a while, and expire no session.
+    /// Restart the timeouts of all sessions and expire none, because heartbeats may have been
+    /// missed.
     Restart,
-    /// Ignore the last ms, because the process was paused, and wait until the other nodes have repeated their reports.
+    /// The process was paused for the given number of milliseconds. Discount that time, and wait
+    /// for the other nodes to repeat their reports.
     Resume(u64),
     /// Expire the sessions whose deadlines have passed.
     Expire,
 }
 
-/// How long a quorum may take to acknowledge the leader after a pause of its process, ms. Otherwise it may have been cut off.
+/// How long a quorum may take to acknowledge the leader after a pause. If it takes longer, the
+/// leader may also have been partitioned.
 const WAKING_MS_MAX: u64 = 1_000;
 
-/// Decides at each tick whether the deadlines are valid. See rules 3 to 5 of the [module](super).
+/// Decides at each tick whether the deadlines are valid. See rules 3 to 5 in the [module
+/// documentation](super).
 #[derive(Debug)]
 pub struct ExpiryGate {
     gap_ms_max: u64,
     quorum_ack_age_ms_max: u64,
     last_tick_ms: Option<u64>,
-    /// The term in which the deadlines have been valid since their last restart, and when they were last used.
+    /// While the deadlines are valid: the term in which they were last restarted, and the time at
+    /// which they were last used.
     good: Option<(u64, u64)>,
-    /// When a pause of the process was noticed, until a quorum has acknowledged the leader.
+    /// When a pause of the process was detected. Cleared once a quorum has acknowledged the leader.
     woken_ms: Option<u64>,
 }
 
 impl ExpiryGate {
-    /// Returns a gate. A longer time than `gap_ms_max` between two ticks is a pause of the process, and an acknowledgement that is older than
-    /// `quorum_ack_age_ms_max` is the loss of the quorum. The gap must be longer than the tick, and shorter than most timeouts, because shorter
-    /// pauses are not noticed.
+    /// Creates a gate.
+    ///
+    /// A gap of more than `gap_ms_max` between two ticks counts as a pause of the process. It must
+    /// be longer than the tick, and shorter than most session timeouts, because shorter pauses go
+    /// unnoticed. An acknowledgement older than `quorum_ack_age_ms_max` counts as a loss of quorum.
     pub fn new(gap_ms_max: u64, quorum_ack_age_ms_max: u64) -> ExpiryGate {
-        let (last_tick_ms, good, woken_ms) = (None, None, None);
-        ExpiryGate { gap_ms_max, quorum_ack_age_ms_max, last_tick_ms, good, woken_ms }
+        ExpiryGate {
+            gap_ms_max,
+            quorum_ack_age_ms_max,
+            last_tick_ms: None,
+            good: None,
+            woken_ms: None,
+        }
     }
 
-    /// Decides for one tick. A restart waits for a quorum, so that the sessions have their full timeout from then on.
-    pub fn tick(&mut self, seen: Observation) -> Decision {
-        let now_ms = seen.now_ms;
-        // If the clock goes back, the deadlines are invalid.
+    /// Decides what to do at this tick. A restart is deferred until there is a quorum, so that
+    /// sessions get their full timeout from that moment.
+    pub fn tick(&mut self, observation: Observation) -> Decision {
+        let now_ms = observation.now_ms;
+
+        // The deadlines become invalid if the term changes or the clock goes backwards.
         let elapsed_ms =
             self.last_tick_ms.replace(now_ms).and_then(|last| now_ms.checked_sub(last));
+        let mut valid = self
+            .good
+            .filter(|(term, _)| Some(*term) == observation.leading_term && elapsed_ms.is_some());
+
+        // They survive a pause if a quorum acknowledges the leader soon afterwards. If that takes
+        // too long, it may have been more than a pause.
         let is_paused = elapsed_ms.is_some_and(|gap_ms| gap_ms > self.gap_ms_max);
-        let good = self.good.filter(|(term, _)| Some(*term) == seen.leading_term);
-        let good = good.filter(|_| elapsed_ms.is_some());
-        if is_paused && good.is_some() {
+        if is_paused && valid.is_some() {
             self.woken_ms = Some(now_ms);
         }
-        let is_waking = |woken_ms: u64| now_ms - woken_ms <= WAKING_MS_MAX;
-        // If the quorum returns later, this may have been more than a pause.
-        let is_too_late = self.woken_ms.is_some_and(|woken_ms| !is_waking(woken_ms));
-        let good = good.filter(|_| !is_too_late);
-        self.woken_ms = self.woken_ms.filter(|_| good.is_some());
+        if self.woken_ms.is_some_and(|woken_ms| now_ms - woken_ms > WAKING_MS_MAX) {
+            valid = None;
+        }
+        if valid.is_none() {
+            self.woken_ms = None;
+        }
+
+        // Losing the quorum invalidates the deadlines, except while waking up from a pause.
         let has_quorum =
-            seen.quorum_ack_age_ms.is_some_and(|age| age <= self.quorum_ack_age_ms_max);
-        let Some(term) = seen.leading_term.filter(|_| has_quorum) else {
-            self.good = good.filter(|_| self.woken_ms.is_some());
+            observation.quorum_ack_age_ms.is_some_and(|age| age <= self.quorum_ack_age_ms_max);
+        let Some(term) = observation.leading_term.filter(|_| has_quorum) else {
+            self.good = if self.woken_ms.is_some() { valid } else { None };
             return Decision::Wait;
         };
+
         self.good = Some((term, now_ms));
-        match (good, self.woken_ms.take()) {
+        match (valid, self.woken_ms.take()) {
             (None, _) => Decision::Restart,
-            (Some((_, good_ms)), Some(_)) => Decision::Resume(now_ms - good_ms),
+            (Some((_, last_used_ms)), Some(_)) => Decision::Resume(now_ms - last_used_ms),
             (Some(_), None) => Decision::Expire,
         }
     }
 }
 
-/// How long a node has been healthy: it was not paused, and it knew a leader. A client that closes its connection to an unhealthy node
-/// has probably only changed the node, so this does not mean that the client has ended.
+/// Tracks how long a node has been healthy, meaning that it was not paused and knew a leader.
+///
+/// A client that closes its connection to an unhealthy node has probably just switched to another
+/// node, so the disconnect does not mean that the client has exited.
 #[derive(Debug)]
 pub struct Steadiness {
     gap_ms_max: u64,
+
+    /// The time of the last observation.
     last_ms: Option<u64>,
+
+    /// The start of the current healthy period.
     since_ms: Option<u64>,
 }
 
 impl Steadiness {
-    /// Returns one that takes notes further apart than this for a pause of the process.
+    /// Creates a tracker that treats a gap of more than `gap_ms_max` between observations as a
+    /// pause of the process.
     pub fn new(gap_ms_max: u64) -> Steadiness {
         Steadiness { gap_ms_max, last_ms: None, since_ms: None }
     }
 
-    /// Notes that the process runs, and whether it knows a leader.
+    /// Records that the process is running at `now_ms`, and whether it knows a leader.
     pub fn note(&mut self, now_ms: u64, has_leader: bool) {
-        let is_even = self.is_even(now_ms);
+        let is_on_time = self.is_even(now_ms);
         self.last_ms = Some(now_ms);
         self.since_ms = match self.since_ms {
             _ if !has_leader => None,
-            Some(since_ms) if is_even => Some(since_ms),
+            Some(since_ms) if is_on_time => Some(since_ms),
             _ => Some(now_ms),
         };
     }
 
-    /// Returns for how long, ms, up to now; 0 if a note is overdue.
+    /// Returns how long the node has been healthy, or 0 if an observation is overdue.
     pub fn steady_ms(&self, now_ms: u64) -> u64 {
         match self.since_ms {
             Some(since_ms) if self.is_even(now_ms) => now_ms.saturating_sub(since_ms),
@@ -114,6 +144,7 @@ impl Steadiness {
         }
     }
 
+    /// Returns whether `now_ms` is within `gap_ms_max` after the last observation.
     fn is_even(&self, now_ms: u64) -> bool {
         let gap_ms = self.last_ms.and_then(|last_ms| now_ms.checked_sub(last_ms));
         gap_ms.is_some_and(|gap_ms| gap_ms <= self.gap_ms_max)
@@ -125,8 +156,8 @@ mod tests {
     use super::Decision::{Expire, Restart, Resume, Wait};
     use super::*;
 
-    /// The decisions of a gate (gap 250 ms, acknowledgement 300 ms) for (time, term, age of the
-    /// acknowledgement).
+    /// Returns the decisions of a gate for a series of ticks, each given as (time, term, age of the
+    /// last acknowledgement).
     fn decisions(ticks: &[(u64, Option<u64>, Option<u64>)]) -> Vec<Decision> {
         let mut gate = ExpiryGate::new(250, 300);
         let observe = |&(now_ms, leading_term, quorum_ack_age_ms)| Observation {
@@ -189,7 +220,9 @@ mod tests {
             (1_100, Some(3), Some(0)),
         ];
         assert_eq!(decisions(&ticks), [Restart, Wait, Resume(1_000), Expire]);
-        // It was cut off, too. The quorum comes back when that has just become clear, or later.
+
+        // The leader was also partitioned. The quorum returns at the tick that detects this, or
+        // later.
         for back_ms in [2_000, 2_200] {
             let cut_off = (1_000..back_ms).step_by(200).map(|now_ms| (now_ms, Some(3), Some(900)));
             let back = (back_ms, Some(3), Some(0));
@@ -199,15 +232,17 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_or_the_loss_of_the_leader_begins_anew() {
+    fn a_pause_or_the_loss_of_the_leader_resets_the_healthy_period() {
         let mut steadiness = Steadiness::new(100);
         assert_eq!(steadiness.steady_ms(0), 0);
         for now_ms in (0..=1_000).step_by(100) {
             steadiness.note(now_ms, true);
         }
+
         assert_eq!((steadiness.steady_ms(1_000), steadiness.steady_ms(1_100)), (1_000, 1_100));
         assert_eq!(steadiness.steady_ms(1_101), 0, "it stands still at this moment");
         assert_eq!(steadiness.steady_ms(999), 0, "a clock that goes back is none");
+
         steadiness.note(1_101, true);
         assert_eq!(steadiness.steady_ms(1_150), 49, "it stood still");
         steadiness.note(1_200, false);

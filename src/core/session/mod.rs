@@ -1,39 +1,51 @@
-//! Session expiry: the leader's record of when each session was last heard from.
+//! Session expiry: the leader's record of each session's last heartbeat.
 //!
-//! Liveness is not in the log. Nodes report to the leader which sessions they have heard from. The leader keeps one deadline
-//! per session in an [`ExpiryQueue`]. If an [`ExpiryGate`] allows it, the leader proposes `Expire` for the sessions whose
-//! deadline has passed. Only that committed entry ends a session, never the queue.
+//! Heartbeats are not replicated. Instead, nodes report to the leader which sessions they have
+//! heard from, and the leader keeps one deadline per session in an [`ExpiryQueue`]. When the
+//! [`ExpiryGate`] allows it, the leader proposes `Expire` for the sessions whose deadline has
+//! passed. Only the committed entry ends a session. The queue never does.
 //!
-//! Late expiry is always safe, early expiry never: a lock must not be given away while its holder still relies on it, but a
-//! provider that stays listed for too long only causes failed calls. This leads to six rules, the most important first:
+//! Expiring late is always safe, and expiring early never is. A lock must not be given away while
+//! its holder still relies on it, whereas a provider that stays listed for too long only causes
+//! failed calls. This leads to six rules, in order of importance:
 //!
-//! 1. A session never expires early: its full timeout must have passed since it was last heard from.
-//! 2. It expires at most one tick late unless a rule below applies. Deadlines are rounded *up* to a multiple of the tick, so
-//!    that thousands of sessions share a bucket and end in one batch.
-//! 3. A new leader does not know what its predecessor heard, so every session gets its full timeout again.
-//! 4. If a leader was paused (its ticks are too far apart), it has not read the reports of that time. So the pause does not count, and
-//!    nothing expires until the other nodes have repeated their reports ([`ExpiryQueue::resume`]).
-//! 5. Rule 3 also applies to a leader that lost its quorum: it may have been cut off from the nodes that report. Nothing expires
-//!    without a quorum, and the timeouts restart when it is back. If a session was silent for three timeouts in between, it has only a
-//!    quarter more, so that it ends although the quorum is often lost.
-//! 6. Most of the time in which a node could not hear all of its clients does not count ([`ExpiryQueue::leave_out`]): its process was
-//!    paused, or connections were refused or had to wait long. The rest counts, so this lengthens no silence beyond ten timeouts.
+//! 1. A session never expires early. Its full timeout must have passed since its last heartbeat.
+//! 2. A session expires at most one tick late, unless one of the rules below applies. Deadlines are
+//!    rounded *up* to a multiple of the tick, so that thousands of sessions share a bucket and
+//!    expire in one batch.
+//! 3. A new leader does not know which heartbeats its predecessor received, so every session gets
+//!    its full timeout again.
+//! 4. A leader that was paused (its ticks are too far apart) has missed the reports from that time.
+//!    The pause therefore does not count, and nothing expires until the other nodes have repeated
+//!    their reports ([`ExpiryQueue::resume`]).
+//! 5. Rule 3 also applies to a leader that lost its quorum, because it may have been cut off from
+//!    the reporting nodes. Nothing expires without a quorum, and the timeouts restart when the
+//!    quorum returns. A session that has been unresponsive for three timeouts by then gets only a
+//!    quarter of a timeout, so that it still expires if the quorum is lost repeatedly.
+//! 6. Most of the time during which a node could not hear all of its clients does not count
+//!    ([`ExpiryQueue::discount`]). That is the case when its process was paused, or when
+//!    connections were rejected or had to wait for a long time. The remainder does count, so this
+//!    rule never stretches a timeout more than tenfold.
 //!
-//! Rule 1 has one exception. If a `disconnect` policy says so, a session whose client has closed its connection has only a
-//! *grace* period left, unless it is heard from again ([`ExpiryQueue::hasten`]). The node that had the connection reports this
-//! only if it was healthy itself for the session's timeout ([`Steadiness`]), because clients also leave a node that hangs or is
-//! cut off.
+//! Rule 1 has one exception. Under a `disconnect` policy, a session whose client has closed its
+//! connection has only a *grace* period left, unless another heartbeat arrives
+//! ([`ExpiryQueue::start_grace_period`]). The node that held the connection reports the disconnect
+//! only if it has itself been healthy for the session's whole timeout ([`NodeStability`]), because
+//! clients also leave a node that hangs or is partitioned.
 //!
-//! A client that closes its connection alone and does not come back is dead. If several providers of a service close theirs within seconds,
-//! the cause is probably a proxy or a switch ([`ExpiryQueue::disconnect`]). Removal protection does not hold the sessions of dead clients.
+//! If a single client closes its connection and does not return, it is dead, and removal protection
+//! does not hold its session. If several providers of a service disconnect within seconds, the
+//! cause is probably a proxy or a switch ([`ExpiryQueue::disconnect`]).
 //!
-//! A session stays in the queue until its `Expire` is applied and [`ExpiryQueue::remove`] is called. If the proposal is lost,
-//! the queue returns the session again after a while. Until then no answer may say that the session is alive. Only a new
-//! term changes that, because the proposal is void in it.
+//! A session stays in the queue until its `Expire` is applied and [`ExpiryQueue::remove`] is
+//! called. If the proposal is lost, the queue returns the session again after a delay. In the
+//! meantime, no response may claim that the session is alive. Only a new term changes that, because
+//! it invalidates the proposal.
 //!
-//! This module contains no clock (callers pass the time, in ms of a monotonic clock), no sessions (they are in the tree) and no
-//! protection against mass expiry (that is a matter of services, in [`tree`](crate::tree)). Unlike ZooKeeper's
-//! `SessionTrackerImpl`, it keeps an expired session until its end is applied, and notices that the process was paused.
+//! This module has no clock (callers pass monotonic time in milliseconds), does not store sessions
+//! (the tree does), and does not protect against mass expiry (that depends on services, so it is in
+//! [`tree`](crate::tree)). Unlike ZooKeeper's `SessionTrackerImpl`, it keeps an expired session
+//! until the expiry is applied, and it detects that the process was paused.
 
 mod expiry;
 mod gate;

@@ -1,24 +1,26 @@
-/// Least and most renewals per timeout that a client may plan for.
+/// The minimum number of heartbeats per timeout that a client may plan for.
 pub const MISSES_MIN: u32 = 2;
-/// See [`MISSES_MIN`].
+/// The maximum number of heartbeats per timeout that a client may plan for.
 pub const MISSES_MAX: u32 = 10;
-/// The number for clients that do not name one.
+/// The number of heartbeats per timeout for clients that do not specify one.
 pub const MISSES_DEFAULT: u32 = 3;
 
-/// Up to this pressure, in thousandths, clients renew as often as they plan. From [`STRAINED`] on, they renew as rarely as possible.
+/// The pressure, in thousandths, up to which clients send heartbeats as often as they plan.
 const CALM: u32 = 250;
-/// See [`CALM`].
+/// The pressure at and above which clients send heartbeats as rarely as possible.
 const STRAINED: u32 = 750;
 
-/// Returns when a client that plans for `misses` renewals per timeout should renew next, ms after it sent the last one. This is an even
-/// share of the timeout. Under pressure (in thousandths) it is up to half of the timeout, so that the session still survives the loss of
-/// one renewal. A number out of range counts as the nearest valid one.
+/// Returns the interval until the next heartbeat of a client that plans for `misses` heartbeats per
+/// timeout. `misses` is clamped to the valid range.
+///
+/// The interval is normally an equal share of the timeout. As `pressure` (in thousandths) rises, it
+/// grows to at most half of the timeout, so that the session still survives one lost heartbeat.
 pub fn next_renew_ms(timeout_ms: u32, misses: u32, pressure: u32) -> u32 {
-    let even = timeout_ms / misses.clamp(MISSES_MIN, MISSES_MAX);
+    let planned = timeout_ms / misses.clamp(MISSES_MIN, MISSES_MAX);
     let longest = timeout_ms / MISSES_MIN;
     let strain = u64::from(pressure.clamp(CALM, STRAINED) - CALM);
-    let more = u64::from(longest - even) * strain / u64::from(STRAINED - CALM);
-    even + more as u32
+    let extra = u64::from(longest - planned) * strain / u64::from(STRAINED - CALM);
+    planned + extra as u32
 }
 
 #[cfg(test)]
@@ -41,6 +43,7 @@ mod tests {
         ] {
             assert_eq!(next_renew_ms(15_000, misses, pressure), expected, "{misses} {pressure}");
         }
+
         for timeout_ms in [0, 1, 999, u32::MAX] {
             for pressure in [0, 251, 400, 749, u32::MAX] {
                 let next = next_renew_ms(timeout_ms, 3, pressure);

@@ -246,8 +246,8 @@ impl Tree {
     fn is_own_service(&self, service: &str) -> bool {
         let [providers, consumers, metadata] =
             OWN_DIRECTORIES.map(|name| self.get(&format!("{service}/{name}")));
-        let is_provider = |(path, it): (&ZnodePath, &Znode)| {
-            self.provider_for_curator(path.as_str(), it).is_some()
+        let is_provider = |(path, znode): (&ZnodePath, &Znode)| {
+            self.provider_for_curator(path.as_str(), znode).is_some()
         };
         if self.first_entries(providers).any(is_provider) {
             return true;

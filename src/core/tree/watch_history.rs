@@ -2,7 +2,7 @@
 //!
 //! Each node keeps its latest transactions in memory, but that history is bounded, and a restart
 //! shortens it. A watch that needs more catches up from the current state and the list of deleted
-//! keys. The tables in this file answer the questions that those two cannot:
+//! keys. The tables in this file record what those two sources cannot:
 //!
 //! | table | name of an entry | revision of an entry |
 //! |---|---|---|
@@ -28,16 +28,17 @@ use crate::limits::{WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_ENTRIES_MAX};
 use crate::registry::{Category, Layouts, mapped};
 use crate::types::{Data, Feature, ZnodePath, Zxid, ensure};
 
-/// The name under which a table stores the revision after which it is complete.
+/// The entry name under which a table stores the revision after which it is complete.
 const START: &[u8] = b"";
-/// Ends the name of a service in the name of an entry. UTF-8 never contains this byte.
+/// Terminates the service name within an entry name. This byte never occurs in UTF-8.
 const SERVICE_END: u8 = 0xff;
-/// Precedes the name of a Dubbo application that no longer offers a service. Paths begin with `/`.
+/// The prefix for the name of a Dubbo application that no longer offers a service. It cannot be
+/// confused with a path, which starts with `/`.
 pub(super) const APPLICATION_MARK: &str = "@";
-/// How the `endpoints` package of etcd's Go client begins every value.
+/// The prefix of every value that the `endpoints` package of etcd's Go client writes.
 const GO_ENDPOINT: &[u8] = br#"{"Op":0,"Addr":"#;
 
-/// One of the tables. The order of the variants is part of the snapshot format.
+/// Identifies one of the tables. The order of the variants is part of the snapshot format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum HistoryKind {
     ReplacedValues,
@@ -61,7 +62,7 @@ impl HistoryTable {
             || self.name_bytes > WATCH_HISTORY_BYTES_MAX
     }
 
-    /// Returns the oldest entries, without which the table is at most half full.
+    /// Returns the oldest entries that must be evicted to leave the table at most half full.
     fn older_half(&self) -> Vec<(Data, Zxid)> {
         let mut entries: Vec<(Data, Zxid)> = self
             .revisions
@@ -84,7 +85,7 @@ impl HistoryTable {
     }
 }
 
-/// All tables. They are empty before [`Feature::WatchHistory`]. A clone is O(1).
+/// The three history tables. They are empty before [`Feature::WatchHistory`]. Cloning is O(1).
 #[derive(Clone, Default)]
 pub(super) struct WatchHistory([HistoryTable; 3]);
 
@@ -99,7 +100,7 @@ impl WatchHistory {
         self.get(kind, START)
     }
 
-    /// Yields the entries of a table in the order of their names.
+    /// Iterates over the entries of a table in name order, starting at `first`.
     pub(super) fn entries_from<'a>(
         &'a self,
         kind: HistoryKind,
@@ -108,7 +109,8 @@ impl WatchHistory {
         self.0[kind as usize].revisions.range::<_, [u8]>((first, Bound::Unbounded))
     }
 
-    /// Returns the entry that follows `previous` in a snapshot, or the first one.
+    /// Returns the entry that follows `previous` in snapshot order, or the first entry if
+    /// `previous` is `None`.
     pub(super) fn next_entry(
         &self,
         previous: Option<(HistoryKind, &Data)>,
@@ -124,7 +126,7 @@ impl WatchHistory {
         })
     }
 
-    /// Yields the hashes of all entries.
+    /// Iterates over the hashes of all entries.
     pub(super) fn hashes(&self) -> impl Iterator<Item = RecordHash> {
         KINDS.into_iter().flat_map(|kind| {
             let entries = self.entries_from(kind, Bound::Unbounded);
@@ -154,7 +156,7 @@ pub(super) fn forgotten_directory_name(directory: &[u8]) -> Vec<u8> {
     [b"k", directory].concat()
 }
 
-/// Returns a key up to and including its last slash.
+/// Returns the prefix of `key` up to and including its last slash.
 pub(super) fn directory_of(key: &[u8]) -> &[u8] {
     let end = key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     &key[..end]
@@ -173,7 +175,7 @@ impl Tree {
         self.store_history(ForgottenDeletions, Data::new(START), deletions_start);
     }
 
-    /// Empties the tables, so that no watch resumes from an earlier revision.
+    /// Clears the tables, so that no watch can resume from an earlier revision.
     pub(super) fn reset_watch_history(&mut self) {
         self.rolling -= self.watch_history.hashes().sum::<RecordHash>();
         self.watch_history = WatchHistory::default();
@@ -185,7 +187,7 @@ impl Tree {
         self.keys.deleted(Bound::Unbounded).next().map(|(zxid, _)| *zxid)
     }
 
-    /// Adds an entry of a snapshot. Fails if the entry is invalid.
+    /// Adds an entry from a snapshot. Fails if the entry is invalid or out of order.
     pub(super) fn load_history(
         &mut self,
         kind: HistoryKind,
@@ -205,7 +207,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Records that the znode at `path` was changed, or deleted if there is no `after`.
+    /// Records that the znode at `path` was changed, or deleted if `after` is `None`.
     pub(super) fn record_replacement(
         &mut self,
         path: &ZnodePath,
@@ -268,8 +270,8 @@ impl Tree {
         }
     }
 
-    /// Records the instances that a change of the layouts moves out of their services. Must be
-    /// called while the index of services still reflects the layouts `before` the change.
+    /// Records the instances that a layout change moves out of their services. Must be called while
+    /// the service index still reflects the layouts in `before`.
     pub(super) fn record_layout_change(&mut self, before: &Layouts) {
         if !self.has(Feature::WatchHistory) {
             return;
@@ -283,7 +285,8 @@ impl Tree {
                 continue;
             };
 
-            // The entries under the new name tell the watches of that service that it has changed.
+            // Also record the entries under the new service name, so that its watches see the
+            // change.
             let lists = old_list.into_iter().chain(new_list);
             for list in lists.filter(|list| list.category.is_instances()) {
                 let entries = znode.children().filter(|child| list.layout.is_entry(child.name()));
@@ -296,8 +299,8 @@ impl Tree {
         }
     }
 
-    /// Returns the entries that the list of deleted keys could evict to make room for the key at
-    /// `path`. Pass them to [`Tree::record_forgotten_keys`] after the key was added to the list.
+    /// Returns the entries that the list of deleted keys may evict when the key at `path` is added.
+    /// Pass them to [`Tree::record_forgotten_keys`] after adding the key.
     pub(super) fn oldest_deleted_keys(&self, path: &ZnodePath) -> Vec<(Zxid, Data)> {
         let mut oldest = Vec::new();
         let Some(key) = path.key().filter(|_| self.has(Feature::WatchHistory)) else {
@@ -341,9 +344,14 @@ impl Tree {
         if self.watch_history.0[kind as usize].is_over_limit() {
             self.evict_history(kind);
         }
+        debug_assert!(
+            !self.watch_history.0[kind as usize].is_over_limit(),
+            "eviction must bring {kind:?} within its limits"
+        );
     }
 
-    /// Evicts the older half of a table. Cost: O(n log n), once for n / 2 new entries.
+    /// Evicts the older half of a table. This takes O(n log n), but happens only once per n / 2 new
+    /// entries.
     fn evict_history(&mut self, kind: HistoryKind) {
         for (name, zxid) in self.watch_history.0[kind as usize].older_half() {
             let table = &mut self.watch_history.0[kind as usize];
@@ -362,6 +370,7 @@ impl Tree {
         }
     }
 
+    /// Sets the revision of an entry, and updates the table's size and the rolling hash.
     fn store_history(&mut self, kind: HistoryKind, name: Data, zxid: Zxid) {
         let table = &mut self.watch_history.0[kind as usize];
         self.rolling += hash_entry(kind, &name, zxid);

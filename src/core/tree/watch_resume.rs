@@ -1,5 +1,5 @@
-//! Queries for etcd watches that resume: what has changed since a revision, and whether that is
-//! known completely. The answers come from the list of deleted keys and from `watch_history`.
+//! Queries for resuming etcd watches: what has changed since a revision, and whether those changes
+//! are fully known. They are based on the list of deleted keys and on `watch_history`.
 
 use std::ops::Bound;
 
@@ -13,17 +13,18 @@ use crate::types::{
     Zxid,
 };
 
-/// What has left a service since a revision. Some of it may have come back.
+/// The instances and applications that have left a service since a revision. Some of them may have
+/// returned since.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ServiceRemovals {
-    /// The paths of instances.
+    /// The paths of the removed instances.
     pub instances: Vec<ZnodePath>,
-    /// The Dubbo applications that offered the service.
+    /// The Dubbo applications that stopped offering the service.
     pub applications: Vec<String>,
 }
 
 impl Tree {
-    /// Returns whether every deletion of a key in `range` after a revision is still known.
+    /// Returns whether all deletions of keys in `range` after the revision `after` are still known.
     pub fn knows_key_deletions(&self, range: &KeyRange, after: Zxid) -> bool {
         if self.deleted_keys_start().is_some_and(|start| start <= after) {
             return true;
@@ -32,6 +33,7 @@ impl Tree {
             return false;
         }
 
+        // A single key that has existed since before `after` cannot have been deleted.
         if range.end.is_empty() {
             let path = ZnodePath::of_key(&range.key).ok();
             let znode = path.and_then(|path| self.get(path.as_str()));
@@ -42,8 +44,8 @@ impl Tree {
         self.newest_forgotten_deletion(range).is_none_or(|zxid| zxid <= after)
     }
 
-    /// Returns the newest deletion in a directory that overlaps `range`, of those that the list of
-    /// deleted keys has evicted.
+    /// Returns the revision of the newest deletion that was evicted from the list of deleted keys,
+    /// among the directories that overlap `range`.
     fn newest_forgotten_deletion(&self, range: &KeyRange) -> Option<Zxid> {
         let history = &self.watch_history;
         let mut directory = directory_of(&range.key);
@@ -59,6 +61,7 @@ impl Tree {
             }
         }
 
+        // Also check all directories that start within the range.
         let prefix = forgotten_directory_name(b"");
         let first = forgotten_directory_name(&range.key);
         for (name, zxid) in history.entries_from(ForgottenDeletions, Bound::Included(&first)) {
@@ -70,14 +73,15 @@ impl Tree {
         newest
     }
 
-    /// Returns whether the history of this cluster reaches back to a revision at all. It does not
-    /// reach beyond the restore of a backup, for example.
+    /// Returns whether this cluster's history reaches back to the revision `after` at all. For
+    /// example, it does not reach back beyond the restore of a backup.
     pub fn knows_history_after(&self, after: Zxid) -> bool {
         let start = self.watch_history.start(ForgottenDeletions);
         start.or_else(|| self.deleted_keys_start()).is_some_and(|start| start <= after)
     }
 
-    /// Like [`Tree::key_changes`], but unaffected by any number of deletions in other directories.
+    /// Like [`Tree::key_changes`], but still works if deletions in other directories have
+    /// overflowed the list of deleted keys.
     pub fn missed_key_changes(
         &self,
         range: &KeyRange,
@@ -92,7 +96,8 @@ impl Tree {
             return self.key_changes(range, after, authority);
         }
 
-        // The list may still hold deletions of its first transaction, which `key_changes` omits.
+        // The list may still hold some deletions from its oldest transaction, which `key_changes`
+        // omits.
         let deletions = self.key_deletions_between(range, after, start, authority);
         let mut changes: Vec<KeyChange> = deletions.collect();
 
@@ -112,15 +117,15 @@ impl Tree {
     }
 
     fn read_range(&self, query: KeyQuery, authority: &[AclId]) -> Option<Vec<KeyValue>> {
-        let done = self.read_keys(&KeyTxn::of(KeyRequest::Range(query)), authority).ok()?;
-        match done.replies.into_iter().next()? {
+        let reply = self.read_keys(&KeyTxn::of(KeyRequest::Range(query)), authority).ok()?;
+        match reply.replies.into_iter().next()? {
             KeyReply::Range(page) => Some(page.keys),
             _ => None,
         }
     }
 
-    /// Yields the listed deletions in `range` after one revision and up to another, oldest first.
-    /// Cost: O(deletions of any key in between).
+    /// Iterates over the known deletions in `range` with revisions greater than `after` and up to
+    /// `upto`, oldest first. Takes O(deletions of any key in that interval).
     pub fn key_deletions_between<'a>(
         &'a self,
         range: &'a KeyRange,
@@ -138,8 +143,8 @@ impl Tree {
             .map(|(zxid, key)| KeyChange { zxid: *zxid, key: key.clone(), now: None })
     }
 
-    /// Returns whether a value of `key` that was written after a revision may have been
-    /// overwritten or deleted since. Registrations of instances do not count.
+    /// Returns whether a value of `key` that was written after the revision `after` may have been
+    /// overwritten or deleted since. Instance registrations do not count.
     pub fn may_have_lost_value(&self, key: &[u8], after: Zxid) -> bool {
         let history = &self.watch_history;
         if history.get(ReplacedValues, key).is_some_and(|written| written > after) {
@@ -149,7 +154,7 @@ impl Tree {
             return false;
         }
 
-        // The table does not reach back far enough, so only the kind of key can tell.
+        // The table does not reach back far enough, so decide by the kind of key.
         let Ok(path) = ZnodePath::of_key(key) else { return true };
         if let Some(znode) = self.get(path.as_str()) {
             return !self.is_discovery_record(&path, znode);
@@ -158,23 +163,23 @@ impl Tree {
         history.get(RemovedInstances, &removal_name(&list.service, path.as_str())).is_none()
     }
 
-    /// Returns whether everything that has left a service after a revision is still known.
+    /// Returns whether all removals from `service` after the revision `after` are still known.
     pub fn knows_service_removals(&self, service: &str, after: Zxid) -> bool {
         self.watch_history.start(RemovedInstances).is_some_and(|start| start <= after)
             && !self.has_forgotten_service_removals(service, after)
     }
 
-    /// Returns whether the record of a removal from a service after a revision may have been
-    /// dropped. Unlike [`Tree::knows_service_removals`], this ignores the time before the cluster
-    /// began to record removals.
+    /// Returns whether the record of a removal from `service` after the revision `after` may have
+    /// been evicted. Unlike [`Tree::knows_service_removals`], this ignores the time before the
+    /// cluster began to record removals.
     pub fn has_forgotten_service_removals(&self, service: &str, after: Zxid) -> bool {
         let name = forgotten_service_name(service.as_bytes());
         let forgotten = self.watch_history.get(ForgottenDeletions, &name);
         !self.knows_history_after(after) || forgotten.is_some_and(|zxid| zxid > after)
     }
 
-    /// Returns what is known to have left a service of the default namespace after a revision.
-    /// Cost: O(recorded removals of the service).
+    /// Returns the known removals from `service` in the default namespace after the revision
+    /// `after`. Takes O(recorded removals of the service).
     pub fn service_removals(&self, service: &str, after: Zxid) -> ServiceRemovals {
         let prefix = removal_name(service, "");
         let entries = self.watch_history.entries_from(RemovedInstances, Bound::Included(&prefix));
@@ -204,7 +209,7 @@ mod tests {
     use crate::types::{Op, SessionId};
 
     const INSTANCE: &str = r#"{"host":"10.0.0.7","port":80}"#;
-    /// The length of names that fill a table quickly.
+    /// A name length that fills a table quickly.
     const LONG: usize = 3_500;
 
     fn apply(tree: &mut Tree, op: Op) -> Zxid {
@@ -240,7 +245,7 @@ mod tests {
         KeyRange { key: Data::new(key.as_bytes()), end: Data::new(end.as_bytes()) }
     }
 
-    /// Returns the tree as a restarted node has it.
+    /// Returns the tree as a node would have it after a restart.
     fn restart(tree: &Tree) -> Tree {
         assert_eq!(tree.digest(), tree.recomputed_digest());
         let restarted = loaded(tree);
@@ -279,7 +284,8 @@ mod tests {
         let idle = range("idle/a/", "idle/a0");
         assert_eq!(tree.key_changes(&idle, position, &[]), None, "the list has overflowed");
         let changes = tree.missed_key_changes(&idle, position, &[]).unwrap();
-        let changes: Vec<_> = changes.iter().map(|it| (it.zxid, it.now.is_some())).collect();
+        let changes: Vec<_> =
+            changes.iter().map(|change| (change.zxid, change.now.is_some())).collect();
         assert_eq!(changes, [(early, true), (late, false)]);
 
         for (key, end) in

@@ -1,4 +1,5 @@
-//! The ops with which the registry itself writes znodes, such as registrations, policies and notes.
+//! Builds the ops with which the registry writes its own znodes, such as registrations, policies
+//! and system records.
 
 use std::collections::BTreeSet;
 
@@ -8,18 +9,19 @@ use crate::identity::permits;
 use crate::types::{Acl, CreateMode, Data, Op, Perms, ZnodePath};
 
 fn create(path: &ZnodePath, data: Option<Data>, acl: Vec<Acl>, mode: CreateMode) -> Op {
-    // The root always exists, so the tree refuses to create it.
+    // The root has no parent. Substituting the root itself yields an op that the tree rejects.
     let parent = path.parent().unwrap_or_else(ZnodePath::root);
     Op::Create { parent, name: path.name().to_owned(), data, acl, mode }
 }
 
 impl Tree {
-    /// Returns the ops that create the missing znodes among `parents` and their ancestors, parents first. They are persistent.
+    /// Returns the ops that create the missing znodes among `parents` and their ancestors as
+    /// persistent znodes, with parents before children.
     pub fn missing<'a>(&self, parents: impl IntoIterator<Item = &'a ZnodePath>) -> Vec<Op> {
         self.missing_as(CreateMode::Persistent, parents)
     }
 
-    /// Like [`Tree::missing`], with another lifetime.
+    /// Like [`Tree::create_missing_ops`], but creates the znodes with `mode`.
     pub(super) fn missing_as<'a>(
         &self,
         mode: CreateMode,
@@ -30,7 +32,8 @@ impl Tree {
             let absent = parent.self_and_ancestors().take_while(|path| self.get(path).is_none());
             paths.extend(absent.map(str::to_owned));
         }
-        // Sorted as text, ancestors come before their descendants.
+
+        // In string order, ancestors come before their descendants.
         let paths = paths.into_iter().filter_map(|path| ZnodePath::parse(&path).ok());
         paths.map(|path| self.create_op(&path, None, mode)).collect()
     }
@@ -47,7 +50,8 @@ impl Tree {
         ops
     }
 
-    /// Returns the ops after which a znode has these data. If it does not exist, they create a persistent one.
+    /// Returns the ops that set a znode's data to `data`, creating it as a persistent znode if it
+    /// does not exist.
     pub fn put_ops(&self, path: &ZnodePath, data: Data) -> Vec<Op> {
         match self.get(path.as_str()) {
             Some(_) => vec![Op::SetData { path: path.clone(), data: Some(data), version: None }],
@@ -55,26 +59,31 @@ impl Tree {
         }
     }
 
-    /// Returns the ops after which a znode has these data and this lifetime, which needs a new znode, with the same access control list.
+    /// Returns the ops that give a znode both new data and a new lifetime. An existing znode has to
+    /// be recreated for this, and keeps its access control list.
     pub fn replace_ops(&self, path: &ZnodePath, data: Data, mode: CreateMode) -> Vec<Op> {
         match self.get(path.as_str()) {
-            Some(present) => vec![
+            Some(existing) => vec![
                 Op::Delete { path: path.clone(), version: None },
-                create(path, Some(data), present.acl.to_vec(), mode),
+                create(path, Some(data), existing.acl.to_vec(), mode),
             ],
             None => self.create_ops(path, Some(data), mode),
         }
     }
 
-    /// Returns the access control list for a new znode: nobody may use users, tokens and grants. Others are open to everyone, or have the
-    /// list of the nearest parent that not everyone can read. So the restriction of a subtree also applies to later znodes.
+    /// Returns the access control list for a new znode at `path`.
+    ///
+    /// No client may access users, tokens and grants directly. Any other znode inherits the list of
+    /// its nearest existing ancestor if that is not world-readable, so that restricting a subtree
+    /// also covers znodes created later. Otherwise the znode is open to everyone.
     fn rules_for(&self, path: &ZnodePath) -> Vec<Acl> {
         if access::is_own(path.as_str()) {
             return vec![Acl::everyone(Perms(0))];
         }
-        let above = path.self_and_ancestors().skip(1).find_map(|path| self.get(path));
-        let closed = above.filter(|znode| !permits(&znode.acl, &[], Perms::READ));
-        closed.map_or_else(Vec::new, |znode| znode.acl.to_vec())
+
+        let ancestor = path.self_and_ancestors().skip(1).find_map(|path| self.get(path));
+        let restricted = ancestor.filter(|znode| !permits(&znode.acl, &[], Perms::READ));
+        restricted.map_or_else(Vec::new, |znode| znode.acl.to_vec())
     }
 }
 
@@ -89,10 +98,10 @@ mod tests {
     }
 
     #[test]
-    fn exactly_the_missing_parents_are_created_each_once_and_parents_first() {
+    fn missing_parents_are_created_once_and_in_order() {
         let mut tree = Tree::new();
         let ops = tree.missing([&path("/a/b/c"), &path("/a/b-"), &path("/a/b"), &path("/")]);
-        let made = |ops: &[Op]| {
+        let created_paths = |ops: &[Op]| {
             ops.iter()
                 .map(|op| match op {
                     Op::Create { parent, name, .. } => parent.child(name).unwrap().to_string(),
@@ -100,25 +109,32 @@ mod tests {
                 })
                 .collect::<Vec<_>>()
         };
-        assert_eq!(made(&ops), ["/a", "/a/b", "/a/b-", "/a/b/c"]);
+        assert_eq!(created_paths(&ops), ["/a", "/a/b", "/a/b-", "/a/b/c"]);
+
         done(&mut tree, SessionId::NONE, Op::Multi(ops)).unwrap();
-        assert_eq!(made(&tree.missing([&path("/a/b/d/e")])), ["/a/b/d", "/a/b/d/e"]);
+        assert_eq!(created_paths(&tree.missing([&path("/a/b/d/e")])), ["/a/b/d", "/a/b/d/e"]);
         assert!(tree.missing([&path("/a/b")]).is_empty());
     }
 
     #[test]
-    fn an_access_control_list_survives_a_replacement_and_applies_to_later_znodes_below() {
-        let (mut tree, at, data) = (Tree::new(), path("/a/b"), Data::new(b"1"));
+    fn an_acl_survives_a_replacement_and_is_inherited() {
+        let (mut tree, target, data) = (Tree::new(), path("/a/b"), Data::new(b"1"));
         let write = |tree: &mut Tree, op| done(tree, SessionId::NONE, op).unwrap();
-        let ops = tree.put_ops(&at, data.clone());
+        let ops = tree.put_ops(&target, data.clone());
         write(&mut tree, Op::Multi(ops));
-        let own = vec![Acl { perms: Perms::ALL, id: AclId::new("ip", "10.0.0.7") }];
-        write(&mut tree, Op::SetAcl { path: at.clone(), acl: own.clone(), aversion: None });
-        let ops = tree.replace_ops(&at, data, CreateMode::Ttl(9));
+
+        let restricted = vec![Acl { perms: Perms::ALL, id: AclId::new("ip", "10.0.0.7") }];
+        write(
+            &mut tree,
+            Op::SetAcl { path: target.clone(), acl: restricted.clone(), aversion: None },
+        );
+
+        let ops = tree.replace_ops(&target, data, CreateMode::Ttl(9));
         write(&mut tree, Op::Multi(ops));
-        assert_eq!(tree.get("/a/b").unwrap().acl()[..], own[..]);
-        let rules = |at: &str| tree.rules_for(&path(at));
-        assert_eq!(rules("/a/b/c/d"), own);
+        assert_eq!(tree.get("/a/b").unwrap().acl()[..], restricted[..]);
+
+        let rules = |target: &str| tree.rules_for(&path(target));
+        assert_eq!(rules("/a/b/c/d"), restricted);
         assert!(rules("/a/c").is_empty());
         assert_eq!(rules(access::USERS), [Acl::everyone(Perms(0))]);
     }

@@ -8,23 +8,24 @@ use crate::types::{AclList, Data, KeyState, SessionId, Stat, ZnodePath, Zxid};
 /// How long a znode lives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lifetime {
-    /// Until it is deleted.
+    /// The znode lives until it is deleted.
     #[default]
     Persistent,
-    /// Until this session ends.
+    /// The znode lives until the given session ends.
     Ephemeral(SessionId),
-    /// Until it has lost its last child and stayed empty for a while.
+    /// The znode lives until it has lost its last child and stayed empty for a grace period.
     Container,
-    /// Until it has had no children and no change of its data for longer than `ttl_ms`.
+    /// The znode lives until it has been childless and unmodified for longer than `ttl_ms`.
     Ttl {
         /// The time to live.
         ttl_ms: u64,
-        /// The cluster clock at the last change of the data.
+        /// The cluster time of the last change to the data.
         renewed_ms: u64,
     },
 }
 
-/// A znode. Most have no children, so the fields for parents are separate.
+/// A node of the tree. Most znodes have no children, so the fields that only parents need are boxed
+/// separately.
 #[derive(Clone, Debug, Default)]
 pub struct Znode {
     pub(super) data: Option<Data>,
@@ -36,25 +37,27 @@ pub struct Znode {
     pub(super) version: i32,
     pub(super) aversion: i32,
     pub(super) lifetime: Lifetime,
-    /// `None` until there is a child.
+    /// `None` until the znode gets its first child.
     pub(super) offspring: Option<Box<Offspring>>,
-    /// `None` unless the znode is an etcd key that was created under a condition, or was hidden.
+    /// `None` unless the znode is an etcd key that was created conditionally or has been hidden.
     pub(super) key_state: Option<Arc<KeyState>>,
 }
 
-/// The fields of a znode that has or had children.
+/// The state of a znode that has or once had children.
 #[derive(Clone, Debug)]
 pub(super) struct Offspring {
     /// The last transaction that created or deleted a child.
     pub(super) pzxid: Zxid,
-    /// The number of children that were ever created here, wrapping. It numbers sequential children, and is half of `cversion`.
+    /// The wrapping count of all children ever created. It supplies the numbers of sequential
+    /// children, and `cversion` is derived from it.
     pub(super) created: i32,
     pub(super) children: PathSet,
-    /// The cluster clock when it last lost a child, or when its snapshot was written. Replicas can differ here.
+    /// The cluster time at which the znode last lost a child, or the time of the snapshot that it
+    /// was loaded from. Replicas may differ in this field.
     pub(super) lost_ms: u64,
 }
 
-/// A znode in a snapshot, without its children, which have their own records.
+/// The snapshot representation of a znode. It omits the children, which have their own records.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Znode")]
 pub(super) struct Recorded {
@@ -88,19 +91,20 @@ impl From<Recorded> for Znode {
             aversion: recorded.aversion,
             lifetime: recorded.lifetime,
             offspring: was_parent.then(|| Box::new(Offspring::new(pzxid, created))),
-            // It has a record of its own.
+            // The key state has its own snapshot record.
             key_state: None,
         }
     }
 }
 
 impl PartialEq for Znode {
-    /// Compares two states of a znode: whether a transaction has changed it or its children between them. Cost: O(1).
+    /// Compares two states of the same znode in O(1). They differ if a transaction has changed the
+    /// znode or its list of children in between.
     fn eq(&self, other: &Znode) -> bool {
-        let changes = |znode: &Znode| {
+        let revisions = |znode: &Znode| {
             (znode.czxid, znode.mzxid, znode.version, znode.aversion, znode.pzxid())
         };
-        changes(self) == changes(other)
+        revisions(self) == revisions(other)
     }
 }
 
@@ -113,7 +117,7 @@ impl Offspring {
 }
 
 impl Znode {
-    /// Returns the data; `None` is different from empty data.
+    /// Returns the data. `None` is distinct from empty data.
     pub fn data(&self) -> Option<&Data> {
         self.data.as_ref()
     }
@@ -123,12 +127,12 @@ impl Znode {
         self.data.as_deref()
     }
 
-    /// Returns the length of the data; 0 if there are none.
+    /// Returns the length of the data, or 0 for null data.
     pub fn data_len(&self) -> usize {
         self.bytes().map_or(0, <[u8]>::len)
     }
 
-    /// Returns the access control list; empty means open to everyone.
+    /// Returns the access control list. An empty list allows everything.
     pub fn acl(&self) -> &AclList {
         &self.acl
     }
@@ -138,7 +142,7 @@ impl Znode {
         self.lifetime
     }
 
-    /// Returns the session that owns the znode, `None` unless it is ephemeral.
+    /// Returns the session that owns the znode, or `None` if the znode is not ephemeral.
     pub fn ephemeral_owner(&self) -> Option<SessionId> {
         match self.lifetime {
             Lifetime::Ephemeral(session) => Some(session),
@@ -151,7 +155,8 @@ impl Znode {
         self.key_state.as_deref().copied().unwrap_or_default()
     }
 
-    /// Returns the stat. `cversion` counts creations and deletions of children. Source: ZooKeeper `DataNode.copyStat`.
+    /// Returns the stat, in which `cversion` counts both creations and deletions of children.
+    /// Follows ZooKeeper's `DataNode.copyStat`.
     pub fn stat(&self) -> Stat {
         let num_children = self.num_children() as u32;
         Stat {
@@ -169,12 +174,14 @@ impl Znode {
         }
     }
 
-    /// Yields the paths of the children, ordered by name; [`ZnodePath::name`] gives the names.
+    /// Iterates over the paths of the children in name order. Use [`ZnodePath::name`] to get their
+    /// names.
     pub fn children(&self) -> impl Iterator<Item = &ZnodePath> {
         self.offspring.iter().flat_map(|offspring| offspring.children.iter())
     }
 
-    /// Yields the paths of the children after this path, which need not exist, in the same order. Cost: O(log n) to begin.
+    /// Like [`Znode::children`], but starts after `path`, which need not exist. Finding the first
+    /// child takes O(log n).
     pub fn children_after(&self, path: &str) -> impl Iterator<Item = &ZnodePath> {
         self.offspring.iter().flat_map(move |offspring| offspring.children.iter_after(path))
     }
@@ -184,23 +191,24 @@ impl Znode {
         self.offspring.as_ref().map_or(0, |offspring| offspring.children.len())
     }
 
-    /// Returns the zxid of the latest creation or deletion of a child, or of the znode's own creation.
+    /// Returns the zxid at which a child was last created or deleted, or the znode's own creation
+    /// zxid if that never happened.
     pub(super) fn pzxid(&self) -> Zxid {
         self.offspring.as_ref().map_or(self.czxid, |offspring| offspring.pzxid)
     }
 
-    /// Returns the number of children that were ever created here, wrapping.
+    /// Returns the wrapping count of all children ever created.
     pub(super) fn created(&self) -> i32 {
         self.offspring.as_ref().map_or(0, |offspring| offspring.created)
     }
 
-    /// Returns the fields to change when a child is created or deleted.
+    /// Returns the child state for modification, allocating it on first use.
     pub(super) fn offspring_mut(&mut self) -> &mut Offspring {
         let pzxid = self.czxid;
         self.offspring.get_or_insert_with(|| Box::new(Offspring::new(pzxid, 0)))
     }
 
-    /// Returns when the znode can be deleted. `None` if that depends on another change.
+    /// Returns when the znode can be deleted, or `None` if time alone will not make it due.
     pub(super) fn due(&self) -> Option<DeletionTime> {
         match (self.lifetime, &self.offspring) {
             _ if self.num_children() > 0 => None,
@@ -218,14 +226,15 @@ impl Znode {
 /// The time at which a znode can be deleted, by the cluster clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DeletionTime {
-    /// A while after this time, when a container lost its last child. The leader's configuration has the duration.
+    /// A container lost its last child at this time, and is due after a grace period that is part
+    /// of the leader's configuration.
     Emptied(u64),
-    /// At this time.
+    /// A TTL znode is due at this time.
     At(u64),
 }
 
 impl DeletionTime {
-    /// Returns the time if a container stays this long without children.
+    /// Returns the due time, given a grace period of `container_empty_ms` for empty containers.
     pub(super) fn at_ms(self, container_empty_ms: u64) -> u64 {
         match self {
             DeletionTime::Emptied(since_ms) => since_ms.saturating_add(container_empty_ms),
@@ -234,7 +243,8 @@ impl DeletionTime {
     }
 }
 
-/// Returns the next version. It skips -1 when it wraps, because clients use -1 for "any version".
+/// Returns the version after `version`. Skips -1 when wrapping around, because clients use -1 to
+/// mean "any version".
 pub(super) fn next_version(version: i32) -> i32 {
     match version.wrapping_add(1) {
         -1 => 0,

@@ -6,34 +6,36 @@ use crate::limits::{
     PACING_WINDOW_MS_STEP,
 };
 
-/// One moment on two clocks, in milliseconds. Load delays by the node's clock, waves follow the cluster's.
+/// The same instant on two clocks, in milliseconds. Load-based delays use the node's clock, and
+/// waves use the cluster clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
-    /// On the node's clock.
+    /// The time on the node's clock.
     pub now_ms: u64,
-    /// On the cluster clock.
+    /// The time on the cluster clock.
     pub cluster_ms: u64,
 }
 
-/// How long the messages of one subscriber or connection are delayed. Only a [`DelayQueue`] changes it.
+/// The delay state of one subscriber or connection. Only a [`DelayQueue`] modifies it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Delay {
+    /// The time of the last delivery.
     delivered: Option<Moment>,
-    /// When it gets the next ones; `None` if none are delayed.
+    /// When the next messages will be delivered, or `None` if none are delayed.
     until_ms: Option<u64>,
 }
 
 impl Delay {
-    /// Returns whether messages are delayed.
+    /// Returns whether messages are currently delayed.
     pub fn is_on(&self) -> bool {
         self.until_ms.is_some()
     }
 }
 
-/// When the subscribers of one transaction get its events.
+/// Determines when subscribers receive the events of one transaction.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timing<'a> {
-    /// The present time. Another thread may already have sent something at a later one.
+    /// The current time. Another thread may already have made a delivery at a later time.
     pub at: Moment,
     /// Minimum time between two deliveries to one subscriber, in milliseconds.
     pub window_ms: u64,
@@ -42,7 +44,8 @@ pub struct Timing<'a> {
 }
 
 impl Timing<'_> {
-    /// Returns when a subscriber with this turn gets one of the events.
+    /// Returns when the event with the index `event` is due for a subscriber with `delay` and
+    /// `turn`.
     pub fn due_ms(&self, delay: &Delay, turn: u64, event: usize) -> u64 {
         let due_ms = delay.delivered.map_or(0, |delivered| delivered.now_ms + self.window_ms);
         let Some(Some(waves)) = self.waves.get(event) else { return due_ms };
@@ -50,19 +53,26 @@ impl Timing<'_> {
         due_ms.max(self.at.now_ms + waves.wait_ms(self.at.cluster_ms, turn, delivered_ms))
     }
 
-    /// Returns when a subscriber with this turn gets the selected ones of so many events: as soon as the first is due.
-    pub(super) fn due_of(&self, delay: &Delay, turn: u64, which: &Selection, events: usize) -> u64 {
+    /// Returns when the events in `selection`, out of `event_count` in total, are due for a
+    /// subscriber. They are delivered together as soon as the first one is due.
+    pub(super) fn due_of(
+        &self,
+        delay: &Delay,
+        turn: u64,
+        selection: &Selection,
+        event_count: usize,
+    ) -> u64 {
         let due_ms = |event| self.due_ms(delay, turn, event);
-        let due_ms = match which {
+        let due_ms = match selection {
             _ if self.waves.is_empty() => Some(due_ms(0)),
-            Selection::All => (0..events).map(due_ms).min(),
+            Selection::All => (0..event_count).map(due_ms).min(),
             Selection::Only(indexes) => indexes.iter().map(|index| due_ms(*index as usize)).min(),
         };
         due_ms.unwrap_or(self.at.now_ms)
     }
 }
 
-/// The subscribers whose messages are delayed, in the order of their times. Each is in it at most once.
+/// The delayed subscribers, ordered by due time. Each subscriber appears at most once.
 #[derive(Debug)]
 pub struct DelayQueue<Id>(BTreeSet<(u64, Id)>);
 
@@ -73,9 +83,10 @@ impl<Id> Default for DelayQueue<Id> {
 }
 
 impl<Id: Copy + Ord> DelayQueue<Id> {
-    /// Delays a subscriber until this time, or its earlier one. Returns whether it is delayed: a time that has passed is no delay.
+    /// Delays a subscriber until `until_ms`, unless it is already due earlier. Returns whether it
+    /// is delayed, which is not the case if that time has passed.
     pub fn delay(&mut self, id: Id, delay: &mut Delay, until_ms: u64, now_ms: u64) -> bool {
-        let until_ms = delay.until_ms.map_or(until_ms, |before| before.min(until_ms));
+        let until_ms = delay.until_ms.map_or(until_ms, |current| current.min(until_ms));
         self.release(id, delay);
         if until_ms > now_ms {
             delay.until_ms = Some(until_ms);
@@ -84,25 +95,26 @@ impl<Id: Copy + Ord> DelayQueue<Id> {
         delay.is_on()
     }
 
-    /// Ends the delay of a subscriber.
+    /// Cancels the delay of a subscriber.
     pub fn release(&mut self, id: Id, delay: &mut Delay) {
         if let Some(until_ms) = delay.until_ms.take() {
             self.0.remove(&(until_ms, id));
         }
     }
 
-    /// Ends the delay of a subscriber that gets its messages now.
+    /// Records a delivery to a subscriber at `at`, and cancels its delay.
     pub fn delivered(&mut self, id: Id, delay: &mut Delay, at: Moment) {
         self.release(id, delay);
         delay.delivered = Some(at);
     }
 
-    /// Returns the subscribers whose time has come. The caller has to [release](DelayQueue::release) them.
+    /// Returns the subscribers that are due at `now_ms`. The caller must
+    /// [release](DelayQueue::release) them.
     pub fn due(&self, now_ms: u64) -> Vec<Id> {
         self.0.iter().take_while(|(until_ms, _)| *until_ms <= now_ms).map(|(_, id)| *id).collect()
     }
 
-    /// Returns the earliest time; `None` if no subscriber is delayed.
+    /// Returns the earliest due time, or `None` if no subscriber is delayed.
     pub fn next_ms(&self) -> Option<u64> {
         self.0.first().map(|(until_ms, _)| *until_ms)
     }
@@ -113,67 +125,81 @@ impl<Id: Copy + Ord> DelayQueue<Id> {
     }
 }
 
-/// Spreads events over time: waves of subscribers follow each other in rounds. The cluster clock and the subscriber's number decide.
+/// Spreads deliveries over time by dividing subscribers into waves, which take turns in a repeating
+/// round.
+///
+/// A subscriber's turn number selects its wave, and the cluster clock selects the active wave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waves {
-    /// Number of waves, at least 1.
+    /// The number of waves, which must be at least 1.
     pub count: u64,
-    /// Time between two waves, ms, at least 1.
+    /// The time between two waves in milliseconds, which must be at least 1.
     pub interval_ms: u64,
 }
 
 impl Waves {
-    /// Returns how long a subscriber waits that asks now, if its last delivery is unknown.
+    /// Returns the wait for a subscriber that arrives at `cluster_ms` and whose last delivery is
+    /// unknown.
     pub fn wait(&self, cluster_ms: u64, turn: u64) -> Wait {
         let turn_ms = self.wait_ms(cluster_ms, turn, None);
         Wait { turn_ms, round_ms: self.count.saturating_mul(self.interval_ms) }
     }
 
-    /// Returns the time until a subscriber's next wave, ms. It is 0 during its wave if it has not had a delivery in it yet, so
-    /// there is one delivery in each round. `delivered_ms` is the time of its last delivery by the cluster clock. It can be later
-    /// than `cluster_ms` if another thread has delivered meanwhile.
+    /// Returns the number of milliseconds until a subscriber's next wave.
+    ///
+    /// The result is 0 during the subscriber's own wave, unless it has already had a delivery in
+    /// that wave, so there is one delivery per round. `delivered_ms` is the cluster time of the
+    /// last delivery. It can be later than `cluster_ms` if another thread has delivered in the
+    /// meantime.
     pub fn wait_ms(&self, cluster_ms: u64, turn: u64, delivered_ms: Option<u64>) -> u64 {
         let from_ms = delivered_ms.map_or(cluster_ms, |delivered_ms| delivered_ms.max(cluster_ms));
-        let present = from_ms / self.interval_ms % self.count;
-        let began_ms = from_ms - from_ms % self.interval_ms;
-        let due_ms = match (turn % self.count + self.count - present) % self.count {
-            0 if delivered_ms.is_none_or(|delivered_ms| delivered_ms < began_ms) => from_ms,
-            0 => began_ms + self.count * self.interval_ms,
-            away => began_ms + away * self.interval_ms,
+        let current_wave = from_ms / self.interval_ms % self.count;
+        let wave_start_ms = from_ms - from_ms % self.interval_ms;
+
+        let due_ms = match (turn % self.count + self.count - current_wave) % self.count {
+            0 if delivered_ms.is_none_or(|delivered_ms| delivered_ms < wave_start_ms) => from_ms,
+            0 => wave_start_ms + self.count * self.interval_ms,
+            waves_ahead => wave_start_ms + waves_ahead * self.interval_ms,
         };
         due_ms - cluster_ms
     }
 }
 
-/// How long a subscriber that resumes waits for the changes that it has missed.
+/// How long a resuming subscriber must wait for the changes that it has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {
-    /// Until its wave, ms from now.
+    /// The time until the subscriber's wave.
     pub turn_ms: u64,
-    /// Duration of a round, ms. No change is delayed longer.
+    /// The duration of a round. No change is delayed for longer than this.
     pub round_ms: u64,
 }
 
-/// Time for which a node uses its measurements of the cluster clock, at least, ms. Several entries arrive in this time while
-/// waves are in use.
+/// The minimum time for which a measurement of the cluster clock is kept. While waves are in use,
+/// several log entries arrive within this period.
 const AHEAD_PERIOD_MS: u64 = 2 * CLOCK_UNWRITTEN_MS_MAX;
 
-/// The difference between the cluster clock and the node's clock, so that all nodes agree whose turn it is. The entry that
-/// arrived fastest in the last periods decides, so late entries do no harm. Old measurements are dropped, because the cluster
-/// clock stops while there is no leader, and clocks run at different speeds. The result never goes back. Instead it runs at half
-/// speed until it is correct again.
+/// Estimates the offset of the cluster clock from the node's clock, so that all nodes agree on
+/// which wave is active.
+///
+/// The estimate comes from the recent log entry that arrived with the least delay, so late entries
+/// do no harm. Old measurements are dropped, because the cluster clock stops while there is no
+/// leader, and because clocks drift. The estimated time never goes backwards. Instead, it runs at
+/// half speed until it is correct again.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Ahead {
+    /// The start of the current period.
     began_ms: u64,
-    /// The maximum of the current period and of the one before.
+    /// The largest offset measured in the current period.
     now: Option<i64>,
+
+    /// The largest offset measured in the previous period.
     before: Option<i64>,
-    /// The result at the start of the period, ms.
+    /// The estimated cluster time at the start of the current period.
     floor_ms: Option<u64>,
 }
 
 impl Ahead {
-    /// Notes the cluster time of an entry that is applied now.
+    /// Records that a log entry with the time `cluster_ms` is being applied at `now_ms`.
     pub fn note(&mut self, now_ms: u64, cluster_ms: u64) {
         let elapsed_ms = now_ms.saturating_sub(self.began_ms);
         if elapsed_ms >= AHEAD_PERIOD_MS {
@@ -181,25 +207,31 @@ impl Ahead {
             let floor_ms = self.known_ms(now_ms);
             *self = Ahead { began_ms: now_ms, now: None, before, floor_ms };
         }
-        let ahead_ms = (cluster_ms as i64).saturating_sub(now_ms as i64);
-        self.now = self.now.max(Some(ahead_ms));
+
+        let offset_ms = (cluster_ms as i64).saturating_sub(now_ms as i64);
+        self.now = self.now.max(Some(offset_ms));
     }
 
-    /// Returns the current moment on both clocks. The cluster time is 0 before the first entry.
+    /// Returns `now_ms` on both clocks. The cluster time is 0 until the first entry has been
+    /// observed.
     pub fn moment(&self, now_ms: u64) -> Moment {
         Moment { now_ms, cluster_ms: self.known_ms(now_ms).unwrap_or(0) }
     }
 
+    /// Returns the estimated cluster time at `now_ms`, or `None` if there is no measurement yet.
     fn known_ms(&self, now_ms: u64) -> Option<u64> {
-        let ahead_ms = self.now.max(self.before);
-        let cluster_ms = ahead_ms.map(|ahead_ms| now_ms.saturating_add_signed(ahead_ms));
+        let offset_ms = self.now.max(self.before);
+        let cluster_ms = offset_ms.map(|offset_ms| now_ms.saturating_add_signed(offset_ms));
         let elapsed_ms = now_ms.saturating_sub(self.began_ms);
         cluster_ms.max(self.floor_ms.map(|floor_ms| floor_ms + elapsed_ms / 2))
     }
 }
 
-/// Returns the number that selects a subscriber's wave, from its name. It is the same on every node and in every run. Source:
-/// FNV-1a with the last step of MurmurHash3, without which the last bytes would have too much influence.
+/// Hashes a subscriber's name to the turn number that selects its wave. The result is the same on
+/// every node and in every run.
+///
+/// This is FNV-1a followed by the MurmurHash3 finalizer, without which the last bytes would have
+/// too much influence.
 pub fn turn_of(name: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
     let mut hash = name.iter().fold(0xcbf2_9ce4_8422_2325, step);
@@ -209,24 +241,30 @@ pub fn turn_of(name: &[u8]) -> u64 {
     hash ^ hash >> 33
 }
 
-/// Decides how much time passes between two deliveries to one subscriber, from the number of messages that the node has to send.
+/// Adapts the minimum time between two deliveries to a subscriber to the number of messages that
+/// the node has to send.
 #[derive(Debug, Default)]
 pub struct Pacer {
+    /// The start of the current period.
     began_ms: u64,
+
+    /// The number of messages in the current period.
     counted: u64,
     window_ms: u64,
-    /// Whether the window is fixed instead of following the load.
+    /// Whether the window is fixed instead of adapting to the load.
     is_forced: bool,
 }
 
 impl Pacer {
-    /// Returns a pacer that follows the load, or always returns the given window, ms.
+    /// Creates a pacer that adapts to the load, or that always uses the window `forced_ms` if it is
+    /// given.
     pub fn new(forced_ms: Option<u64>) -> Pacer {
         let window_ms = forced_ms.unwrap_or(0);
         Pacer { window_ms, is_forced: forced_ms.is_some(), ..Pacer::default() }
     }
 
-    /// Counts new messages and returns the window, ms. It depends on earlier periods, so a single burst is not delayed.
+    /// Records `count` new messages and returns the window in milliseconds. The window depends only
+    /// on earlier periods, so a single burst is not delayed.
     pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
         let periods = now_ms.saturating_sub(self.began_ms) / PACING_PERIOD_MS;
         if periods > 0 {
@@ -234,6 +272,7 @@ impl Pacer {
                 self.counted * 1_000 > PACING_MESSAGES_PER_S * periods * PACING_PERIOD_MS;
             self.counted = 0;
             self.began_ms += periods * PACING_PERIOD_MS;
+
             if !self.is_forced {
                 self.window_ms = match is_loaded {
                     true => (self.window_ms + PACING_WINDOW_MS_STEP).min(PACING_WINDOW_MS_MAX),
@@ -241,12 +280,13 @@ impl Pacer {
                 };
             }
         }
+
         self.counted += count as u64;
         self.window_ms
     }
 }
 
-/// Counts events per second.
+/// Measures a rate in events per second.
 #[derive(Debug, Default)]
 pub struct Rate {
     began_ms: u64,
@@ -255,7 +295,8 @@ pub struct Rate {
 }
 
 impl Rate {
-    /// Adds `count`, and returns how many there were per second until about a second ago.
+    /// Records `count` events, and returns the rate of the last completed interval of about a
+    /// second.
     pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
         let elapsed_ms = now_ms.saturating_sub(self.began_ms);
         if elapsed_ms >= 1_000 {
@@ -265,6 +306,7 @@ impl Rate {
                 per_s: self.counted.saturating_mul(1_000) / elapsed_ms,
             };
         }
+
         self.counted += count as u64;
         self.per_s
     }
@@ -282,6 +324,7 @@ mod tests {
         assert!(delays.delay(1, &mut delay, 30, 10));
         assert!(delays.delay(1, &mut delay, 20, 10));
         assert!(delays.delay(1, &mut delay, 40, 10));
+
         assert_eq!((delays.next_ms(), delays.count()), (Some(20), 1));
         assert_eq!((delays.due(19), delays.due(20)), (vec![], vec![1]));
         delays.delivered(1, &mut delay, Moment { now_ms: 20, cluster_ms: 20 });
@@ -306,6 +349,7 @@ mod tests {
         let at = |now_ms| Moment { now_ms, cluster_ms: 0 };
         let timing = Timing { at: at(1_000), window_ms: 100, ..Timing::default() };
         assert!(timing.due_ms(&delay, 0, 0) <= 1_000, "never delivered: at once");
+
         delays.delivered(1, &mut delay, at(950));
         assert_eq!(timing.due_ms(&delay, 0, 0), 1_050);
         delays.delivered(1, &mut delay, at(900));
@@ -316,14 +360,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn everybody_is_told_in_its_wave_and_once_a_round(
+        fn each_subscriber_is_notified_in_its_wave_once_per_round(
             turn in 0..u64::MAX, start_ms in 0..100_000u64,
             gaps in prop::collection::vec((0..700u64, 0..50u64), 1..100),
         ) {
             let (mut now_ms, mut delivered_ms) = (start_ms, None);
             for (gap, lag) in gaps {
-                // An event occurs and is delivered in the subscriber's wave. The time may have been read before the previous
-                // delivery.
+                // An event occurs and is delivered in the subscriber's wave. The clock may have
+                // been read before the previous delivery.
                 let read_ms = now_ms.saturating_sub(lag);
                 let wait_ms = WAVES.wait_ms(read_ms, turn, delivered_ms);
                 prop_assert!(wait_ms <= 3_000 + lag);
@@ -339,15 +383,18 @@ mod tests {
     }
 
     #[test]
-    fn nodes_agree_about_the_time_again_after_a_leader_is_gone_for_a_while() {
+    fn nodes_agree_on_the_time_again_after_a_period_without_a_leader() {
         let (mut old, mut new) = (Ahead::default(), Ahead::default());
         assert_eq!(old.moment(7).cluster_ms, 0, "nothing is known");
-        // Entries arrive a little late, one of them very late.
+
+        // Entries arrive with a small delay, except for one that is very late.
         for (now_ms, cluster_ms) in [(1_020, 501_000), (2_900, 502_000), (3_010, 503_000)] {
             old.note(now_ms, cluster_ms);
         }
         assert_eq!(old.moment(4_000).cluster_ms, 503_990);
-        // Without a leader the cluster clock stops for four seconds. Then a node joins that has not seen it before.
+
+        // The cluster clock stops for four seconds while there is no leader. Then a new node joins,
+        // which has no earlier measurements.
         let entries = (1..=5).map(|n| (3_010 + n * 4_000, 499_000 + n * 4_000));
         for (now_ms, cluster_ms) in entries {
             old.note(now_ms, cluster_ms);
@@ -357,6 +404,7 @@ mod tests {
             (old.moment(23_010).cluster_ms, new.moment(23_010).cluster_ms),
             (523_000, 519_000)
         );
+
         let steps = (23_010..32_010).step_by(1_000).map(|now_ms| old.moment(now_ms).cluster_ms);
         let times: Vec<u64> = steps.collect();
         assert_eq!(times[..3], [523_000, 523_500, 524_000], "it does not stand still");
@@ -367,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_in_number_are_spread_over_all_waves() {
+    fn consecutive_ids_are_spread_over_all_waves() {
         let mut shares = [0; 10];
         for session in 0..10_000_u64 {
             shares[(turn_of(&session.to_le_bytes()) % 10) as usize] += 1;
@@ -377,13 +425,13 @@ mod tests {
 
     const LOAD: usize = (PACING_MESSAGES_PER_S * PACING_PERIOD_MS / 1_000) as usize;
 
-    /// Adds the same number in each period, and returns the window at the end of each.
+    /// Records `count` messages in each of `periods`, and returns the window for each.
     fn windows(pacer: &mut Pacer, periods: std::ops::Range<u64>, count: usize) -> Vec<u64> {
         periods.map(|period| pacer.note(period * PACING_PERIOD_MS, count)).collect()
     }
 
     #[test]
-    fn under_load_the_window_rises_by_steps_up_to_its_bound_and_falls_to_nothing() {
+    fn the_window_grows_to_its_limit_under_load_and_shrinks_to_zero() {
         let mut pacer = Pacer::new(None);
         let rising: Vec<u64> = (0..15).map(|step| (step * 100).min(1_000)).collect();
         assert_eq!(windows(&mut pacer, 0..15, LOAD + 1), rising);
@@ -392,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_after_silence_is_not_held_and_silence_after_it_ends_the_window() {
+    fn a_single_burst_is_not_delayed_and_idle_time_resets_the_window() {
         let mut pacer = Pacer::new(None);
         assert_eq!(pacer.note(10_000, 100 * LOAD), 0);
         assert_eq!(pacer.note(10_001, 1), 0);
@@ -401,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_counts_over_the_whole_time_since_and_not_only_while_something_came() {
+    fn the_load_is_averaged_over_idle_periods_too() {
         let mut pacer = Pacer::new(None);
         pacer.note(0, 2 * LOAD);
         assert_eq!(pacer.note(2 * PACING_PERIOD_MS, 0), 0);
@@ -410,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_that_of_the_second_before() {
+    fn the_rate_covers_the_previous_second() {
         let mut rate = Rate::default();
         assert_eq!((0..10).map(|n| rate.note(n * 100, 50)).max(), Some(0));
         assert_eq!((rate.note(1_000, 1), rate.note(1_900, 0)), (500, 500));

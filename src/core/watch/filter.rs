@@ -4,87 +4,91 @@ use crate::limits::{BEGINNING_BYTES_MAX, FILTER_BYTES};
 use crate::types::{KeyRange, PathError, ZnodePath, table};
 
 table! {
-    /// The events of a path that a subscriber gets.
+    /// Which events a subscriber receives for a path.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum WatchKind {
-        /// The znode itself: created, deleted, data changed.
+        /// The znode itself is created or deleted, or its data changes.
         Data = "data",
-        /// The list of its children: a direct child is created or deleted. Also the creation and deletion of the znode itself, which
-        /// distinguish an empty list from a missing one.
+        /// A direct child is created or deleted. Also includes the creation and deletion of the
+        /// znode itself, to distinguish an empty list from a missing one.
         Children = "children",
-        /// The list of its children with their data, such as the instances of a service: like [`WatchKind::Children`], and the data
-        /// of a direct child changes.
+        /// Like [`WatchKind::Children`], plus changes to the data of direct children. This suits
+        /// the instances of a service, for example.
         ChildrenData = "children_data",
-        /// The znode and everything below it: created, deleted, data changed.
+        /// The znode or one of its descendants is created or deleted, or its data changes.
         Subtree = "subtree",
     }
 
-    /// Returns the name in requests.
+    /// Returns the name that requests use for this kind.
     pub fn name(self) -> &'static str;
 }
 
-/// One path of a subscription. The znode need not exist.
+/// A watched path and the kind of events to report for it. The znode need not exist.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Filter {
-    /// The path.
+    /// The watched path.
     pub path: ZnodePath,
-    /// The events.
+    /// The events to report.
     pub kind: WatchKind,
 }
 
-/// The name of a service, in lower case: some clients do not know the case of a name, so a change of `Web` concerns those of `web`.
+/// The lowercased name of a service. Some clients ignore case, so a change to `Web` must also reach
+/// the subscribers of `web`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceName {
-    /// The namespace; empty for the default one.
+    /// The namespace, which is empty for the default namespace.
     pub namespace: Arc<str>,
     name: Arc<str>,
 }
 
 impl ServiceName {
-    /// Returns the name of a service in a namespace.
+    /// Creates the name for the service `name` in `namespace`.
     pub fn new(namespace: &str, name: &str) -> ServiceName {
         ServiceName { namespace: Arc::from(namespace), name: Arc::from(name.to_lowercase()) }
     }
 }
 
-/// The service that an event concerns.
+/// The service that an event affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Concerned {
-    /// The service.
+    /// The name of the service.
     pub service: ServiceName,
-    /// Whether the event is about a list of the service, and not about an instance.
+    /// Whether the event is about one of the service's lists, as opposed to an instance.
     pub is_list: bool,
 }
 
 /// What a subscriber watches.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Watched {
-    /// Znodes, whatever they mean.
+    /// Znodes, regardless of what they represent.
     Znodes(Filter),
     /// The instances of a service in all layouts.
     Service(ServiceName),
     /// The instances of all services of a namespace.
     Services(Arc<str>),
-    /// The names of the services of a namespace: their lists appear and disappear.
+    /// The names of the services in a namespace, which change when lists are created or deleted.
     Names(Arc<str>),
-    /// All znodes whose paths begin with a text.
+    /// All znodes whose paths start with the given prefix.
     Beginning(Arc<str>),
 }
 
 impl Watched {
-    /// Returns what to watch for changes of the keys in a range. Changes of other keys can be among them. Error: a key is too long.
+    /// Returns what to watch in order to see all changes to the keys in `range`. The result may
+    /// also match other keys. Fails if a key is too long.
     pub fn keys(range: &KeyRange) -> Result<Vec<Watched>, PathError> {
         let is_short = |[directory, last]: &[String; 2]| {
             directory.len().max(last.len()) <= BEGINNING_BYTES_MAX
         };
-        if let Some(beginnings) = range.beginnings().filter(is_short) {
-            return Ok(beginnings.map(|text| Watched::Beginning(text.into())).into());
+        if let Some(prefixes) = range.beginnings().filter(is_short) {
+            return Ok(prefixes.map(|prefix| Watched::Beginning(prefix.into())).into());
         }
+
         let kind = if range.end.is_empty() { WatchKind::Data } else { WatchKind::Subtree };
         Ok(vec![Filter { path: range.top()?, kind }.into()])
     }
 
-    /// Returns how many of the places for watched paths it takes: one, and another for each [`FILTER_BYTES`] of its names.
+    /// Returns how much this counts towards the limit on watched paths: one slot, plus one for
+    /// every [`FILTER_BYTES`] of its names.
     pub fn places(&self) -> usize {
         let bytes = match self {
             Watched::Znodes(filter) => filter.path.as_str().len(),

@@ -1,30 +1,39 @@
-//! Decides which subscriber gets which changes, and when.
+//! Decides which subscriber receives which changes, and when.
 //!
-//! A node has one [`Hub`], protected by a mutex. For each applied transaction the node first publishes the new root of the tree
-//! and then calls [`Hub::publish`] with the zxid and the events. A subscriber is one stream, such as an SSE response or a long
-//! poll. It names [`Filter`]s when it subscribes, is woken when there are changes, and takes them as [`Message`]s.
+//! Each node has one [`Hub`], behind a mutex. For every applied transaction, the node first
+//! publishes the new root of the tree, and then calls [`Hub::publish`] with the zxid and the
+//! events. A subscriber is one stream, such as an SSE response or a long poll. It subscribes with a
+//! set of [`Filter`]s, is woken when there are changes, and takes them as [`Message`]s.
 //!
 //! Changes that a subscriber has not taken yet are stored in two places:
 //!
-//! - The [`Ring`] has the recent [`Change`]s of the node, each once. Its bounds limit how much memory slow subscribers can use.
-//! - Each subscriber has a mailbox with the zxids of the changes that match its filters, and the indexes of the matching events.
+//! - The [`Ring`] holds one copy of each of the node's recent [`Change`]s. Its bounds limit how
+//!   much memory slow subscribers can use.
+//! - Each subscriber has a mailbox with the zxids of the changes that match its filters, and the
+//!   indexes of the matching events.
 //!
-//! Connections of ZooKeeper clients use [`Watches`] instead, which follow ZooKeeper's rules for one-time and persistent watches.
+//! ZooKeeper connections use [`Watches`] instead, which implements ZooKeeper's rules for one-shot
+//! and persistent watches.
 //!
-//! Invariants for a subscriber that has received everything up to `upto`:
+//! These invariants hold for a subscriber that has received everything up to `upto`:
 //!
-//! 1. It takes exactly the changes after `upto` that match its filters: in the order of their zxids, each once, each with all its
-//!    matching events. A multi is one message.
-//! 2. Otherwise it is *lost*: it takes nothing until [`Hub::restart`] places it behind a new snapshot. So there is never a gap. A
-//!    subscriber is lost when its mailbox overflows, when the ring no longer has the changes that it needs, and when the node
-//!    installs a snapshot of the state ([`Hub::reset_all`]).
-//! 3. It is woken at least once if there is something to take, and not again until it has taken everything. Under load, or under a
-//!    notify policy, it is woken later: [`Timing`] says when, and the [`DelayQueue`] has the delayed subscribers. Its messages stay
-//!    in its mailbox meanwhile. If a subscriber that waits for its wave ([`Waves`]) is lost, it learns so in that wave.
+//! 1. It receives exactly the changes after `upto` that match its filters, in zxid order, each once
+//!    and with all of its matching events. A multi is a single message.
+//! 2. If that is not possible, the subscriber is *lost*, and receives nothing until
+//!    [`Hub::restart`] repositions it after a new snapshot. A subscriber therefore never sees a
+//!    gap. It becomes lost when its mailbox overflows, when the ring no longer has the changes that
+//!    it needs, or when the node installs a Raft snapshot ([`Hub::reset_all`]).
+//! 3. It is woken at least once when there is something to take, and not again until it has taken
+//!    everything. Under load or under a notify policy, the wake-up is delayed: [`Timing`] computes
+//!    the time, and the [`DelayQueue`] tracks the delayed subscribers. Their messages wait in their
+//!    mailboxes. A subscriber that becomes lost while waiting for its wave ([`Waves`]) finds out in
+//!    that wave.
 //!
-//! The snapshot can be taken at any time, with or without the hub's mutex, and many subscribers can share one: `restart` gets its
-//! zxid, skips the changes that it contains and replays the later ones from the ring. In the same way a client can resume on a
-//! node that is behind the one that it used before. Zxids are the same on all nodes, so a stream can continue on any of them.
+//! The snapshot can be taken at any time, with or without the hub's mutex, and can be shared by
+//! many subscribers. `restart` takes the snapshot's zxid, skips the changes that it contains, and
+//! replays later ones from the ring. The same mechanism lets a client resume on a node that lags
+//! behind its previous one. Zxids are the same on all nodes, so a stream can continue on any of
+//! them.
 
 mod delay;
 mod filter;
