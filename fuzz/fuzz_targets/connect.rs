@@ -1,10 +1,11 @@
-//! The first bytes of a connection to ZooKeeper's port: a frame with a ConnectRequest.
+//! Fuzzes the first bytes of a ZooKeeper connection: a frame that contains a `ConnectRequest`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use roost::jute::{ConnectRequest, ConnectResponse, Jute, Reader, Writer, split_frame};
 
-/// Checks that what was read is written as the bytes that were read, flags apart.
+/// Checks that a decoded value re-encodes to the same length and decodes to the same value. The
+/// bytes may differ in how booleans are encoded.
 fn comes_back<T: Jute + PartialEq + std::fmt::Debug>(body: &[u8]) {
     let mut reader = Reader::new(body);
     let Ok(value) = reader.read::<T>() else { return };

@@ -1,12 +1,12 @@
-//! A request of a Consul client: its query, and behind the first end of line its body.
+//! Fuzzes a Consul request. The input is the query string, then a newline and the body.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The files below find them as in the product.
+// The included files refer to these modules through `crate::`.
 use roost::{limits, registry, types};
 
-// Only these files: the rest of the server takes minutes to compile.
+// Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/consul/definition.rs"]
 mod definition;
 #[path = "../../src/protocols/consul/duration.rs"]

@@ -1,13 +1,13 @@
-//! A DNS query, as it comes over UDP.
+//! Fuzzes a DNS query as received over UDP.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The files below find them as in the product.
+// The included files refer to these modules through `crate::`.
 use roost::limits::limits;
 use roost::types;
 
-// Only these files: the rest of the server takes minutes to compile.
+// Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/dns/answer.rs"]
 mod answer;
 #[path = "../../src/protocols/dns/limits.rs"]

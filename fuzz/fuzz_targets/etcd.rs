@@ -1,12 +1,12 @@
-//! A transaction of an etcd client, as Protobuf or as JSON.
+//! Fuzzes an etcd transaction, encoded as Protobuf or JSON.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The files below find them as in the product.
+// The included files refer to this module through `crate::`.
 use roost::limits;
 
-// Only these files: the rest of the server takes minutes to compile.
+// Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/etcd/gateway.rs"]
 mod gateway;
 #[path = "../../src/protocols/etcd/messages.rs"]

@@ -1,12 +1,12 @@
-//! A request of a Eureka client: its URL, and behind the first end of line its body.
+//! Fuzzes a Eureka request. The input is the URL, then a newline and the body.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The files below find them as in the product.
+// The included files refer to these modules through `crate::`.
 use roost::{api, registry, types};
 
-// Only these files: the rest of the server takes minutes to compile.
+// Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/eureka/format.rs"]
 mod format;
 #[path = "../../src/protocols/eureka/instance.rs"]

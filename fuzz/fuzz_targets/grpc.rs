@@ -1,12 +1,13 @@
-//! The messages of a client of gRPC, behind a byte with the length of the pieces in which they arrive.
+//! Fuzzes gRPC message framing. The first byte sets the size of the chunks in which the rest of the
+//! input arrives.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The file below finds it as in the product.
+// The included files refer to this module through `crate::`.
 use roost::limits;
 
-// Only this file: the rest of the server takes minutes to compile.
+// Include only the parser, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/http_server/frame.rs"]
 mod frame;
 #[path = "../../src/protocols/http_server/frame_test.rs"]

@@ -1,12 +1,13 @@
-//! A registration of a Nacos client: the name of its service, and behind the first end of line the JSON of the instance.
+//! Fuzzes a Nacos registration. The input is the service name, then a newline and the instance as
+//! JSON.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The files below find them as in the product.
+// The included files refer to these modules through `crate::`.
 use roost::{api, registry, types};
 
-// Only these files: the rest of the server takes minutes to compile.
+// Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/nacos/fields.rs"]
 mod fields;
 #[path = "../../src/protocols/nacos/instance.rs"]

@@ -1,12 +1,12 @@
-//! A message of a Nacos client by gRPC, without its head.
+//! Fuzzes a Nacos gRPC message, without its frame header.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The files below find them as in the product.
+// The included files refer to these modules through `crate::`.
 use roost::{identity, limits, types};
 
-// Only these files: the rest of the server takes minutes to compile.
+// Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/cluster/fair_limit.rs"]
 mod fair_limit;
 #[path = "../../src/protocols/nacos/fields.rs"]

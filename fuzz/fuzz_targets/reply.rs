@@ -1,10 +1,12 @@
-//! What a server sends, as a client reads it: the opcode that was asked for, then a frame with a reply or an event.
+//! Fuzzes the client's decoding of ZooKeeper messages. The input is the request's opcode, followed
+//! by a reply or an event.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use roost::jute::{Reader, ReplyHeader, Response, WatcherEvent, append_message, xids};
 
-/// A byte that is no text is kept as U+FFFD, which has three.
+/// The worst-case growth when re-encoding: an invalid UTF-8 byte becomes U+FFFD, which takes three
+/// bytes.
 const GROWTH_MAX: usize = 3;
 
 fuzz_target!(|bytes: &[u8]| {
@@ -15,6 +17,7 @@ fuzz_target!(|bytes: &[u8]| {
         let _ = reader.read::<WatcherEvent>();
         return;
     }
+
     let Ok(response) = Response::decode(opcode, reader.rest()) else { return };
     let mut out = Vec::new();
     append_message(&mut out, &ReplyHeader { err: 0, ..header }, |writer| response.encode(writer));

@@ -1,10 +1,10 @@
-//! The requests of an xDS client on one stream, each behind a byte with its length.
+//! Fuzzes the requests on one xDS stream. Each is prefixed with a one-byte length.
 #![no_main]
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
 
-// Only these files: the rest of the server takes minutes to compile.
+// Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/xds/messages.rs"]
 mod messages;
 #[path = "../../src/protocols/xds/resources.rs"]

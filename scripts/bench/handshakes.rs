@@ -1,11 +1,12 @@
-//! What a TLS handshake costs a server that does nothing else, for the table in `docs/PERFORMANCE.md`.
+//! Measures the CPU cost of a TLS handshake on an otherwise idle server, for the table in
+//! `docs/PERFORMANCE.md`.
 //!
 //! ```sh
 //! cargo run --profile dist -p roost-net --features server --example handshakes
 //! ```
 //!
-//! Client and server are rustls alone. One connection follows the other; each sends a byte both ways, so that the server's
-//! tickets arrive, too.
+//! Both client and server use plain rustls. Connections are made one at a time, and each exchanges
+//! one byte so that the client also receives the server's session tickets.
 
 use std::error::Error;
 use std::io::{Read, Write};
@@ -73,7 +74,7 @@ fn configurations() -> Outcome<(Arc<ServerConfig>, ClientConfig)> {
     Ok((Arc::new(server), client))
 }
 
-/// Returns the server's processor time for each connection.
+/// Returns the server's average CPU time per connection.
 fn measure(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Outcome<Duration> {
     let listener = TcpListener::bind((HOST, 0))?;
     let address = listener.local_addr()?;
@@ -85,7 +86,7 @@ fn measure(server: Arc<ServerConfig>, client: Arc<ClientConfig>) -> Outcome<Dura
 }
 
 fn serve(listener: &TcpListener, config: &Arc<ServerConfig>) -> Outcome<Duration> {
-    let began = thread_time()?;
+    let start = thread_time()?;
     for _ in 0..CONNECTIONS {
         let (mut socket, _) = listener.accept()?;
         let mut connection = ServerConnection::new(config.clone())?;
@@ -94,7 +95,7 @@ fn serve(listener: &TcpListener, config: &Arc<ServerConfig>) -> Outcome<Duration
         stream.read_exact(&mut byte)?;
         stream.write_all(&byte)?;
     }
-    Ok((thread_time()? - began) / CONNECTIONS)
+    Ok((thread_time()? - start) / CONNECTIONS)
 }
 
 fn connect(address: SocketAddr, config: Arc<ClientConfig>) -> Outcome<()> {
@@ -106,7 +107,7 @@ fn connect(address: SocketAddr, config: Arc<ClientConfig>) -> Outcome<()> {
     Ok(())
 }
 
-/// Returns the processor time of this thread since its start.
+/// Returns the CPU time that this thread has used so far.
 fn thread_time() -> Outcome<Duration> {
     let usage = getrusage(UsageWho::RUSAGE_THREAD)?;
     let micros = (usage.user_time() + usage.system_time()).num_microseconds();

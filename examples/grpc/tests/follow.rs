@@ -1,7 +1,8 @@
-//! The channel keeps following its service if its stream falls behind, if the registry restarts without the changes that the channel
-//! has missed, and if the registry has lost all data.
+//! Tests that the channel keeps tracking its service when its stream falls behind, when the
+//! registry restarts without the changes that the channel missed, and when the registry loses all
+//! its data.
 
-// A registry in this process, and its faults. This test does not need all of them.
+// An in-process registry with fault injection. This test only uses part of it.
 #[path = "../../../tests/cluster/harness.rs"]
 #[allow(dead_code)]
 mod harness;
@@ -30,16 +31,17 @@ use who::{Who, name};
 
 const SERVICE: &str = "who";
 const LIST: &str = "/services/who/providers";
-/// What waits for a subscriber, and what the registry remembers: so little that both are easily too little.
+/// The sizes of a subscriber's mailbox and of the registry's change history. Both are tiny, so that
+/// they overflow easily.
 const MAILBOX: usize = 2;
 const RING: usize = 8;
-/// The minimum time between two notifications of a subscriber, ms.
+/// The minimum interval between two notifications to a subscriber.
 const WINDOW_MS: u64 = 100;
-/// A call that nobody takes within this time is made again.
+/// A call that gets no response within this time is retried.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// So many calls in a row have to reach the same one.
+/// The number of consecutive calls that must reach the same provider.
 const CALLS: usize = 4;
-/// Longer than any test: no comparison of lists repairs what the stream has missed.
+/// Longer than any test, so that the periodic comparison cannot repair what the stream has missed.
 const NEVER: Duration = Duration::from_secs(3_600);
 
 fn path(text: &str) -> ZnodePath {
@@ -51,13 +53,13 @@ fn create(at: &str, data: Option<Data>) -> Op {
     Op::Create { parent, name, data, acl: Vec::new(), mode: CreateMode::Persistent }
 }
 
-/// Carries out ops in order, without waiting for one before the next is submitted.
+/// Submits `ops` in order without waiting in between, then waits for all of them.
 async fn write(node: &Node, ops: impl IntoIterator<Item = Op>) {
     let mut writing = Vec::new();
     for op in ops {
         let (node, request) = (node.clone(), Request::new(SessionId::NONE, Vec::new(), op));
         let mut answer = Box::pin(async move { node.submit(request).await });
-        // It is taken up when it is polled first.
+        // The op is submitted when its future is first polled.
         let polled =
             std::future::poll_fn(|context| std::task::Poll::Ready(answer.as_mut().poll(context)));
         match polled.await {
@@ -70,7 +72,7 @@ async fn write(node: &Node, ops: impl IntoIterator<Item = Op>) {
     }
 }
 
-/// A provider of the service. Its answers name it.
+/// A provider of the service, which responds with its own address.
 struct Provider {
     addr: SocketAddr,
 }
@@ -102,7 +104,7 @@ impl Provider {
         Op::Delete { path: path(&self.at()), version: None }
     }
 
-    /// Returns changes of the provider that matter to nobody.
+    /// Returns weight changes that do not affect routing.
     fn stirs(&self) -> impl Iterator<Item = Op> {
         (2..2 + RING as u32 / 2).map(|weight| Op::SetData {
             path: path(&self.at()),
@@ -111,13 +113,14 @@ impl Provider {
         })
     }
 
-    /// Returns the changes by which this one takes another's place, more than a subscriber or the registry keeps.
+    /// Returns the ops that replace `other` with this provider, padded so that they overflow both
+    /// the mailbox and the history.
     fn replaces(&self, other: &Provider) -> Vec<Op> {
         let change = other.stirs().chain([self.comes(), other.goes()]);
         change.chain(self.stirs()).collect()
     }
 
-    /// Waits until all calls reach this one.
+    /// Waits until all calls reach this provider.
     async fn is_called(&self, channel: &Channel) {
         let what = format!("{} alone is called", self.addr);
         eventually(&what, async || {
@@ -133,7 +136,8 @@ impl Provider {
     }
 }
 
-/// Opens the interface of the registry at an address, on the node's own runtime: it ends with the node.
+/// Starts the registry's HTTP API at `at`. It runs on the node's runtime, so it stops with the
+/// node.
 async fn open(cluster: &Cluster, at: SocketAddr) -> SocketAddr {
     let bound = async || TcpListener::bind(at).await.ok();
     let listener = eventually("the address of the port is free", bound).await;
@@ -147,7 +151,7 @@ async fn open(cluster: &Cluster, at: SocketAddr) -> SocketAddr {
     at
 }
 
-/// Makes the node a registry, with the list of the service.
+/// Initializes a single-node cluster and creates the service's provider directory.
 async fn found(cluster: &Cluster, at: SocketAddr) {
     let member = Member { http_addr: at.to_string(), ..cluster.member(1) };
     cluster
@@ -159,7 +163,7 @@ async fn found(cluster: &Cluster, at: SocketAddr) {
     write(&cluster.node(1), folders).await;
 }
 
-/// Returns the first event for a client that has everything up to this zxid.
+/// Returns the first event that a client gets when it resumes from the zxid `since`.
 async fn told_since(at: SocketAddr, since: u64) -> ServiceEvent {
     let client = Client::new(vec![at.to_string()]).unwrap();
     let service = WatchedService { name: SERVICE.to_owned(), since: Some(since) };
@@ -191,7 +195,7 @@ async fn a_channel_follows_its_service_through_resets_and_restarts_of_the_regist
     let channel = roost_grpc::channel(&subscription, SERVICE);
     one.is_called(&channel).await;
 
-    // It falls behind. A new list replaces the changes that it has missed.
+    // The stream falls behind, and a new snapshot replaces the changes that it missed.
     let overflows = |node: &Node| {
         let gauges = node.monitoring().gauges();
         gauges.iter().find(|(name, ..)| *name == "roost_watch_overflows").unwrap().1
@@ -203,7 +207,8 @@ async fn a_channel_follows_its_service_through_resets_and_restarts_of_the_regist
     }
     now.is_called(&channel).await;
 
-    // The registry restarts without the changes that the channel has missed. The channel continues with its last list.
+    // The registry restarts without the changes that the channel missed. In the meantime, the
+    // channel keeps using its last list.
     let since = node.local().zxid().0;
     cluster.stop(1).await;
     now.is_called(&channel).await;
@@ -218,7 +223,7 @@ async fn a_channel_follows_its_service_through_resets_and_restarts_of_the_regist
     write(&node, [now.comes(), before.goes()]).await;
     now.is_called(&channel).await;
 
-    // The registry has lost everything, and its zxids start again.
+    // The registry loses all its data, so its zxids start over.
     let since = node.local().zxid().0;
     cluster.stop(1).await;
     cluster.wipe(1);

@@ -1,19 +1,22 @@
-//! Histograms of whole numbers with four buckets per power of two, so the relative error is small for all values.
+//! Integer histograms with four buckets per power of two, which keeps the relative error small for
+//! all values.
 //!
-//! This replaces the crate of the same name, which openraft uses for its statistics. It has only the types and methods that openraft uses.
-//! There are two differences: it has a single scale, and it computes the bucket of a value instead of looking it up.
+//! This crate replaces the one of the same name that openraft uses for its statistics, and only
+//! provides the types and methods that openraft needs. Unlike the original, it has a single scale,
+//! and it computes a value's bucket instead of using a lookup table.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Buckets per power of two.
+/// The number of buckets per power of two.
 const PER_POWER: u64 = 4;
-/// The exponent of that.
+/// The base-2 logarithm of `PER_POWER`.
 const PER_POWER_BITS: u32 = 2;
-/// Buckets for all numbers of 64 bits. Each number below `PER_POWER` has its own.
+/// The number of buckets needed to cover all 64-bit values. Each value below `PER_POWER` has its
+/// own bucket.
 const BUCKETS: usize = (PER_POWER as usize) * (64 - PER_POWER_BITS as usize + 1);
 
-/// Counts values by bucket. `T` exists only because the original crate has it.
+/// A histogram of `u64` values. `T` only exists for compatibility with the original crate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: Box<[u64; BUCKETS]>,
@@ -21,50 +24,51 @@ pub struct Histogram<T = ()> {
     of: PhantomData<T>,
 }
 
-/// Quantiles of the recorded values. Each is the least value of its bucket, or zero if nothing was recorded.
+/// Percentiles of the recorded values. Each is the lower bound of its bucket, or zero if nothing
+/// was recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PercentileStats {
     /// The number of recorded values.
     pub samples: u64,
-    /// A thousandth.
+    /// The 0.1th percentile.
     pub p0_1: u64,
-    /// A hundredth.
+    /// The 1st percentile.
     pub p1: u64,
-    /// A twentieth.
+    /// The 5th percentile.
     pub p5: u64,
-    /// A tenth.
+    /// The 10th percentile.
     pub p10: u64,
-    /// Half.
+    /// The median.
     pub p50: u64,
-    /// Nine tenths.
+    /// The 90th percentile.
     pub p90: u64,
-    /// 99 of 100.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 999 of 1,000.
+    /// The 99.9th percentile.
     pub p99_9: u64,
 }
 
 impl<T> Histogram<T> {
-    /// Distinguishes this crate from the original one, which does not have this constant.
+    /// Distinguishes this crate from the original, which lacks this constant.
     pub const IS_SMALL: bool = true;
 
-    /// Returns an empty histogram.
+    /// Creates an empty histogram.
     pub fn new() -> Histogram<T> {
         Histogram { counts: Box::new([0; BUCKETS]), total: 0, of: PhantomData }
     }
 
-    /// Counts a value.
+    /// Records `value` once.
     pub fn record(&mut self, value: u64) {
         self.record_n(value, 1);
     }
 
-    /// Counts a value so many times.
+    /// Records `times` occurrences of `value`.
     pub fn record_n(&mut self, value: u64, times: u64) {
         self.counts[bucket(value)] += times;
         self.total += times;
     }
 
-    /// Returns the percentiles of what was recorded. Cost: O(buckets).
+    /// Returns the percentiles of the recorded values. Takes time linear in the number of buckets.
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total,
@@ -79,7 +83,7 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// Returns the least value of the bucket with this quantile, in thousandths.
+    /// Returns the lower bound of the bucket that contains the quantile `thousandths / 1000`.
     fn at(&self, thousandths: u64) -> u64 {
         let rank = (u128::from(self.total) * u128::from(thousandths)).div_ceil(1_000).max(1);
         let mut seen = 0;
@@ -113,7 +117,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Returns the bucket of a value.
+/// Returns the index of the bucket that contains `value`.
 fn bucket(value: u64) -> usize {
     let Some(shift) = value.checked_ilog2().and_then(|log| log.checked_sub(PER_POWER_BITS)) else {
         return value as usize;
@@ -121,26 +125,26 @@ fn bucket(value: u64) -> usize {
     (PER_POWER * u64::from(shift) + (value >> shift)) as usize
 }
 
-/// Returns the least value of a bucket.
+/// Returns the smallest value in `bucket`.
 fn least(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     let Some(above) = bucket.checked_sub(2 * PER_POWER) else { return bucket };
     (PER_POWER + above % PER_POWER) << (above / PER_POWER + 1)
 }
 
-/// Several histograms one below the other, for people.
+/// A human-readable listing of several histograms, one per line.
 #[derive(Clone, Debug, Default)]
 pub struct AsciiChart {
     lines: Vec<(String, PercentileStats)>,
 }
 
 impl AsciiChart {
-    /// Returns one without histograms.
+    /// Creates an empty chart.
     pub fn new() -> AsciiChart {
         AsciiChart::default()
     }
 
-    /// Adds a histogram under a name.
+    /// Adds `histogram` with the label `name`.
     pub fn add<T>(mut self, name: &str, histogram: Histogram<T>) -> AsciiChart {
         self.lines.push((name.to_owned(), histogram.percentile_stats()));
         self
@@ -158,42 +162,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_is_in_the_bucket_that_begins_nearest_below_it() {
+    fn buckets_cover_all_values_without_gaps() {
         assert_eq!(bucket(u64::MAX), BUCKETS - 1);
-        for at in 0..BUCKETS {
-            assert_eq!(bucket(least(at)), at);
-            let next = if at + 1 < BUCKETS { least(at + 1) } else { 0 };
-            assert_eq!(bucket(next.wrapping_sub(1)), at, "up to the next one");
+        for index in 0..BUCKETS {
+            assert_eq!(bucket(least(index)), index);
+            let next = if index + 1 < BUCKETS { least(index + 1) } else { 0 };
+            assert_eq!(bucket(next.wrapping_sub(1)), index, "up to the next one");
         }
+
         assert_eq!((0..=8).map(bucket).collect::<Vec<_>>(), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
         assert_eq!((bucket(9), bucket(10), least(bucket(1_000))), (8, 9, 896));
     }
 
     #[test]
-    fn percentiles_are_those_of_the_values_to_a_quarter_of_a_power_of_two() {
+    fn percentiles_are_accurate_to_one_bucket() {
         let mut histogram = Histogram::<()>::new();
         assert_eq!(
             (histogram.percentile_stats().samples, histogram.percentile_stats().p50),
             (0, 0)
         );
+
         for value in 1..=10_000 {
             histogram.record(value);
         }
-        let found = histogram.percentile_stats();
-        for (found, truth) in [
-            (found.p0_1, 10),
-            (found.p1, 100),
-            (found.p5, 500),
-            (found.p10, 1_000),
-            (found.p50, 5_000),
-            (found.p90, 9_000),
-            (found.p99, 9_900),
-            (found.p99_9, 9_990),
+        let actual = histogram.percentile_stats();
+        for (actual, exact) in [
+            (actual.p0_1, 10),
+            (actual.p1, 100),
+            (actual.p5, 500),
+            (actual.p10, 1_000),
+            (actual.p50, 5_000),
+            (actual.p90, 9_000),
+            (actual.p99, 9_900),
+            (actual.p99_9, 9_990),
         ] {
-            assert_eq!(found, least(bucket(truth)), "{truth}");
+            assert_eq!(actual, least(bucket(exact)), "{exact}");
         }
+
         histogram.record_n(1, 90_000);
         assert_eq!(histogram.percentile_stats().p50, 1);
+
         let chart = AsciiChart::new().add("of this test", histogram);
         assert_eq!(
             chart.to_string(),

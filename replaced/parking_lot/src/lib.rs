@@ -1,3 +1,3 @@
-//! The current locks of `parking_lot`, for sled, which asks for an old version.
+//! Re-exports the locks of the current `parking_lot` for sled, which depends on an old version.
 
 pub use current::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};

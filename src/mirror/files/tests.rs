@@ -1,4 +1,4 @@
-//! Files as ZooKeeper writes them, whole and damaged.
+//! Tests reading ZooKeeper data files, both intact and corrupt.
 
 use std::fs;
 use std::io::Write;
@@ -32,7 +32,7 @@ impl Contents {
     }
 }
 
-/// Writes values one after the other, as jute does.
+/// Encodes a sequence of values in Jute format.
 macro_rules! bytes {
     ($($value:expr),* $(,)?) => {{
         let mut out = Vec::new();
@@ -49,13 +49,13 @@ fn text(text: &str) -> String {
     text.to_owned()
 }
 
-/// A znode of a snapshot: the number of its access control list, its owner, and how many children it has ever had.
+/// Encodes a snapshot znode with the given ACL id, owner, and number of children ever created.
 fn znode(path: &str, acl: u64, owner: u64, created: i32) -> Vec<u8> {
     let data = Some(Data::new(path.as_bytes()));
     bytes!(text(path), data, acl, 0u64, 0u64, 0u64, 0u64, 0i32, created, 0i32, owner, 0u64)
 }
 
-/// The end of a snapshot.
+/// Appends the end marker and checksum of a snapshot.
 fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.extend(bytes!(text("/")));
     let sum = sum(&bytes);
@@ -63,7 +63,8 @@ fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// A snapshot with a session, an ephemeral znode, a container, and a parent that has had 7 children.
+/// Returns a snapshot with a session, an ephemeral znode, a container, and a parent that has had 7
+/// children.
 fn snapshot() -> Vec<u8> {
     let mut bytes = b"ZKSN".to_vec();
     bytes.extend(bytes!(2i32, 0u64, 1i32, 9u64, 4_000i32, 1i32, 1u64, vec![open()]));
@@ -74,6 +75,7 @@ fn snapshot() -> Vec<u8> {
     sealed(bytes)
 }
 
+/// Encodes one transaction of a log.
 fn entry(zxid: u64, session: u64, kind: i32, body: Vec<u8>) -> Vec<u8> {
     let mut txn = bytes!(session, 1i32, zxid, 0u64, kind);
     txn.extend(body);
@@ -82,7 +84,7 @@ fn entry(zxid: u64, session: u64, kind: i32, body: Vec<u8>) -> Vec<u8> {
     entry
 }
 
-/// A log that begins before the snapshot, and ends in the space for later transactions.
+/// Returns a log that starts before the snapshot and ends in preallocated space.
 fn log() -> Vec<u8> {
     let create = |path: &str, is_ephemeral: bool, created: i32| {
         bytes!(text(path), None::<Data>, vec![open()], is_ephemeral, created)
@@ -92,16 +94,18 @@ fn log() -> Vec<u8> {
     let mut multi = bytes!(2i32, opcodes::DELETE, Some(Data::new(&bytes!(text("/a/x")))));
     multi.extend(bytes!(opcodes::SET_DATA, Some(Data::new(&set))));
     let failed = bytes!(1i32, -1i32, Some(Data::new(&bytes!(-101i32))));
+
     let entries = [
         entry(0xf, 0, opcodes::DELETE, bytes!(text("/c"))),
         entry(0x11, 0, opcodes::CREATE, create("/a/x", false, 9)),
-        // Fuzzy snapshots can have it already.
+        // A fuzzy snapshot may already contain the znode.
         entry(0x12, 0, opcodes::CREATE2, create("/a", false, 3)),
         entry(0x13, 0, opcodes::CREATE_TTL, ttl),
         entry(0x14, 0, opcodes::MULTI, multi),
         entry(0x15, 0, opcodes::MULTI, failed),
         entry(0x16, 9, opcodes::CLOSE_SESSION, Vec::new()),
     ];
+
     let mut bytes = b"ZKLG".to_vec();
     bytes.extend(bytes!(2i32, 0u64));
     bytes.extend(entries.concat());
@@ -130,69 +134,77 @@ fn the_log_completes_the_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     put(dir.path(), "snapshot.10", &snapshot());
     let log = put(dir.path(), "log.f", &log());
-    let places = [dir.path().to_owned()];
-    check(&read(&places).unwrap().0);
+    let paths = [dir.path().to_owned()];
+    check(&read(&paths).unwrap().0);
 
-    // A newer snapshot that was not finished does not count.
+    // A newer but incomplete snapshot is ignored.
     let unfinished = put(dir.path(), "snapshot.13", &snapshot()[..90]);
-    let (contents, about) = read(&places).unwrap();
+    let (contents, description) = read(&paths).unwrap();
     check(&contents);
-    assert!(about.contains("snapshot.13: it is incomplete"), "{about}");
+    assert!(description.contains("snapshot.13: it is incomplete"), "{description}");
     fs::remove_file(unfinished).unwrap();
 
-    // Killed while it wrote the last transaction, which it acknowledged to nobody: at the end of the file, or in the reserved space.
+    // The server was killed while writing the last transaction, which was never acknowledged. It is
+    // cut off either by the end of the file or by preallocated space.
     let whole = fs::read(&log).unwrap();
     let cut = &whole[..whole.len() - 70];
     for reserved in [0, 1_000] {
         fs::write(&log, [cut, &vec![0; reserved]].concat()).unwrap();
-        assert_eq!(read(&places).unwrap().0.zxid, 0x15);
-        // After a restart, the server writes it to the next log.
+        assert_eq!(read(&paths).unwrap().0.zxid, 0x15);
+        // After a restart, the server writes that transaction to the next log.
         let next = put(dir.path(), "log.16", &whole);
-        check(&read(&places).unwrap().0);
+        check(&read(&paths).unwrap().0);
         fs::remove_file(next).unwrap();
     }
 }
 
 #[test]
-fn a_znode_has_its_access_control_list_also_if_only_the_log_has_it() {
+fn acl_missing_from_the_snapshot_is_taken_from_the_log() {
     let dir = tempfile::tempdir().unwrap();
-    let places = [dir.path().to_owned()];
-    // Both znodes came while the snapshot was written, after the lists.
+    let paths = [dir.path().to_owned()];
+
+    // Both znodes were created while the snapshot was being written, after its ACL table.
     let mut bytes = b"ZKSN".to_vec();
     bytes.extend(bytes!(2i32, 0u64, 0i32, 0i32));
     let znodes = [("", u64::MAX, 2), ("/secret", 1, 0), ("/changed", 2, 0)];
-    znodes.into_iter().for_each(|(path, acl, created)| bytes.extend(znode(path, acl, 0, created)));
+    for (path, acl, created) in znodes {
+        bytes.extend(znode(path, acl, 0, created));
+    }
     let snapshot = put(dir.path(), "snapshot.10", &sealed(bytes));
+
     let ann = |perms| {
         let id = AclId { scheme: text("digest"), id: text("ann:hash") };
         vec![Acl { perms, id }]
     };
-    // As version 3.3 writes it, without the number of children.
+    // Version 3.3 writes a create without the parent's child counter.
     let create = bytes!(text("/secret"), None::<Data>, ann(Perms::ALL), false);
     let set_acl = bytes!(text("/changed"), ann(Perms::READ), 1i32);
+
     let mut log = b"ZKLG".to_vec();
     log.extend(bytes!(2i32, 0u64));
     log.extend(entry(0x11, 0, opcodes::CREATE, create));
     put(dir.path(), "log.11", &log);
-    assert_eq!(read(&places).unwrap().0.without_acl().collect::<Vec<_>>(), ["/changed"]);
+    assert_eq!(read(&paths).unwrap().0.without_acl().collect::<Vec<_>>(), ["/changed"]);
+
     log.extend(entry(0x12, 0, opcodes::SET_ACL, set_acl));
     put(dir.path(), "log.11", &log);
-    let (contents, _) = read(&places).unwrap();
+    let (contents, _) = read(&paths).unwrap();
     assert_eq!(contents.without_acl().count(), 0);
     assert_eq!(contents.head("/secret").unwrap().acl, ann(Perms::ALL));
     assert_eq!(contents.head("/changed").unwrap().acl, ann(Perms::READ));
     assert!(contents.head("/").unwrap().acl.is_empty());
 
-    // A renamed snapshot is known by its first bytes. What it lacks is unknown.
+    // A renamed snapshot is recognized by its magic bytes, but it is unknown which transactions it
+    // lacks.
     let renamed = dir.path().join("saved");
     fs::rename(snapshot, &renamed).unwrap();
-    let (contents, about) = read(std::slice::from_ref(&renamed)).unwrap();
-    assert!(contents.len() == 3 && about.contains("saved"), "{about}");
-    let why = read(&[renamed, dir.path().to_owned()]).unwrap_err();
-    assert!(why.contains("call it `snapshot.<zxid>`"), "{why}");
+    let (contents, description) = read(std::slice::from_ref(&renamed)).unwrap();
+    assert!(contents.len() == 3 && description.contains("saved"), "{description}");
+    let err = read(&[renamed, dir.path().to_owned()]).unwrap_err();
+    assert!(err.contains("call it `snapshot.<zxid>`"), "{err}");
 }
 
-/// What the servers were told to store: `tests/zookeeper-files/README.md`.
+/// See `tests/zookeeper-files/README.md` for the data that the servers were given.
 #[test]
 fn files_of_the_oldest_and_the_newest_version_are_read() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/zookeeper-files");
@@ -206,93 +218,102 @@ fn files_of_the_oldest_and_the_newest_version_are_read() {
         }
         assert_eq!(names, ["binary", "größe", "job-0000000003", "live", "multi", "secret"]);
         assert_eq!(kind("live"), ZnodeKind::Ephemeral);
+
         let created = counter(&contents.head("/app").unwrap().stat);
         assert_eq!(created, if has_lifetimes { 11 } else { 9 });
-        let all: [(&str, Option<&[u8]>); 4] = [
+
+        let expected_data: [(&str, Option<&[u8]>); 4] = [
             ("", Some(b"new")),
             ("/binary", Some(&[0, 255])),
             ("/größe", None),
             ("/multi", Some(b"2")),
         ];
-        for (name, data) in all {
+        for (name, data) in expected_data {
             assert_eq!(contents.data(&format!("/app{name}")).unwrap().as_deref(), data, "{name}");
         }
-        let rules = |name: &str| {
+
+        let acl_of = |name: &str| {
             let acl = contents.head(&format!("/app/{name}")).unwrap().acl;
-            acl.into_iter().map(|it| (it.perms, it.id.scheme + ":" + &it.id.id)).collect::<Vec<_>>()
+            acl.into_iter()
+                .map(|entry| (entry.perms, entry.id.scheme + ":" + &entry.id.id))
+                .collect::<Vec<_>>()
         };
-        assert_eq!(rules("binary"), [(Perms::READ, text("world:anyone"))]);
+        assert_eq!(acl_of("binary"), [(Perms::READ, text("world:anyone"))]);
         let ann = (Perms::ALL, text("digest:ann:RYbu6l5aZwqon8VWmkcGvezdzfc="));
-        assert_eq!(rules("secret"), [ann, (Perms::READ, text("ip:127.0.0.1"))]);
+        assert_eq!(acl_of("secret"), [ann, (Perms::READ, text("ip:127.0.0.1"))]);
     }
 }
 
 #[test]
 fn compressed_snapshots_are_read() {
     let dir = tempfile::tempdir().unwrap();
-    let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    packed.write_all(&snapshot()).unwrap();
-    let gz = put(dir.path(), "snapshot.10.gz", &packed.finish().unwrap());
+    let mut compressed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    compressed.write_all(&snapshot()).unwrap();
+    let gz = put(dir.path(), "snapshot.10.gz", &compressed.finish().unwrap());
     assert_eq!(read(&[gz]).unwrap().0.len(), 4);
 
-    // Blocks of up to 60 bytes that are not worth compressing.
-    let mut packed = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
+    // Snappy blocks of up to 60 bytes, each holding a single literal.
+    let mut compressed = b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".to_vec();
     for block in snapshot().chunks(60) {
         let length = u8::try_from(block.len()).unwrap();
-        packed.extend(bytes!(i32::from(length) + 2));
-        packed.extend([length, (length - 1) << 2]);
-        packed.extend(block);
+        compressed.extend(bytes!(i32::from(length) + 2));
+        compressed.extend([length, (length - 1) << 2]);
+        compressed.extend(block);
     }
-    let snappy = put(dir.path(), "snapshot.10.snappy", &packed);
+    let snappy = put(dir.path(), "snapshot.10.snappy", &compressed);
     assert_eq!(read(&[snappy]).unwrap().0.len(), 4);
 }
 
 #[test]
-fn damaged_and_missing_files_are_named() {
+fn errors_name_the_corrupt_or_missing_file() {
     let dir = tempfile::tempdir().unwrap();
-    let places = [dir.path().to_owned()];
-    let fails = |texts: &[&str]| {
-        let why = read(&places).unwrap_err();
-        assert!(texts.iter().all(|text| why.contains(text)), "{why}");
+    let paths = [dir.path().to_owned()];
+    let assert_fails_with = |texts: &[&str]| {
+        let err = read(&paths).unwrap_err();
+        assert!(texts.iter().all(|text| err.contains(text)), "{err}");
     };
-    fails(&["no snapshot.* and no log.*", "dataDir"]);
+
+    assert_fails_with(&["no snapshot.* and no log.*", "dataDir"]);
     put(dir.path(), "snapshot.10", &snapshot());
-    fails(&["dataLogDir"]);
+    assert_fails_with(&["dataLogDir"]);
     put(dir.path(), "log.20", &log());
-    fails(&["0x11 to 0x1f are missing", "log.20"]);
+    assert_fails_with(&["0x11 to 0x1f are missing", "log.20"]);
     fs::remove_file(dir.path().join("snapshot.10")).unwrap();
-    fails(&["no snapshot.*", "first transaction", "`dataDir`"]);
+    assert_fails_with(&["no snapshot.*", "first transaction", "`dataDir`"]);
     put(dir.path(), "snapshot.10", &snapshot());
     fs::remove_file(dir.path().join("log.20")).unwrap();
 
-    let (good, at) = (log(), |text: &[u8], bytes: &[u8]| {
+    let (good, find) = (log(), |text: &[u8], bytes: &[u8]| {
         bytes.windows(text.len()).position(|window| window == text).unwrap()
     });
     let mut bad = good.clone();
-    bad[at(b"/a/x", &good)] = b'!';
+    bad[find(b"/a/x", &good)] = b'!';
     put(dir.path(), "log.f", &bad);
-    fails(&["log.f", "byte", "damaged"]);
+    assert_fails_with(&["log.f", "byte", "damaged"]);
+
     let mut newer = good[..16].to_vec();
     newer.extend(entry(0x11, 0, 99, Vec::new()));
     put(dir.path(), "log.f", &newer);
-    fails(&["newer version of ZooKeeper", "99"]);
+    assert_fails_with(&["newer version of ZooKeeper", "99"]);
     newer[7] = 3;
     put(dir.path(), "log.f", &newer);
-    fails(&["log.f", "format 3"]);
+    assert_fails_with(&["log.f", "format 3"]);
+
     put(dir.path(), "log.f", &good[..good.len() - 70]);
     put(dir.path(), "log.30", &good);
-    fails(&["log.f", "ends within transaction 0x16", "0x30"]);
-    // A wrong length also leaves a transaction without an end, but others follow.
+    assert_fails_with(&["log.f", "ends within transaction 0x16", "0x30"]);
+
+    // A wrong length also makes a transaction look unterminated, but here more data follows.
     let mut bad = good.clone();
     bad[16 + 11] += 1;
     put(dir.path(), "log.f", &bad);
-    fails(&["log.f", "byte 16", "damaged"]);
+    assert_fails_with(&["log.f", "byte 16", "damaged"]);
 
     let mut bad = snapshot();
-    let place = at(b"/a/e", &bad);
-    bad[place + 3] = b'f';
+    let offset = find(b"/a/e", &bad);
+    bad[offset + 3] = b'f';
     put(dir.path(), "snapshot.10", &bad);
-    fails(&["snapshot.10", "checksum"]);
+    assert_fails_with(&["snapshot.10", "checksum"]);
     put(dir.path(), "snapshot.10", b"Dear Ann, how are you?");
-    fails(&["snapshot.10", "not a snapshot of ZooKeeper"]);
+    assert_fails_with(&["snapshot.10", "not a snapshot of ZooKeeper"]);
 }

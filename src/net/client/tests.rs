@@ -1,4 +1,4 @@
-//! The client against a small server in this process which answers by script.
+//! Tests the client against an in-process server that sends scripted responses.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const NO_LEADER: &str = r#"{"code":"no_leader","message":"none","retry_after_ms"
 const STAT: &str = r#"{"czxid":1,"mzxid":1,"ctime_ms":0,"mtime_ms":0,"version":0,"cversion":0,"aversion":0,
     "ephemeral_owner":null,"data_length":0,"num_children":0,"pzxid":1}"#;
 
-/// A request as the server saw it.
+/// A request as the server received it.
 #[derive(Clone, Debug)]
 struct Seen {
     line: String,
@@ -32,7 +32,7 @@ impl Seen {
     }
 }
 
-/// What the server answers next: status, content type, body.
+/// The responses that the server will send, as status, content type and body.
 type Script = VecDeque<(u16, &'static str, String)>;
 
 #[derive(Clone, Default)]
@@ -41,7 +41,7 @@ struct Shared {
     seen: Arc<Mutex<Vec<Seen>>>,
 }
 
-/// A server that answers each request with the next answer of its script. Ends with the test.
+/// A server that responds to each request with the next entry of its script. It stops when dropped.
 struct Server {
     endpoint: String,
     shared: Shared,
@@ -83,6 +83,7 @@ async fn answer(State(shared): State<Shared>, request: Request) -> Response {
     let headers = request.headers().clone();
     let body = axum::body::to_bytes(request.into_body(), 1 << 20).await.unwrap().to_vec();
     shared.seen.lock().push(Seen { line, headers, body });
+
     match shared.script.lock().pop_front() {
         Some((status, content_type, body)) => {
             (StatusCode::from_u16(status).unwrap(), [("content-type", content_type)], body)
@@ -92,7 +93,7 @@ async fn answer(State(shared): State<Shared>, request: Request) -> Response {
     }
 }
 
-/// Nobody listens at port 1 of an address of the loopback network that nobody uses.
+/// An endpoint that refuses connections: port 1 of an unused loopback address.
 const DEAD: &str = "127.255.255.254:1";
 
 fn client(servers: &[&str]) -> Client {
@@ -100,11 +101,12 @@ fn client(servers: &[&str]) -> Client {
 }
 
 #[tokio::test]
-async fn a_write_refused_with_503_is_sent_again_under_the_same_key() {
+async fn write_rejected_with_503_is_retried_with_the_same_idempotency_key() {
     let done = format!(r#"{{"stat":{STAT},"zxid":7}}"#);
     let server = Server::start(&[(503, NO_LEADER), (503, NO_LEADER), (200, &done)]).await;
     let changed = client(&[&server.endpoint]).set("/a b", b"x".to_vec(), Some(3)).await.unwrap();
     assert_eq!(changed.zxid, 7);
+
     let seen = server.seen();
     assert_eq!(server.lines(), ["PUT /v1/znodes/a%20b"; 3]);
     let key = seen[0].header("idempotency-key").unwrap();
@@ -113,10 +115,11 @@ async fn a_write_refused_with_503_is_sent_again_under_the_same_key() {
 }
 
 #[tokio::test]
-async fn another_endpoint_is_tried_when_the_first_is_dead_and_kept_afterwards() {
+async fn fails_over_from_a_dead_endpoint_and_sticks_to_the_next() {
     let body = format!(r#"{{"path":"/a","data":"x","stat":{STAT},"zxid":7}}"#);
     let server = Server::start(&[(200, &body), (200, &body)]).await;
     let client = client(&[DEAD, &server.endpoint]);
+
     for _ in 0..2 {
         let znode = client.get("/a", ReadOptions::Stale).await.unwrap();
         assert_eq!(znode.payload.0.as_deref(), Some(&b"x"[..]));
@@ -126,18 +129,20 @@ async fn another_endpoint_is_tried_when_the_first_is_dead_and_kept_afterwards() 
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_is_asked_again_elsewhere_but_a_refusal_is_final() {
+async fn unknown_outcome_is_retried_elsewhere_but_a_rejection_is_final() {
     let unknown = r#"{"code":"outcome_unknown","message":"?"}"#;
     let exists = r#"{"code":"node_exists","message":"it exists","zk_code":-110}"#;
     let (one, two) =
         (Server::start(&[(500, unknown)]).await, Server::start(&[(409, exists)]).await);
     let client = client(&[&one.endpoint, &two.endpoint]).with_session("0x1.s");
     let create = Create { path: "/e".to_owned(), mode: Mode::Ephemeral, ..Create::default() };
+
     let error = client.create(&create).await.unwrap_err();
     assert_eq!(
         (error.code(), error.status(), error.message()),
         ("node_exists", Some(409), "it exists")
     );
+
     let (first, second) = (one.seen().remove(0), two.seen().remove(0));
     assert_eq!(first.line, "POST /v1/znodes/e?mode=ephemeral");
     assert_eq!(first.header("idempotency-key"), second.header("idempotency-key"));
@@ -145,12 +150,14 @@ async fn an_unknown_outcome_is_asked_again_elsewhere_but_a_refusal_is_final() {
 }
 
 #[tokio::test]
-async fn the_answer_that_says_most_is_reported_and_an_unknown_outcome_stays_unknown() {
-    // The system accepts its connections, and nobody answers.
+async fn most_informative_error_is_reported_and_an_unknown_outcome_stays_unknown() {
+    // The kernel accepts connections to this listener, but nothing responds.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hanging = listener.local_addr().unwrap().to_string();
-    let refuses = Server::start(&[(503, NO_LEADER), (503, NO_LEADER)]).await;
-    for endpoints in [[&*refuses.endpoint, &*hanging, DEAD], [&*hanging, DEAD, &*refuses.endpoint]]
+    let rejecting = Server::start(&[(503, NO_LEADER), (503, NO_LEADER)]).await;
+
+    for endpoints in
+        [[&*rejecting.endpoint, &*hanging, DEAD], [&*hanging, DEAD, &*rejecting.endpoint]]
     {
         let client = client(&endpoints).with_timeout(Duration::from_secs(2)).impatient();
         let error = client.services().await.unwrap_err();
@@ -167,7 +174,7 @@ async fn the_answer_that_says_most_is_reported_and_an_unknown_outcome_stays_unkn
 }
 
 #[tokio::test]
-async fn a_cluster_call_is_not_repeated_after_an_unknown_outcome() {
+async fn cluster_call_is_not_retried_after_an_unknown_outcome() {
     let unknown = r#"{"code":"outcome_unknown","message":"?"}"#;
     let server = Server::start(&[(500, unknown), (200, "{}")]).await;
     let error = client(&[&server.endpoint]).promote(2).await.unwrap_err();
@@ -176,33 +183,35 @@ async fn a_cluster_call_is_not_repeated_after_an_unknown_outcome() {
 }
 
 #[tokio::test]
-async fn nobody_listening_is_unreachable_long_before_the_timeout() {
+async fn closed_port_fails_as_unreachable_long_before_the_timeout() {
     let client = client(&[DEAD]).with_timeout(Duration::from_secs(3600));
     let error = client.get("/", ReadOptions::Linearizable).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable(_)), "{error}");
 }
 
 #[tokio::test]
-async fn the_login_in_the_url_of_an_endpoint_is_sent_and_not_shown() {
+async fn url_credentials_are_sent_but_not_shown() {
     let server = Server::start(&[(401, "no"), (401, "no")]).await;
     let url = format!("http://ann:secret@{}", server.endpoint);
     let client = client(&[&url]);
-    // Programs may open their own connections with it.
+    // The full URL is exposed, because applications may use it for their own connections.
     assert_eq!((client.endpoint(), client.endpoints()), (&*url, &[url.clone()][..]));
-    // The URLs of members, as the cluster names them, have no login.
+
+    // Member addresses reported by the cluster have no credentials, so they inherit them.
     let members = client.with_endpoints(vec![server.endpoint.clone()]).unwrap();
     for client in [client, members] {
         assert_eq!(client.address(), format!("http://{}", server.endpoint));
         let error = client.services().await.unwrap_err().to_string();
         assert!(error.contains(&server.endpoint) && !error.contains("secret"), "{error}");
     }
+
     let seen = server.seen();
-    let sent: Vec<_> = seen.iter().map(|it| it.header("authorization")).collect();
+    let sent: Vec<_> = seen.iter().map(|request| request.header("authorization")).collect();
     assert_eq!(sent, [Some("Basic YW5uOnNlY3JldA=="); 2]);
 }
 
 #[tokio::test]
-async fn a_cluster_not_initialized_says_so_at_once_and_busy_waits_as_told() {
+async fn uninitialized_cluster_fails_immediately_and_busy_is_retried() {
     let server =
         Server::start(&[(503, r#"{"code":"not_initialized","message":"run init"}"#)]).await;
     let error = client(&[&server.endpoint]).services().await.unwrap_err();
@@ -228,6 +237,7 @@ async fn a_read_follows_the_redirect_of_a_proxy_and_a_write_does_not() {
     assert_eq!(client.get("/a", ReadOptions::Stale).await.unwrap().zxid, 7);
     let write = client.set("/a", Vec::new(), None).await.unwrap_err();
     assert!(write.to_string().contains("307"), "{write}");
+
     let seen = server.seen();
     let headers = ["roost-session", "authorization"].map(|name| seen[0].header(name));
     assert_eq!((seen.len(), headers), (1, [None, None]), "its secrets are for the proxy");
@@ -241,6 +251,7 @@ async fn children_are_gathered_from_all_pages() {
     };
     let (one, two) = (page("b", r#","next":"b""#), page("c", ""));
     let server = Server::start(&[(200, &one), (200, &two)]).await;
+
     let children = client(&[&server.endpoint])
         .children("/a", true, false, ReadOptions::Linearizable)
         .await
@@ -262,13 +273,14 @@ fn filter() -> [WatchFilter; 1] {
 }
 
 #[tokio::test]
-async fn a_broken_watch_resumes_at_another_endpoint_behind_what_was_handed_out() {
+async fn broken_watch_resumes_on_another_endpoint_after_the_last_returned_event() {
     let first = "retry: 100\n\nid: 41\nevent: snapshot\ndata: {\"zxid\":41,\"watches\":[]}\n\n\
                  id: 42\nevent: change\ndata: {\"zxid\":42,\"changes\":[{\"kind\":\"deleted\",\"path\":\"/s/a\"}]}\n\n\
                  id: 43\nevent: change\ndata: {\"zxid\":43,";
     let second = "id: 45\nevent: progress\n\n: comment\n\nid: 46\nevent: change\ndata: {\"zxid\":46,\"changes\":[]}\n\n";
     let one = Server::start_with(VecDeque::from([stream(first)])).await;
     let two = Server::start_with(VecDeque::from([stream(second)])).await;
+
     let mut watch = client(&[&one.endpoint, &two.endpoint]).watch(&filter(), None);
     let mut zxids = Vec::new();
     for _ in 0..4 {
@@ -279,6 +291,7 @@ async fn a_broken_watch_resumes_at_another_endpoint_behind_what_was_handed_out()
             WatchEvent::Reset(reset) => ("reset", reset.zxid),
         });
     }
+
     assert_eq!(zxids, [("snapshot", 41), ("change", 42), ("progress", 45), ("change", 46)]);
     assert_eq!(watch.since(), Some(46));
     assert_eq!(one.seen()[0].header("last-event-id"), None);
@@ -287,33 +300,35 @@ async fn a_broken_watch_resumes_at_another_endpoint_behind_what_was_handed_out()
 }
 
 #[tokio::test]
-async fn a_watch_broken_between_a_reset_and_its_snapshot_asks_for_the_snapshot() {
+async fn watch_broken_between_reset_and_snapshot_requests_the_snapshot_again() {
     let first = "id: 90\nevent: reset\ndata: {\"zxid\":90,\"reason\":\"too_old\"}\n\n";
     let second = "id: 91\nevent: snapshot\ndata: {\"zxid\":91,\"watches\":[]}\n\n";
     let server = Server::start_with(VecDeque::from([stream(first), stream(second)])).await;
     let mut watch = client(&[&server.endpoint]).watch(&filter(), Some(5));
+
     assert!(
         matches!(watch.next().await, Ok(WatchEvent::Reset(reset)) if reset.reason == "too_old")
     );
     assert!(
         matches!(watch.next().await, Ok(WatchEvent::Snapshot(snapshot)) if snapshot.zxid == 91)
     );
+
     let ids: Vec<_> =
         server.seen().iter().map(|seen| seen.header("last-event-id").map(str::to_owned)).collect();
     assert_eq!(ids, [Some("5".to_owned()), None]);
 }
 
 #[tokio::test]
-async fn a_broken_stream_of_services_goes_on_behind_the_last_event_that_completes_a_state() {
+async fn broken_service_watch_resumes_after_the_last_complete_state() {
     let delta = |event: &str, service: &str, to: u64| {
         format!(
             "event: {event}\ndata: {{\"service\":\"{service}\",\"namespace\":\"\",\"to\":{to},\"upsert\":[],\
              \"unparsable\":[],\"remove\":[\"/x\"]}}\n\n"
         )
     };
-    let began = delta("snapshot", "a", 41);
+    let partial = delta("snapshot", "a", 41);
     let reset = "event: reset\ndata: {\"zxid\":50,\"reason\":\"too_old\"}\n\n";
-    let whole =
+    let complete =
         format!("{reset}{}id: 50\n{}", delta("snapshot", "a", 50), delta("snapshot", "b", 50));
     let later = format!(
         "{}id: 52\n{}id: 60\nevent: progress\n\n",
@@ -322,20 +337,22 @@ async fn a_broken_stream_of_services_goes_on_behind_the_last_event_that_complete
     );
     let refused =
         "event: error\ndata: {\"service\":\"b\",\"namespace\":\"\",\"code\":\"no_auth\"}\n\n";
+
     let server = Server::start_with(VecDeque::from(
-        [began, whole, delta("delta", "a", 51), later, refused.to_owned()]
+        [partial, complete, delta("delta", "a", 51), later, refused.to_owned()]
             .map(|text| stream(&text)),
     ))
     .await;
-    let asked = [("a", None), ("b", Some(7))]
+
+    let services = [("a", None), ("b", Some(7))]
         .map(|(name, since)| WatchedService { name: name.to_owned(), since });
-    let mut watch = client(&[&server.endpoint]).watch_services(&asked);
-    let mut heard = Vec::new();
+    let mut watch = client(&[&server.endpoint]).watch_services(&services);
+    let mut events = Vec::new();
     for _ in 0..9 {
         let event = watch.next().await.unwrap();
-        heard.push((
+        events.push((
             match event {
-                ServiceEvent::Snapshot(all) => format!("{}={}", all.service, all.to),
+                ServiceEvent::Snapshot(snapshot) => format!("{}={}", snapshot.service, snapshot.to),
                 ServiceEvent::Delta(delta) => {
                     format!("{}+{}{}", delta.service, delta.to, delta.remove[0])
                 }
@@ -346,6 +363,7 @@ async fn a_broken_stream_of_services_goes_on_behind_the_last_event_that_complete
             watch.since(),
         ));
     }
+
     let expected = [
         ("a=41", None),
         ("too_old", None),
@@ -357,7 +375,8 @@ async fn a_broken_stream_of_services_goes_on_behind_the_last_event_that_complete
         ("60", Some(60)),
         ("no_auth", Some(60)),
     ];
-    assert_eq!(heard, expected.map(|(text, since)| (text.to_owned(), since)));
+    assert_eq!(events, expected.map(|(text, since)| (text.to_owned(), since)));
+
     let seen = server.seen();
     let ids: Vec<_> =
         seen.iter().map(|seen| seen.header("last-event-id").map(str::to_owned)).collect();
@@ -369,10 +388,11 @@ async fn a_broken_stream_of_services_goes_on_behind_the_last_event_that_complete
 }
 
 #[tokio::test]
-async fn a_watch_that_is_refused_says_why_and_one_without_a_cluster_gives_up_in_time() {
+async fn watch_reports_a_rejection_and_times_out_without_a_cluster() {
     let server = Server::start(&[(400, r#"{"code":"bad_request","message":"no"}"#)]).await;
     let error = client(&[&server.endpoint]).watch(&filter(), None).next().await.unwrap_err();
     assert!(error.is("bad_request"));
+
     let client = client(&[DEAD]).with_timeout(Duration::from_millis(1));
     let error = client.watch(&filter(), None).next().await.unwrap_err();
     assert!(matches!(error, Error::Unreachable(_)), "{error}");
@@ -384,24 +404,26 @@ fn only_http_addresses_are_endpoints() {
         assert!(Client::new(vec![bad.to_owned()]).is_err(), "{bad:?}");
     }
     assert!(Client::new(Vec::new()).is_err());
+
     let client = client(&["a:1", "http://b:2/", ""]);
     assert_eq!(client.endpoints(), ["http://a:1", "http://b:2"]);
-    let german = client.with_endpoints(vec!["bücher.example:8080".to_owned()]).unwrap();
-    assert_eq!(german.endpoint(), "http://bücher.example:8080");
-    assert_eq!(german.address(), "http://xn--bcher-kva.example:8080");
+    let internationalized = client.with_endpoints(vec!["bücher.example:8080".to_owned()]).unwrap();
+    assert_eq!(internationalized.endpoint(), "http://bücher.example:8080");
+    assert_eq!(internationalized.address(), "http://xn--bcher-kva.example:8080");
+
     let other = client.with_endpoints(vec![" ".to_owned(), "c:3".to_owned()]).unwrap();
     assert_eq!(other.endpoints(), ["http://c:3"]);
 }
 
 #[tokio::test]
-async fn a_call_that_is_sent_once_does_not_begin_with_an_endpoint_that_hangs() {
-    // The system accepts its connections, and nobody answers.
+async fn prefer_ready_endpoint_skips_a_hanging_endpoint() {
+    // The kernel accepts connections to this listener, but nothing responds.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let hanging = format!("http://{}", listener.local_addr().unwrap());
-    let works = Server::start(&[(200, "{}")]).await;
-    let client = Client::new(vec![hanging.clone(), works.endpoint.clone()]).unwrap();
+    let healthy = Server::start(&[(200, "{}")]).await;
+    let client = Client::new(vec![hanging.clone(), healthy.endpoint.clone()]).unwrap();
     client.prefer_ready_endpoint().await;
-    assert_eq!(client.endpoint(), format!("http://{}", works.endpoint));
+    assert_eq!(client.endpoint(), format!("http://{}", healthy.endpoint));
 
     let client = Client::new(vec![hanging.clone(), hanging.clone()]).unwrap();
     client.prefer_ready_endpoint().await;
@@ -409,7 +431,7 @@ async fn a_call_that_is_sent_once_does_not_begin_with_an_endpoint_that_hangs() {
 }
 
 #[tokio::test]
-async fn an_empty_node_answers_for_a_cluster_only_if_no_other_node_is_ready() {
+async fn empty_node_is_chosen_only_if_no_other_node_is_ready() {
     const NOT_READY: (u16, &str) = (503, r#"{"code":"not_ready","message":"no cluster"}"#);
     let empty = Server::start(&[NOT_READY, NOT_READY]).await;
     let member = Server::start(&[(200, "{}")]).await;

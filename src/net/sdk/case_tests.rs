@@ -1,4 +1,5 @@
-//! The rules that the clients in all languages have in common, as `clients/cases.json` specifies them.
+//! Runs the conformance cases in `clients/cases.json`, which specify the behaviour shared by the
+//! clients in all languages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +9,8 @@ use serde::Deserialize;
 use super::instance::tests::instance;
 use super::{Balancer, Entries, Instance, MergeRule, ServiceList, merged};
 
-/// How long the silent stay in a list, as [`SubscriptionOptions`](super::SubscriptionOptions) has it.
+/// How long the guard keeps expired instances. This is the default in
+/// [`SubscriptionOptions`](super::SubscriptionOptions).
 const GUARD_MS: u64 = 600_000;
 
 #[derive(Deserialize)]
@@ -17,7 +19,7 @@ struct Case {
     steps: Vec<Step>,
 }
 
-/// What happens at a moment, and what must be true then.
+/// The events at one point in time, and the expected state afterwards.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Step {
@@ -27,7 +29,7 @@ struct Step {
     change: Vec<Described>,
     #[serde(default)]
     remove: Vec<String>,
-    /// The ids in `remove` that did not deregister.
+    /// The ids in `remove` that expired instead of deregistering.
     #[serde(default)]
     silent: Vec<String>,
     #[serde(default)]
@@ -37,7 +39,8 @@ struct Step {
     due: Option<Vec<String>>,
     #[serde(default)]
     tried: Vec<String>,
-    /// How often each is chosen if a random number takes every value below the sum of the weights.
+    /// How often each instance is picked when the random number takes every value below the total
+    /// weight.
     turns: Option<BTreeMap<String, u64>>,
 }
 
@@ -55,7 +58,7 @@ struct Described {
 
 impl Described {
     fn instance(&self, modified: u64) -> Instance {
-        let usual = instance(&self.id, modified);
+        let base = instance(&self.id, modified);
         let list = match self.layout.as_deref() {
             Some("dubbo") => "/dubbo/web/providers",
             _ => "/services/web/providers",
@@ -64,10 +67,10 @@ impl Described {
             host: self.host.clone().unwrap_or_else(|| self.id.clone()),
             path: format!("{list}/{}", self.id),
             weight: self.weight.unwrap_or(1),
-            status: self.status.clone().unwrap_or(usual.status),
+            status: self.status.clone().unwrap_or(base.status),
             health: self.health.clone(),
             incarnation: self.incarnation.unwrap_or(1),
-            ..usual
+            ..base
         }
     }
 }
@@ -77,7 +80,7 @@ fn paths(ids: &[String]) -> Vec<String> {
 }
 
 #[test]
-fn providers_are_chosen_as_the_cases_say() {
+fn providers_are_picked_as_the_cases_specify() {
     let cases: Vec<Case> =
         serde_json::from_str(include_str!("../../../clients/cases.json")).unwrap();
     assert!(cases.len() > 5);
@@ -89,44 +92,50 @@ fn providers_are_chosen_as_the_cases_say() {
     }
 }
 
-fn play(list: &mut ServiceList, balancer: &mut Balancer, zxid: u64, step: &Step, what: &str) {
-    let all = |described: &[Described]| -> Entries {
-        described.iter().map(|one| one.instance(zxid)).collect::<Vec<_>>().into()
+fn play(list: &mut ServiceList, balancer: &mut Balancer, zxid: u64, step: &Step, context: &str) {
+    let to_entries = |described: &[Described]| -> Entries {
+        described.iter().map(|item| item.instance(zxid)).collect::<Vec<_>>().into()
     };
     if let Some(members) = &step.list {
-        list.replace(zxid, all(members), step.at_ms);
+        list.replace(zxid, to_entries(members), step.at_ms);
     }
     if !step.change.is_empty() || !step.remove.is_empty() {
         let left: Vec<String> =
             step.remove.iter().filter(|id| !step.silent.contains(id)).cloned().collect();
-        list.change(zxid, all(&step.change), &paths(&step.remove), step.at_ms);
+        list.change(zxid, to_entries(&step.change), &paths(&step.remove), step.at_ms);
         list.forget(&paths(&left));
     }
     list.end_guard(step.at_ms, GUARD_MS);
+
     let shown = merged(&[list], MergeRule::Union);
     balancer.update(&shown);
-    let named =
-        |id: &String| -> Arc<Instance> { shown.iter().find(|one| one.id == *id).unwrap().clone() };
+    let by_id = |id: &String| -> Arc<Instance> {
+        shown.iter().find(|item| item.id == *id).unwrap().clone()
+    };
     for id in &step.succeeded {
-        balancer.report(&named(id), true, step.at_ms);
+        balancer.report(&by_id(id), true, step.at_ms);
     }
     for id in &step.failed {
-        balancer.report(&named(id), false, step.at_ms);
+        balancer.report(&by_id(id), false, step.at_ms);
     }
+
     if let Some(due) = &step.due {
         let probed: Vec<String> =
-            balancer.due(step.at_ms).iter().map(|one| one.id.clone()).collect();
-        assert_eq!(&probed, due, "{what}");
+            balancer.due(step.at_ms).iter().map(|item| item.id.clone()).collect();
+        assert_eq!(&probed, due, "{context}");
     }
+
     let Some(turns) = &step.turns else { return };
-    let tried: Vec<String> = step.tried.iter().map(|id| named(id).addr()).collect();
+    let tried: Vec<String> = step.tried.iter().map(|id| by_id(id).addr()).collect();
     let mut found: BTreeMap<String, u64> = BTreeMap::new();
     for random in 0..turns.values().sum::<u64>().max(1) {
         let picked = match tried.is_empty() {
             true => balancer.pick_random(random),
             false => balancer.pick_except(&tried),
         };
-        picked.into_iter().for_each(|one| *found.entry(one.id.clone()).or_default() += 1);
+        if let Some(instance) = picked {
+            *found.entry(instance.id.clone()).or_default() += 1;
+        }
     }
-    assert_eq!(&found, turns, "{what}");
+    assert_eq!(&found, turns, "{context}");
 }

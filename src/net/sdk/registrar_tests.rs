@@ -1,4 +1,4 @@
-//! Registrars against a small registry in this process.
+//! Tests registrars against a fake in-process registry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,11 @@ fn service(name: &str) -> ServiceProvider {
     ServiceProvider::new(name, Registration::new("a", 1))
 }
 
-/// A registry that answers every call and notes it, and by which session a registration is taken over; the second renewal
-/// finds the session expired. Refuses providers of the service `closed` and the status `DOWN`. Ends with the test.
+/// A fake registry that records every call, including the token of any session that a registration
+/// takes over. It stops when dropped.
+///
+/// The second renewal fails with `session_expired`. Providers of the service `closed` and
+/// registrations with the status `DOWN` are rejected.
 struct Fake {
     endpoint: String,
     calls: Arc<Mutex<Vec<String>>>,
@@ -57,7 +60,7 @@ impl Fake {
         Fake { endpoint, calls, bodies, task }
     }
 
-    /// Returns the calls about sessions and services.
+    /// Returns the recorded session and service calls.
     fn calls(&self) -> Vec<String> {
         let calls = self.calls.lock();
         calls.iter().filter(|call| !call.contains("/v1/cluster")).cloned().collect()
@@ -73,11 +76,13 @@ async fn answer(State((calls, bodies)): State<Notes>, request: Request) -> (Stat
     if uri.path().ends_with("/providers") {
         bodies.lock().push(body.clone());
     }
+
     let takes_over = body["takes_over"].as_str().map(|token| format!(" takes over {token}"));
     let mut calls = calls.lock();
     calls.push(format!("{method} {}{}", uri.path(), takes_over.unwrap_or_default()));
-    let of = |start: &str| calls.iter().filter(|call| call.starts_with(start)).count();
-    if method == Method::PUT && of("PUT") == 2 {
+
+    let count_calls = |start: &str| calls.iter().filter(|call| call.starts_with(start)).count();
+    if method == Method::PUT && count_calls("PUT") == 2 {
         return (StatusCode::GONE, r#"{"code":"session_expired","message":"gone"}"#.to_owned());
     }
     if uri.path().ends_with("/drain") || uri.path() == "/v1/cluster" {
@@ -89,7 +94,8 @@ async fn answer(State((calls, bodies)): State<Notes>, request: Request) -> (Stat
     if uri.path() == "/v1/services/closed/providers" || body["status"] == "DOWN" {
         return (StatusCode::FORBIDDEN, r#"{"code":"no_auth","message":"not here"}"#.to_owned());
     }
-    let opened = of("POST /v1/sessions");
+
+    let opened = count_calls("POST /v1/sessions");
     let body = format!(
         r#"{{"session":"0x{opened}","token":"0x{opened}.x","timeout_ms":5000,"zxid":1,
             "name":"web","id":"a:1","path":"/p","removed":1}}"#
@@ -98,10 +104,10 @@ async fn answer(State((calls, bodies)): State<Notes>, request: Request) -> (Stat
 }
 
 #[tokio::test]
-async fn a_lost_session_is_replaced_and_the_providers_registered_again_under_their_ids() {
+async fn expired_session_is_replaced_and_providers_are_registered_again() {
     let fake = Fake::start().await;
     let first = (Arc::from("test"), RegistrationState::Registering(None));
-    let (states, seen) = watch::channel(vec![first]);
+    let (states, receiver) = watch::channel(vec![first]);
     let services = vec![service("web"), service("api")];
     let mut keeper = Keeper::new(
         registry(&fake.endpoint),
@@ -111,17 +117,19 @@ async fn a_lost_session_is_replaced_and_the_providers_registered_again_under_the
         mpsc::channel(1).1,
         Incarnations::default(),
     );
-    let mut told = Vec::new();
+
+    let mut history = Vec::new();
     for _ in 0..8 {
         keeper.step().await;
-        let state = seen.borrow()[0].1.clone();
-        told.push(match state {
+        let state = receiver.borrow()[0].1.clone();
+        history.push(match state {
             RegistrationState::Registering(_) => "registering",
             RegistrationState::Registered { .. } => "registered",
             state if state.is_alarm() => "alarm",
             _ => "other",
         });
     }
+
     assert_eq!(
         fake.calls(),
         [
@@ -145,25 +153,29 @@ async fn a_lost_session_is_replaced_and_the_providers_registered_again_under_the
         "alarm",
         "registered",
     ];
-    assert_eq!(told, expected);
+    assert_eq!(history, expected);
 }
 
 #[tokio::test]
-async fn who_comes_after_a_provider_that_did_not_leave_takes_its_registration_over() {
+async fn next_run_takes_over_the_registration_of_a_crashed_provider() {
     let fake = Fake::start().await;
     let options = RegistrarOptions::default();
-    let begin = || {
+    let start = || {
         let services = vec![service("web"), service("api")];
         Registrar::start(&[registry(&fake.endpoint)], services, &options)
     };
-    let first = begin();
+
+    let first = start();
     first.registered(Duration::from_secs(30)).await.unwrap();
     drop(first);
-    let second = begin();
+
+    let second = start();
     second.registered(Duration::from_secs(30)).await.unwrap();
-    // The session of the one that left in order has nothing any more.
+
+    // After a clean shutdown, there is no session to take over.
     assert!(second.withdraw().await[0].error.is_none());
-    begin().registered(Duration::from_secs(30)).await.unwrap();
+    start().registered(Duration::from_secs(30)).await.unwrap();
+
     assert_eq!(
         fake.calls()[3..],
         [
@@ -180,7 +192,7 @@ async fn who_comes_after_a_provider_that_did_not_leave_takes_its_registration_ov
 }
 
 #[tokio::test]
-async fn a_provider_leaves_in_order_where_draining_is_not_known_too() {
+async fn shutdown_is_graceful_even_if_the_registry_cannot_drain() {
     let fake = Fake::start().await;
     let registrar = Registrar::start(
         &[registry(&fake.endpoint)],
@@ -188,6 +200,7 @@ async fn a_provider_leaves_in_order_where_draining_is_not_known_too() {
         &RegistrarOptions::default(),
     );
     registrar.registered(Duration::from_secs(30)).await.unwrap();
+
     let options =
         ShutdownOptions { drain: Duration::from_secs(30), grace: Duration::from_millis(1) };
     let left = registrar.shutdown(options).await;
@@ -205,43 +218,50 @@ async fn a_provider_leaves_in_order_where_draining_is_not_known_too() {
 }
 
 #[tokio::test]
-async fn a_refused_provider_is_reported_at_once_and_delays_no_other() {
+async fn rejected_provider_is_reported_immediately_and_delays_no_other() {
     let fake = Fake::start().await;
     let providers = vec![service("closed"), service("web")];
     let registrar =
         Registrar::start(&[registry(&fake.endpoint)], providers, &RegistrarOptions::default());
-    // It would wait for an hour.
+
+    // If the rejection were not reported immediately, this would wait for an hour.
     let error = registrar.registered(Duration::from_secs(3_600)).await.unwrap_err();
     assert!(error.is("no_auth") && error.message().contains("provider of closed"), "{error}");
-    // The other one is registered, and can be changed.
+
+    // The other provider is registered and can be updated.
     registrar.update("web", |web| web.weight = Some(7)).await.unwrap();
     assert!(fake.calls().contains(&"POST /v1/services/web/providers".to_owned()));
 }
 
 #[tokio::test]
-async fn a_program_starts_without_a_registry_and_is_registered_as_soon_as_one_answers() {
-    // The system accepts connections, and nobody answers.
+async fn background_registration_completes_once_the_registry_responds() {
+    // The kernel accepts connections to this listener, but nothing responds yet.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let registry = registry(&listener.local_addr().unwrap().to_string());
     let registrar = registry.register_in_background("web", Registration::new("a", 1));
+
     let unanswered = registrar.registered(Duration::from_millis(50)).await;
     assert_eq!(unanswered.unwrap_err().code(), "client_timeout");
+
     let fake = Fake::serve(listener);
     registrar.registered(Duration::from_secs(30)).await.unwrap();
     assert_eq!(fake.calls().last().unwrap(), "POST /v1/services/web/providers");
 }
 
 #[tokio::test]
-async fn a_running_registration_can_be_changed_and_keeps_what_it_had_if_that_is_refused() {
+async fn registration_can_be_updated_and_a_rejected_update_is_rolled_back() {
     let fake = Fake::start().await;
     let registrar = registry(&fake.endpoint).register("web", Registration::new("a", 1)).await;
     let registrar = registrar.unwrap();
+
     registrar.update("web", |web| web.status = Some("starting".to_owned())).await.unwrap();
     let refused = registrar.update("web", |web| web.status = Some("DOWN".to_owned())).await;
     assert!(refused.unwrap_err().is("no_auth"));
+
     let mut status = None;
     registrar.update("web", |web| status.clone_from(&web.status)).await.unwrap();
     assert_eq!(status.as_deref(), Some("starting"));
+
     for (service, port) in [("web", 2), ("api", 1)] {
         let error = registrar.update(service, |web| web.port = port).await.unwrap_err();
         assert_eq!(error.code(), "invalid", "{service} {port}");
@@ -250,7 +270,7 @@ async fn a_running_registration_can_be_changed_and_keeps_what_it_had_if_that_is_
 }
 
 #[tokio::test]
-async fn changes_of_a_registration_made_at_the_same_time_are_all_kept() {
+async fn concurrent_updates_are_all_applied() {
     let fake = Fake::start().await;
     let registrar = registry(&fake.endpoint).register("web", Registration::new("a", 1)).await;
     let registrar = registrar.unwrap();
@@ -259,6 +279,7 @@ async fn changes_of_a_registration_made_at_the_same_time_are_all_kept() {
             .update("web", |web| drop(web.metadata.insert(key.to_string(), String::new())))
             .await
     };
+
     let all = futures::future::join_all((0..20).map(change)).await;
     assert!(all.iter().all(Result::is_ok), "{all:?}");
     let last = fake.bodies.lock().last().cloned().unwrap();
@@ -266,13 +287,14 @@ async fn changes_of_a_registration_made_at_the_same_time_are_all_kept() {
 }
 
 #[tokio::test]
-async fn a_token_that_the_program_names_itself_is_used_to_take_over() {
+async fn explicit_takes_over_token_is_used() {
     let fake = Fake::start().await;
     let takes_over = Some("0x9.x".to_owned());
     let web = ServiceProvider::new("web", Registration { takes_over, ..Registration::new("a", 1) });
     let options =
         RegistrarOptions { sessions: SessionStore::default(), ..RegistrarOptions::default() };
     let registrar = Registrar::start(&[registry(&fake.endpoint)], vec![web], &options);
+
     registrar.registered(Duration::from_secs(30)).await.unwrap();
     let taken = "POST /v1/services/web/providers takes over 0x9.x".to_owned();
     assert!(fake.calls().contains(&taken), "{:?}", fake.calls());

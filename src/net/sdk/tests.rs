@@ -1,4 +1,4 @@
-//! Subscriptions against a small registry in this process, and pools of fixed targets.
+//! Tests subscriptions against a fake in-process registry, and pools against fixed targets.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -21,7 +21,7 @@ use super::{
     RequestError, ServicePool, Subscription, SubscriptionOptions, sign,
 };
 
-/// Nobody listens at port 1 of an address of the loopback network that nobody uses.
+/// An endpoint that refuses connections: port 1 of an unused loopback address.
 const DEAD: &str = "127.255.255.254:1";
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -30,24 +30,25 @@ fn registry(seed: &str) -> Registry {
 }
 
 #[tokio::test]
-async fn the_first_request_waits_for_the_list_and_each_call_has_a_time_limit() {
+async fn first_request_waits_for_the_list_and_each_call_has_a_timeout() {
     let a = Instance { path: "a".to_owned(), ..Instance::fixed("127.0.0.1", 1) };
     let list = told("snapshot", Some(5), "web", 5, &[&a], sign([&a]));
     let versions = serde_json::json!({"versions": {}, "zxid": 5});
-    let registered = Registered::start([list], versions).await;
-    let web = registry(&registered.endpoint).service("web");
+    let fake = Registered::start([list], versions).await;
+
+    let web = registry(&fake.endpoint).service("web");
     assert!(matches!(web.pick(), Err(LookupError::NoKnownProviders { .. })), "it just began");
-    let answer = web.request(|it| async move { Ok::<_, Infallible>(it.addr()) }).await;
-    assert_eq!(answer.as_deref(), Ok("127.0.0.1:1"));
+    let response = web.request(|picked| async move { Ok::<_, Infallible>(picked.addr()) }).await;
+    assert_eq!(response.as_deref(), Ok("127.0.0.1:1"));
 
     let web = web.with_timeout(Duration::from_millis(1)).with_attempts(1);
-    let silent = web.request(|_| std::future::pending::<Result<(), Infallible>>()).await;
-    let error = silent.unwrap_err();
+    let timed_out = web.request(|_| std::future::pending::<Result<(), Infallible>>()).await;
+    let error = timed_out.unwrap_err();
     assert!(matches!(&error, RequestError::TimedOut { addr, .. } if addr == "127.0.0.1:1"));
 }
 
 #[tokio::test]
-async fn a_service_of_which_nothing_is_known_is_not_one_without_providers() {
+async fn unknown_service_is_not_reported_as_empty() {
     let lazy = Subscription::start(&[registry(DEAD)], &[], SubscriptionOptions::default()).await;
     let lazy = lazy.unwrap();
     let error = lazy.discover("web", Duration::from_millis(50)).await.unwrap_err();
@@ -57,13 +58,13 @@ async fn a_service_of_which_nothing_is_known_is_not_one_without_providers() {
     let options =
         |fail_fast| SubscriptionOptions { discovery: discovery(fail_fast), ..Default::default() };
     let services = ["web".to_owned()];
-    let refused =
+    let not_ready =
         Subscription::start(&[registry(DEAD)], &services, options(true)).await.unwrap_err();
-    assert_eq!(refused.0.len(), 1, "{refused}");
+    assert_eq!(not_ready.0.len(), 1, "{not_ready}");
     assert!(Subscription::start(&[registry(DEAD)], &services, options(false)).await.is_ok());
 }
 
-/// Accepts connections until dropped, and then refuses them.
+/// A server that accepts connections until it is stopped or dropped.
 struct Listening(JoinHandle<()>);
 
 impl Drop for Listening {
@@ -88,7 +89,7 @@ impl Listening {
 }
 
 #[tokio::test]
-async fn one_of_three_that_refuses_costs_three_errors_and_takes_calls_again_when_it_heals() {
+async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_recovers() {
     let mut addrs = Vec::new();
     let mut servers = Vec::new();
     for _ in 0..3 {
@@ -96,6 +97,7 @@ async fn one_of_three_that_refuses_costs_three_errors_and_takes_calls_again_when
         addrs.push(listener.local_addr().unwrap().to_string());
         servers.push(Listening::on(listener));
     }
+
     let accrual = AccrualOptions { failures: 3, probe_interval_ms: 20 };
     let options = PoolOptions { accrual, ..PoolOptions::default() };
     let pool = ServicePool::fixed(&format!("static://{}", addrs.join(",")), options).unwrap();
@@ -103,6 +105,7 @@ async fn one_of_three_that_refuses_costs_three_errors_and_takes_calls_again_when
     let connect = |addr: String| async move { TcpStream::connect(addr).await.map(drop) };
 
     servers.remove(0).stop().await;
+
     let (mut errors, mut retried) = (0, 0);
     for _ in 0..60 {
         let picked = pool.pick().unwrap();
@@ -113,9 +116,10 @@ async fn one_of_three_that_refuses_costs_three_errors_and_takes_calls_again_when
                 picked.failed();
             }
         }
-        // With a second attempt nobody notices.
+        // With a second attempt, the failure is invisible to the caller.
         retried += u32::from(pool.request(|picked| connect(picked.addr())).await.is_err());
     }
+
     assert!(errors <= 3 && retried == 0, "{errors} errors, {retried} with a second attempt");
     assert_eq!(pool.unavailable(), addrs[..1]);
 
@@ -123,22 +127,26 @@ async fn one_of_three_that_refuses_costs_three_errors_and_takes_calls_again_when
     while !pool.unavailable().is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     let picked: std::collections::BTreeSet<String> =
         (0..3).map(|_| pool.pick().unwrap().addr()).collect();
     assert_eq!(picked.len(), 3);
 }
 
-/// A registry whose streams are scripts: each request for one gets the next, which then stays open; which answers so when it
-/// is asked for versions, and lets nobody follow what it names there as refused. Notes the bodies of the requests for streams.
+/// The state of a fake registry. Each watch request gets the next script as its stream, which then
+/// stays open. Version requests get `versions`, and a watch that includes a service listed there as
+/// refused is rejected.
 struct Scripted {
     scripts: Mutex<VecDeque<String>>,
     versions: Mutex<serde_json::Value>,
+
+    /// The bodies of the watch requests received so far.
     asked: Mutex<Vec<serde_json::Value>>,
-    /// How often it was asked for versions.
+    /// The number of version requests received so far.
     compared: watch::Sender<u64>,
 }
 
-/// A [`Scripted`] registry that answers. Ends with the test.
+/// A running fake registry. It stops when dropped.
 struct Registered {
     endpoint: String,
     registry: Arc<Scripted>,
@@ -162,6 +170,7 @@ impl Registered {
             asked: Mutex::default(),
             compared: watch::channel(0).0,
         });
+
         let router = axum::Router::new().fallback(scripted).with_state(registry.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = listener.local_addr().unwrap().to_string();
@@ -169,14 +178,15 @@ impl Registered {
         Registered { endpoint, registry, task }
     }
 
-    /// Follows these services, and compares them with the registry's so often.
+    /// Subscribes to `services`, comparing them with the registry at the interval `compare`.
     async fn follow(&self, services: &[&str], compare: Duration) -> Subscription {
         let options = SubscriptionOptions { compare, ..SubscriptionOptions::default() };
         let services: Vec<String> = services.iter().map(|&name| name.to_owned()).collect();
         Subscription::start(&[registry(&self.endpoint)], &services, options).await.unwrap()
     }
 
-    /// Answers so from now on, and returns when it has done that several times.
+    /// Responds to version requests with `versions` from now on, and waits until several
+    /// comparisons have used them.
     async fn compared(&self, versions: serde_json::Value) {
         *self.registry.versions.lock() = versions;
         let mut compared = self.registry.compared.subscribe();
@@ -194,19 +204,21 @@ async fn scripted(registry: State<Arc<Scripted>>, request: Request) -> Response 
     let body = to_bytes(request.into_body(), 1 << 20).await.unwrap();
     match path.as_str() {
         "/v1/watch" => {
-            let asked: serde_json::Value = serde_json::from_slice(&body).unwrap();
-            registry.asked.lock().push(asked.clone());
+            let watch_request: serde_json::Value = serde_json::from_slice(&body).unwrap();
+            registry.asked.lock().push(watch_request.clone());
+
             let refused = registry.versions.lock()["refused"].clone();
-            let is_refused = |one: &serde_json::Value| {
-                one["name"].as_str().is_some_and(|name| refused.get(name).is_some())
+            let is_refused = |service: &serde_json::Value| {
+                service["name"].as_str().is_some_and(|name| refused.get(name).is_some())
             };
-            if asked["services"].as_array().unwrap().iter().any(is_refused) {
+            if watch_request["services"].as_array().unwrap().iter().any(is_refused) {
                 let refusal = r#"{"code":"no_auth","message":"one of them is closed"}"#;
                 return (StatusCode::FORBIDDEN, refusal).into_response();
             }
+
             let script = registry.scripts.lock().pop_front().unwrap_or_default();
-            let told = stream::iter([Ok::<_, Infallible>(script)]).chain(stream::pending());
-            ([("content-type", "text/event-stream")], Body::from_stream(told)).into_response()
+            let events = stream::iter([Ok::<_, Infallible>(script)]).chain(stream::pending());
+            ([("content-type", "text/event-stream")], Body::from_stream(events)).into_response()
         }
         "/v1/versions" => {
             registry.compared.send_modify(|count| *count += 1);
@@ -216,11 +228,11 @@ async fn scripted(registry: State<Arc<Scripted>>, request: Request) -> Response 
     }
 }
 
-/// Returns when this holds of what a subscription lists of a service.
-async fn until(subscription: &Subscription, service: &str, holds: impl Fn(&Providers) -> bool) {
+/// Waits until `condition` holds for the providers of `service`.
+async fn until(subscription: &Subscription, service: &str, condition: impl Fn(&Providers) -> bool) {
     let mut changes = subscription.changes();
     let waiting = async {
-        while !subscription.providers(service).is_ok_and(|providers| holds(&providers)) {
+        while !subscription.providers(service).is_ok_and(|providers| condition(&providers)) {
             changes.changed().await.unwrap();
         }
     };
@@ -231,23 +243,24 @@ fn version(revision: u64, sign: u64) -> serde_json::Value {
     serde_json::json!({"revision": revision, "sign": format!("{sign:016x}")})
 }
 
-/// Returns an event of a stream about the service, with these instances.
+/// Formats a stream event about `service` that upserts `instances`.
 fn told(
     event: &str,
     id: Option<u64>,
     service: &str,
     to: u64,
-    all: &[&Instance],
+    instances: &[&Instance],
     sign: u64,
 ) -> String {
-    let upsert: Vec<_> = all
+    let upsert: Vec<_> = instances
         .iter()
-        .map(|it| {
-            serde_json::json!({"id": it.id, "host": it.host, "port": it.port, "weight": it.weight,
-                "status": it.status, "metadata": {}, "path": it.path, "layout": it.layout,
-                "incarnation": it.incarnation, "modified": it.modified, "session": null})
+        .map(|instance| {
+            serde_json::json!({"id": instance.id, "host": instance.host, "port": instance.port, "weight": instance.weight,
+                "status": instance.status, "metadata": {}, "path": instance.path, "layout": instance.layout,
+                "incarnation": instance.incarnation, "modified": instance.modified, "session": null})
         })
         .collect();
+
     let data = serde_json::json!({"service": service, "namespace": "", "to": to, "upsert": upsert,
         "unparsable": [], "remove": [], "sign": format!("{sign:016x}")});
     let id = id.map_or_else(String::new, |id| format!("id: {id}\n"));
@@ -255,24 +268,26 @@ fn told(
 }
 
 #[tokio::test]
-async fn a_list_that_went_astray_is_found_by_its_sign_and_asked_for_anew_without_the_others() {
+async fn diverged_list_is_detected_by_checksum_and_refetched_on_its_own() {
     let (a, b) =
         (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
-    let (one, both) = (sign([&a]), sign([&a, &b]));
-    // The event about b was lost.
-    let first = told("snapshot", None, "api", 5, &[&a], one)
-        + &told("snapshot", Some(5), "web", 5, &[&a], one)
+    let (only_a, both) = (sign([&a]), sign([&a, &b]));
+
+    // The event that adds `b` is lost.
+    let first = told("snapshot", None, "api", 5, &[&a], only_a)
+        + &told("snapshot", Some(5), "web", 5, &[&a], only_a)
         + &told("delta", Some(7), "web", 7, &[], both);
     let second = told("snapshot", Some(7), "web", 7, &[&a, &b], both);
     let versions = serde_json::json!({
-        "versions": {"api": version(5, one), "web": version(7, both)}, "zxid": 7,
+        "versions": {"api": version(5, only_a), "web": version(7, both)}, "zxid": 7,
     });
-    let registered = Registered::start([first, second], versions).await;
-    let subscription = registered.follow(&["web", "api"], Duration::from_secs(3_600)).await;
-    until(&subscription, "web", |it| it.instances.len() == 2).await;
+
+    let fake = Registered::start([first, second], versions).await;
+    let subscription = fake.follow(&["web", "api"], Duration::from_secs(3_600)).await;
+    until(&subscription, "web", |providers| providers.instances.len() == 2).await;
     assert!(!subscription.providers("api").unwrap().is_stale);
     assert_eq!(
-        registered.asked(),
+        fake.asked(),
         [
             serde_json::json!({"services": [{"name": "api"}, {"name": "web"}]}),
             serde_json::json!({"services": [{"name": "api", "since": 7}, {"name": "web"}]}),
@@ -281,30 +296,31 @@ async fn a_list_that_went_astray_is_found_by_its_sign_and_asked_for_anew_without
 }
 
 #[tokio::test]
-async fn a_service_that_may_not_be_followed_keeps_no_other_from_being_told_and_is_asked_for_again()
-{
+async fn forbidden_service_blocks_no_other_and_is_retried() {
     let (a, b) =
         (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
-    let without = told("snapshot", Some(5), "api", 5, &[&a], sign([&a]));
-    let with = told("snapshot", Some(9), "web", 9, &[&b], sign([&b]));
+    let api_only = told("snapshot", Some(5), "api", 5, &[&a], sign([&a]));
+    let web_snapshot = told("snapshot", Some(9), "web", 9, &[&b], sign([&b]));
     let api = version(5, sign([&a]));
     let versions = serde_json::json!({
         "versions": {"api": api}, "refused": {"web": "only the shop may"}, "zxid": 5,
     });
-    let registered = Registered::start([without, with], versions).await;
-    let subscription = registered.follow(&["api", "web"], Duration::from_millis(50)).await;
-    until(&subscription, "api", |it| it.instances.len() == 1).await;
+
+    let fake = Registered::start([api_only, web_snapshot], versions).await;
+    let subscription = fake.follow(&["api", "web"], Duration::from_millis(50)).await;
+    until(&subscription, "api", |providers| providers.instances.len() == 1).await;
     assert!(!subscription.providers("api").unwrap().is_stale);
     let error = subscription.providers("web").unwrap_err();
     let LookupError::NoKnownProviders { why: Some(why), .. } = &error else { panic!("{error}") };
     assert_eq!((why.code(), why.message()), ("no_auth", "only the shop may"));
 
-    *registered.registry.versions.lock() = serde_json::json!({
+    *fake.registry.versions.lock() = serde_json::json!({
         "versions": {"api": api, "web": version(9, sign([&b]))}, "refused": {}, "zxid": 9,
     });
-    until(&subscription, "web", |it| it.instances.len() == 1).await;
+    until(&subscription, "web", |providers| providers.instances.len() == 1).await;
+
     assert_eq!(
-        registered.asked(),
+        fake.asked(),
         [
             serde_json::json!({"services": [{"name": "api"}, {"name": "web"}]}),
             serde_json::json!({"services": [{"name": "api"}]}),
@@ -314,13 +330,14 @@ async fn a_service_that_may_not_be_followed_keeps_no_other_from_being_told_and_i
 }
 
 #[tokio::test]
-async fn changes_that_have_not_been_told_yet_are_no_reason_to_ask_for_a_list_anew() {
+async fn pending_changes_do_not_trigger_a_refetch() {
     let (a, b) =
         (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
-    let (one, both) = (sign([&a]), sign([&a, &b]));
-    let first = told("snapshot", None, "api", 5, &[&a], one)
-        + &told("snapshot", Some(5), "web", 5, &[&a], one);
+    let (only_a, both) = (sign([&a]), sign([&a, &b]));
+    let first = told("snapshot", None, "api", 5, &[&a], only_a)
+        + &told("snapshot", Some(5), "web", 5, &[&a], only_a);
     let second = told("snapshot", Some(5), "api", 5, &[], 0);
+
     let versions = |api: serde_json::Value, web, zxid: u64| {
         let mut versions = serde_json::json!({"versions": {"web": web}, "zxid": zxid});
         if api.is_object() {
@@ -328,77 +345,87 @@ async fn changes_that_have_not_been_told_yet_are_no_reason_to_ask_for_a_list_ane
         }
         versions
     };
-    let same = version(5, one);
-    let registered =
-        Registered::start([first, second], versions(same.clone(), same.clone(), 5)).await;
-    let subscription = registered.follow(&["api", "web"], Duration::from_millis(10)).await;
-    until(&subscription, "api", |it| it.instances.len() == 1).await;
-    until(&subscription, "web", |it| it.instances.len() == 1).await;
-    // Both have changed, but the events have not arrived yet: one has another instance, the other has none any more.
-    registered.compared(versions(same.clone(), version(9, both), 9)).await;
-    registered.compared(versions(serde_json::Value::Null, version(9, both), 9)).await;
-    assert_eq!(registered.asked().len(), 1);
-    // All events up to here have arrived, except a lost one about one of the services.
-    registered.compared(versions(same.clone(), same.clone(), 5)).await;
-    registered.compared(versions(serde_json::Value::Null, same, 5)).await;
-    until(&subscription, "api", |it| it.is_guarded).await;
+
+    let same = version(5, only_a);
+    let fake = Registered::start([first, second], versions(same.clone(), same.clone(), 5)).await;
+    let subscription = fake.follow(&["api", "web"], Duration::from_millis(10)).await;
+    until(&subscription, "api", |providers| providers.instances.len() == 1).await;
+    until(&subscription, "web", |providers| providers.instances.len() == 1).await;
+
+    // Both services have changed, but the events have not arrived yet: `web` has a new instance,
+    // and `api` has none left.
+    fake.compared(versions(same.clone(), version(9, both), 9)).await;
+    fake.compared(versions(serde_json::Value::Null, version(9, both), 9)).await;
+    assert_eq!(fake.asked().len(), 1);
+
+    // Now all events up to this zxid have arrived, except for a lost one about `api`.
+    fake.compared(versions(same.clone(), same.clone(), 5)).await;
+    fake.compared(versions(serde_json::Value::Null, same, 5)).await;
+    until(&subscription, "api", |providers| providers.is_guarded).await;
     assert_eq!(
-        registered.asked()[1..],
+        fake.asked()[1..],
         [serde_json::json!({"services": [{"name": "api"}, {"name": "web", "since": 5}]})]
     );
 }
 
 #[tokio::test]
-async fn of_two_registries_the_one_in_which_somebody_is_there_is_asked_before_one_that_remembers_all()
- {
+async fn registry_with_live_instances_is_preferred_over_a_guarded_list() {
     let (a, b) =
         (super::instance::tests::instance("a", 1), super::instance::tests::instance("b", 2));
     let none = serde_json::json!({"versions": {}, "zxid": 6});
-    let snapshot = |service: &str, zxid, all: &[&Instance]| {
-        told("snapshot", Some(zxid), service, zxid, all, 0)
+    let snapshot = |service: &str, zxid, instances: &[&Instance]| {
+        told("snapshot", Some(zxid), service, zxid, instances, 0)
     };
-    // All of both have fallen silent.
-    let silent = ["api", "web"]
+
+    // At the near registry, all instances of both services have expired.
+    let expired = ["api", "web"]
         .map(|service| snapshot(service, 5, &[&a]) + &snapshot(service, 6, &[]))
         .concat();
-    let near = Registered::start([silent], none.clone()).await;
+    let near = Registered::start([expired], none.clone()).await;
     let far = Registered::start([snapshot("api", 5, &[]) + &snapshot("web", 5, &[&b])], none).await;
+
     let registries = [registry(&near.endpoint), registry(&far.endpoint)];
     let services = ["api".to_owned(), "web".to_owned()];
     let merge = MergeRule::FirstWithTraffic;
     let compare = Duration::from_secs(3_600);
     let options = SubscriptionOptions { merge, compare, ..SubscriptionOptions::default() };
     let subscription = Subscription::start(&registries, &services, options).await.unwrap();
-    let is = |it: &Providers, id: &str, is_guarded: bool| {
-        it.instances.len() == 1
-            && it.instances[0].id == id
-            && (it.is_guarded, it.is_stale) == (is_guarded, false)
+
+    let has_only = |providers: &Providers, id: &str, is_guarded: bool| {
+        providers.instances.len() == 1
+            && providers.instances[0].id == id
+            && (providers.is_guarded, providers.is_stale) == (is_guarded, false)
     };
-    // Only the far one has nothing of `api`, once it has spoken of `web`, and the near one has lost both.
-    until(&subscription, "api", |it| is(it, "a", true)).await;
-    until(&subscription, "web", |it| is(it, "b", false)).await;
-    assert!(is(&subscription.providers("api").unwrap(), "a", true));
+
+    // The far registry has no instance of `api`, so the guarded list is used. For `web`, its live
+    // instance wins.
+    until(&subscription, "api", |providers| has_only(providers, "a", true)).await;
+    until(&subscription, "web", |providers| has_only(providers, "b", false)).await;
+    assert!(has_only(&subscription.providers("api").unwrap(), "a", true));
 }
 
 #[tokio::test]
-async fn who_is_not_listed_any_more_is_not_looked_after_though_nobody_picks() {
+async fn removed_instance_is_no_longer_probed_even_without_picks() {
     let gone = Instance { incarnation: 1, modified: 1, ..Instance::fixed("127.255.255.254", 1) };
     let stays = super::instance::tests::instance("b", 1);
-    let (one, both) = (sign([&stays]), sign([&gone, &stays]));
+    let (only_stays, both) = (sign([&stays]), sign([&gone, &stays]));
     let first = told("snapshot", Some(5), "web", 5, &[&gone, &stays], both);
-    let second = told("snapshot", Some(6), "web", 6, &[&stays], one);
+    let second = told("snapshot", Some(6), "web", 6, &[&stays], only_stays);
     let versions = serde_json::json!({"versions": {"web": version(5, both)}, "zxid": 5});
-    let registered = Registered::start([first, second], versions).await;
-    let subscription = registered.follow(&["web"], Duration::from_millis(10)).await;
-    until(&subscription, "web", |it| it.instances.len() == 2).await;
+
+    let fake = Registered::start([first, second], versions).await;
+    let subscription = fake.follow(&["web"], Duration::from_millis(10)).await;
+    until(&subscription, "web", |providers| providers.instances.len() == 2).await;
+
     let accrual = AccrualOptions { failures: 1, probe_interval_ms: 5 };
     let options = PoolOptions { accrual, ..PoolOptions::default() };
     let pool = ServicePool::new(&subscription, "web", options);
     pool.pick_except(&[stays.addr()]).unwrap().failed();
     assert_eq!(pool.unavailable(), [gone.addr()]);
-    *registered.registry.versions.lock() =
-        serde_json::json!({"versions": {"web": version(5, one)}, "zxid": 6});
-    until(&subscription, "web", |it| it.instances.len() == 1).await;
+
+    *fake.registry.versions.lock() =
+        serde_json::json!({"versions": {"web": version(5, only_stays)}, "zxid": 6});
+    until(&subscription, "web", |providers| providers.instances.len() == 1).await;
     let forgotten = async {
         while !pool.unavailable().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;

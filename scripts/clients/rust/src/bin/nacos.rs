@@ -1,10 +1,12 @@
-//! Runs clients of Nacos in Rust, unmodified, for the suite `nacos:fleet`: `nacos-sdk`, the official one, and `nacos_rust_client`. Each
-//! registers an instance, and prints `registered`, and `listed` with the addresses of another service after each change. It deregisters at the
-//! end of its stdin.
+//! Runs unmodified Rust clients for Nacos, for the `nacos:fleet` suite: the official `nacos-sdk`,
+//! and `nacos_rust_client`. The client registers an instance and prints `registered`. It then
+//! prints `listed` and the addresses of another service whenever they change, and deregisters when
+//! stdin is closed.
 //!
 //!     nacos official|other SERVICE PORT OTHER ADDRESS,…
 //!
-//! The official client uses TLS with the certificate authority in NACOS_CLIENT_TLS_CA_CERT, and logs in as NACOS_CLIENT_USERNAME.
+//! The official client uses TLS with the CA in `NACOS_CLIENT_TLS_CA_CERT`, and authenticates as
+//! `NACOS_CLIENT_USERNAME`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,16 +37,17 @@ struct Printer;
 
 impl NamingEventListener for Printer {
     fn event(&self, event: Arc<NamingChangeEvent>) {
-        let all = event.instances.iter().flatten();
-        show(all.filter(|one| one.healthy).map(ServiceInstance::ip_and_port));
+        let instances = event.instances.iter().flatten();
+        show(instances.filter(|instance| instance.healthy).map(ServiceInstance::ip_and_port));
     }
 }
 
 async fn official(service: String, port: &str, other: String, addresses: &str) {
-    let login = std::env::var_os("NACOS_CLIENT_USERNAME").is_some();
+    let has_credentials = std::env::var_os("NACOS_CLIENT_USERNAME").is_some();
     let builder = NamingServiceBuilder::new(ClientProps::new().server_addr(addresses));
-    let builder = if login { builder.enable_auth_plugin_http() } else { builder };
+    let builder = if has_credentials { builder.enable_auth_plugin_http() } else { builder };
     let naming = builder.build().await.expect("a client");
+
     let instance = ServiceInstance {
         ip: "127.0.0.1".to_owned(),
         port: port.parse().expect("a port"),
@@ -53,6 +56,7 @@ async fn official(service: String, port: &str, other: String, addresses: &str) {
     let registered = naming.register_instance(service.clone(), None, instance.clone()).await;
     registered.expect("a registration");
     println!("registered");
+
     naming.subscribe(other, None, Vec::new(), Arc::new(Printer)).await.expect("a subscription");
     end_of_stdin().await;
     naming.deregister_instance(service, None, instance).await.expect("a deregistration");
@@ -64,21 +68,27 @@ async fn community(service: &str, port: &str, other: &str, addresses: &str) {
     let instance = Instance::new_simple("127.0.0.1", port, service, "DEFAULT_GROUP");
     naming.register(instance.clone());
     println!("registered");
+
     let key = ServiceInstanceKey::new(other, "DEFAULT_GROUP");
     let listener = InstanceDefaultListener::new(
         key,
-        Some(Arc::new(|all, _, _| {
+        Some(Arc::new(|instances, _, _| {
             show(
-                all.iter().filter(|one| one.healthy).map(|one| format!("{}:{}", one.ip, one.port)),
+                instances
+                    .iter()
+                    .filter(|host| host.healthy)
+                    .map(|host| format!("{}:{}", host.ip, host.port)),
             );
         })),
     );
     naming.subscribe(Box::new(listener)).await.expect("a subscription");
+
     end_of_stdin().await;
     naming.unregister(instance);
-    // Only the list says when that is done.
+
+    // The client does not report when deregistration completes, so poll the instance list.
     let own = QueryInstanceListParams::new_simple(service, "DEFAULT_GROUP");
-    let is_listed = |all: Vec<Arc<Instance>>| all.iter().any(|one| one.port == port);
+    let is_listed = |instances: Vec<Arc<Instance>>| instances.iter().any(|host| host.port == port);
     while naming.query_instances(own.clone()).await.is_ok_and(is_listed) {
         sleep(Duration::from_millis(20)).await;
     }
