@@ -1,4 +1,5 @@
-//! The HTTP interface for clients of versions 1, 2 and 3: parameters in the URL or as a form, and JSON or `ok` as the answer.
+//! The HTTP API, versions 1 to 3. Parameters come in the query string or a form, and the response
+//! is JSON or `ok`.
 
 use std::borrow::Cow;
 
@@ -31,17 +32,19 @@ pub(super) const NO_REQUEST: (StatusCode, &str) = (
     "roost has no such request of Nacos: use `roost` or its HTTP interface",
 );
 
-/// How long a token is valid, s. Clients get a new one when nine tenths of it have passed.
+/// How long an access token is valid, in seconds. Clients refresh it after nine tenths of that
+/// time.
 const TOKEN_TTL_S: u64 = 18_000;
-/// What clients get as a token while no login is required, and how long they keep it, s.
+/// The placeholder token that clients get while authentication is not required, and its TTL in
+/// seconds.
 const NO_TOKEN: (&str, u64) = ("none", 300);
 
-/// Returns the service that answers all requests.
+/// Builds the router for the HTTP port.
 pub(super) fn router(server: &NacosServer) -> Router {
     Router::new().fallback(handle).with_state(server.clone())
 }
 
-/// The versions of the interface.
+/// The version of the HTTP API, from the URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ApiVersion {
     One,
@@ -54,45 +57,50 @@ async fn handle(State(server): State<NacosServer>, request: Request) -> Response
     let path = path.strip_prefix("/nacos").unwrap_or(path).trim_end_matches('/');
     let versions =
         [("/v1/", ApiVersion::One), ("/v2/", ApiVersion::Two), ("/v3/", ApiVersion::Three)];
-    let found = versions.into_iter().find_map(|(top, it)| Some((it, path.strip_prefix(top)?)));
-    let Some((version, path)) = found else { return NO_URL.into_response() };
+    let matched = versions
+        .into_iter()
+        .find_map(|(prefix, version)| Some((version, path.strip_prefix(prefix)?)));
+    let Some((version, path)) = matched else { return NO_URL.into_response() };
     let path = path.strip_prefix("client/").unwrap_or(path).to_owned();
+
     let site = Peer::site_of(request.extensions().get());
-    let answering = Box::pin(answer(&server, version, &path, request));
-    let outcome = in_time(&server.0.requests, site, PATIENCE, answering).await;
-    outcome.unwrap_or_else(|failed| refusal(&server, version, failed))
+    let future = Box::pin(answer(&server, version, &path, request));
+    let result = in_time(&server.0.requests, site, PATIENCE, future).await;
+    result.unwrap_or_else(|err| refusal(&server, version, err))
 }
 
-/// Returns the answer to a request that failed. Clients try their next server after all of them.
-fn refusal(server: &NacosServer, version: ApiVersion, failed: ServiceError) -> Response {
-    let (status, code) = match &failed.reason().cause {
+/// Builds the response for a failed request. Clients try their next server after any error.
+fn refusal(server: &NacosServer, version: ApiVersion, err: ServiceError) -> Response {
+    let (status, code) = match &err.reason().cause {
         Ok(Code::AuthFailed | Code::NoAuth) => (StatusCode::FORBIDDEN, 10_002),
         Err(Error::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, 20_002),
         Ok(Code::BadVersion) => (StatusCode::CONFLICT, 20_005),
-        _ if failed.is_temporary() => (StatusCode::SERVICE_UNAVAILABLE, 30_000),
+        _ if err.is_temporary() => (StatusCode::SERVICE_UNAVAILABLE, 30_000),
         _ => (StatusCode::BAD_REQUEST, 20_002),
     };
+
     if status == StatusCode::SERVICE_UNAVAILABLE {
         count(&server.0.counters.failures);
     }
-    failure(version, (status, code), failed)
+    failure(version, (status, code), err)
 }
 
-/// Returns the answer with this status and this code of Nacos.
+/// Builds an error response with an HTTP `status` and a Nacos error `code`.
 pub(super) fn failure(
     version: ApiVersion,
     (status, code): (StatusCode, u16),
-    failed: ServiceError,
+    err: ServiceError,
 ) -> Response {
-    let why = failed.into_message();
+    let message = err.into_message();
     match version {
-        ApiVersion::One => (status, why).into_response(),
-        _ => (status, axum::Json(json!({ "code": code, "message": why, "data": null })))
+        ApiVersion::One => (status, message).into_response(),
+        _ => (status, axum::Json(json!({ "code": code, "message": message, "data": null })))
             .into_response(),
     }
 }
 
-/// Decodes the name or the value of a parameter. Error: it is not UTF-8. Clients declare other encodings even if they use UTF-8.
+/// Decodes a URL-encoded name or value. It must be UTF-8: the declared charset is ignored, because
+/// clients declare other encodings even when they send UTF-8.
 fn decoded(text: &[u8]) -> Result<String, ServiceError> {
     let spaced: Vec<u8> =
         text.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
@@ -102,39 +110,45 @@ fn decoded(text: &[u8]) -> Result<String, ServiceError> {
     })
 }
 
-/// Reads the parameters of a request. Their memory is in use until `room` is dropped.
+/// Reads the parameters from the query string and, for a form, the body. Their memory stays
+/// reserved until `budget` is dropped.
 async fn parameters(
     server: &NacosServer,
     parts: &Parts,
     body: Body,
     budget: &BodyBudget,
 ) -> Result<Parameters, ServiceError> {
-    let kind = parts.headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    let content_type =
+        parts.headers.get(header::CONTENT_TYPE).and_then(|content_type| content_type.to_str().ok());
     let mut request = Request::new(body);
     request.extensions_mut().insert(budget.clone());
-    let what = "the parameters, in bytes,";
-    let body = read_body(request, &server.0.bodies, what, NACOS_BODY_BYTES_MAX).await?;
-    let is_form = kind.is_some_and(|kind| kind.starts_with("application/x-www-form-urlencoded"));
+    let label = "the parameters, in bytes,";
+    let body = read_body(request, &server.0.bodies, label, NACOS_BODY_BYTES_MAX).await?;
+
+    let is_form = content_type
+        .is_some_and(|content_type| content_type.starts_with("application/x-www-form-urlencoded"));
     let query = parts.uri.query().unwrap_or_default().as_bytes();
     let form = if is_form { &body[..] } else { &[] };
-    let all = || {
-        let all = [query, form].into_iter().flat_map(|part| part.split(|byte| *byte == b'&'));
-        all.filter(|field| !field.is_empty())
+    let pairs = || {
+        let pairs = [query, form].into_iter().flat_map(|part| part.split(|byte| *byte == b'&'));
+        pairs.filter(|field| !field.is_empty())
     };
-    budget.take(&server.0.bodies, all().count() * VALUE_BYTES)?;
+    budget.take(&server.0.bodies, pairs().count() * VALUE_BYTES)?;
+
     let mut fields = Parameters::new();
-    for field in all() {
+    for field in pairs() {
         let mut sides = field.splitn(2, |byte| *byte == b'=').map(decoded);
         let name = sides.next().transpose()?.unwrap_or_default();
         fields.insert(name, sides.next().transpose()?.unwrap_or_default().into());
     }
-    // These are read as JSON.
+
+    // These two will be parsed as JSON, so reserve memory for that too.
     let json = ["beat", "metadata"].map(|name| memory_of(text(&fields, name).as_bytes()));
     budget.take(&server.0.bodies, json.iter().sum())?;
     Ok(fields)
 }
 
-/// Returns an answer with this JSON.
+/// Builds a successful response from the JSON `data`. Versions 2 and 3 wrap it in an envelope.
 pub(super) fn json_answer(version: ApiVersion, data: &str) -> Response {
     let body = match version {
         ApiVersion::One => data.to_owned(),
@@ -150,12 +164,13 @@ fn done(version: ApiVersion) -> Response {
     }
 }
 
-/// Returns whether a parameter is `true`, in any case. Like Nacos, reads all other values as `false`.
+/// Returns whether a parameter is `true`, ignoring case. As in Nacos, any other value is false.
 fn is_on(fields: &Parameters, name: &str) -> bool {
     text(fields, name).trim().eq_ignore_ascii_case("true")
 }
 
-/// Returns the credentials in the parameters of a request, if it has any. Some clients send a token, others a name and a password.
+/// Extracts the credentials from a request, whose parameters `field` looks up. Some clients send a
+/// token, others a username and password.
 pub(super) fn credentials(field: impl Fn(&str) -> String) -> Option<Credentials> {
     let (token, name) = (field("accessToken"), field("username"));
     match (token.is_empty(), name.is_empty()) {
@@ -166,7 +181,8 @@ pub(super) fn credentials(field: impl Fn(&str) -> String) -> Option<Credentials>
 }
 
 impl NacosServer {
-    /// Logs a user in. Returns the answer with the token. Error: the name or the password is wrong.
+    /// Authenticates a user, and returns the response body with an access token. Fails if the
+    /// username or password is wrong.
     pub(super) async fn log_in(
         &self,
         peer: Option<&Peer>,
@@ -175,6 +191,7 @@ impl NacosServer {
     ) -> Result<Value, ServiceError> {
         let credentials = Credentials::Password(format!("{name}:{password}"));
         let caller = Caller::log_in(self.node(), peer, Some(credentials)).await?;
+
         let (token, ttl_s) = match caller.new_token(self.node(), TOKEN_TTL_S).await? {
             Some(token) => (token, TOKEN_TTL_S),
             None => (NO_TOKEN.0.to_owned(), NO_TOKEN.1),
@@ -185,17 +202,18 @@ impl NacosServer {
     }
 }
 
-/// A request of a client that is logged in, if that is necessary.
+/// An HTTP request whose caller has been authenticated, if that is required.
 pub(super) struct NacosRequest<'a> {
     pub(super) server: &'a NacosServer,
     pub(super) version: ApiVersion,
-    /// Without the version.
+    /// The path after the version prefix.
     pub(super) path: &'a str,
     pub(super) parts: &'a Parts,
     pub(super) fields: &'a Parameters,
     pub(super) caller: Caller,
 }
 
+/// Serves the endpoints that need no authentication, and authenticates and dispatches all others.
 async fn answer(
     server: &NacosServer,
     version: ApiVersion,
@@ -207,6 +225,7 @@ async fn answer(
     let peer = parts.extensions.get::<Peer>();
     let budget = BodyBudget::of(peer);
     let fields = &parameters(server, &parts, body, &budget).await?;
+
     match (parts.method.as_str(), path) {
         ("GET", "console/health/liveness" | "console/health/readiness")
         | ("GET", "admin/core/state/liveness" | "admin/core/state/readiness") => {
@@ -215,22 +234,24 @@ async fn answer(
         }
         ("POST", "auth/login" | "auth/users/login" | "auth/user/login") => {
             let (name, password) = (text(fields, "username"), text(fields, "password"));
-            let logged_in = server.log_in(peer, &name, &password).await?;
+            let body_json = server.log_in(peer, &name, &password).await?;
             let bearer =
-                format!("Bearer {}", logged_in["accessToken"].as_str().unwrap_or_default());
-            // Clients of all versions read the same fields here.
-            return Ok(([(header::AUTHORIZATION, bearer)], axum::Json(logged_in)).into_response());
+                format!("Bearer {}", body_json["accessToken"].as_str().unwrap_or_default());
+            // The login response has no envelope, in any version.
+            return Ok(([(header::AUTHORIZATION, bearer)], axum::Json(body_json)).into_response());
         }
-        // Clients that try out the version of the server need no login for this answer.
-        _ if !["ns/", "cs/", "admin/cs/"].iter().any(|known| path.starts_with(known))
+        // Respond before authenticating, because clients probe URLs to detect the server's version.
+        _ if !["ns/", "cs/", "admin/cs/"].iter().any(|prefix| path.starts_with(prefix))
             && !namespaces::is_about(path) =>
         {
             return Ok(NO_URL.into_response());
         }
         _ => {}
     }
-    let sent = credentials(|name| text(fields, name).into_owned());
-    let credentials = sent.map_or_else(|| authorization(&parts.headers), |sent| Ok(Some(sent)))?;
+
+    let supplied = credentials(|name| text(fields, name).into_owned());
+    let credentials =
+        supplied.map_or_else(|| authorization(&parts.headers), |supplied| Ok(Some(supplied)))?;
     let caller = Caller::log_in(server.node(), peer, credentials).await?;
     NacosRequest { server, version, path, parts: &parts, fields, caller }.answer().await
 }
@@ -256,110 +277,127 @@ impl NacosRequest<'_> {
         }
     }
 
-    /// Registers, changes or removes an instance, or renews it.
+    /// Handles `ns/instance`: registers, updates, deregisters or renews an instance, depending on
+    /// `method`.
     async fn change(&self, method: &str) -> Result<Response, ServiceError> {
         let NacosRequest { server, fields, caller, .. } = self;
-        let (name, sent) = (ServiceName::read(fields)?, SentInstance::read(fields)?);
-        let path = path_of(&server.node().local(), &name, &sent)?;
+        let (name, instance) = (ServiceName::read(fields)?, SentInstance::read(fields)?);
+        let path = path_of(&server.node().local(), &name, &instance)?;
+
         if method == "PUT" {
-            update(server.node(), caller, &name, sent).await?;
+            update(server.node(), caller, &name, instance).await?;
         } else if method == "DELETE" {
             services::remove(server.node(), caller, &[path]).await?;
         } else if !is_on(fields, "heartBeat") {
-            if sent.offers_something() {
-                register(server, caller, &name, sent, Life::Beats).await?;
+            if instance.offers_something() {
+                register(server, caller, &name, instance, Life::Beats).await?;
             }
         } else if !services::renew(server.node(), caller, &path).await? {
-            let unknown = json!({ "code": 21_003, "message": "instance not found", "data": null });
-            return Ok(axum::Json(unknown).into_response());
+            let not_found =
+                json!({ "code": 21_003, "message": "instance not found", "data": null });
+            return Ok(axum::Json(not_found).into_response());
         }
         Ok(done(self.version))
     }
 
-    /// Takes a heartbeat. One with all fields of the instance also registers it, and after the code 20404 clients register again.
+    /// Handles a heartbeat. A full beat, which carries the whole instance, registers it if
+    /// necessary. A light beat for an unknown instance gets the code 20404, which makes the client
+    /// re-register.
     async fn beat(&self) -> Result<Response, ServiceError> {
-        let (node, fields, full) = (self.server.node(), self.fields, text(self.fields, "beat"));
-        let mut sent = match &*full {
+        let (node, fields, full_beat) =
+            (self.server.node(), self.fields, text(self.fields, "beat"));
+
+        let mut beat_fields = match &*full_beat {
             "" => fields.clone(),
-            full => serde_json::from_str(full).map_err(|why| {
+            full_beat => serde_json::from_str(full_beat).map_err(|err| {
                 ServiceError::bad_arguments(format!(
-                    "beat: expected the JSON of an instance: {why}"
+                    "beat: expected the JSON of an instance: {err}"
                 ))
             })?,
         };
         for field in ["clusterName", "cluster"] {
             if let Some(cluster) = fields.get(field) {
-                sent.entry(field).or_insert_with(|| cluster.clone());
+                beat_fields.entry(field).or_insert_with(|| cluster.clone());
             }
         }
-        let (name, sent) = (ServiceName::read(fields)?, SentInstance::read(&sent)?);
-        let path = path_of(&node.local(), &name, &sent)?;
+
+        let name = ServiceName::read(fields)?;
+        let instance = SentInstance::read(&beat_fields)?;
+        let path = path_of(&node.local(), &name, &instance)?;
+
         let mut code = 10_200;
-        if sent.offers_something() && !services::renew(node, &self.caller, &path).await? {
-            if full.is_empty() {
+        if instance.offers_something() && !services::renew(node, &self.caller, &path).await? {
+            if full_beat.is_empty() {
                 code = 20_404;
             } else {
-                register(self.server, &self.caller, &name, sent, Life::Beats).await?;
+                register(self.server, &self.caller, &name, instance, Life::Beats).await?;
             }
         }
+
         let registered = node.local().registered(&path).unwrap_or_default();
         let metadata = serde_json::from_value(registered["metadata"].clone()).unwrap_or_default();
         let interval_ms = beat_ms(&metadata);
-        let answer =
+        let body =
             json!({ "clientBeatInterval": interval_ms, "code": code, "lightBeatEnabled": true });
-        Ok(json_answer(ApiVersion::One, &answer.to_string()))
+        Ok(json_answer(ApiVersion::One, &body.to_string()))
     }
 
-    /// Returns one page of the services: their names, or with their groups and the numbers of their instances.
+    /// Lists one page of service names. The catalog endpoint adds each service's group and instance
+    /// count.
     async fn services(&self) -> Result<Response, ServiceError> {
         count(&self.server.0.counters.reads);
         self.server.check_readiness()?;
+
         let is_catalog = self.path == "ns/catalog/services";
         let group = (!is_catalog).then_some(GROUP);
-        let (count, found) =
+        let (count, services) =
             self.server.services(&self.caller.authority, self.fields, group).await?;
-        let one = |(group, service, count): &Listing| match is_catalog {
+
+        let render = |(group, service, count): &Listing| match is_catalog {
             true => json!({ "name": service, "groupName": group, "ipCount": count }),
             false => json!(service),
         };
-        let name = match self.version {
+        let key = match self.version {
             _ if is_catalog => "serviceList",
             ApiVersion::One => "doms",
             _ => "services",
         };
-        let found: Value = found.iter().map(one).collect();
-        Ok(json_answer(self.version, &json!({ "count": count, name: found }).to_string()))
+        let services: Value = services.iter().map(render).collect();
+        Ok(json_answer(self.version, &json!({ "count": count, key: services }).to_string()))
     }
 
-    /// Returns the instances of a service, or one of them.
+    /// Lists the instances of a service, or returns a single one for `ns/instance`.
     async fn list(&self) -> Result<Response, ServiceError> {
         let (fields, name) = (self.fields, ServiceName::read(self.fields)?);
         count(&self.server.0.counters.reads);
         self.server.check_readiness()?;
-        let part = ListFilter {
+
+        let filter = ListFilter {
             clusters: either(fields, "clusters", "clusterName").into_owned(),
             only_healthy: is_on(fields, "healthyOnly"),
         };
-        let listed = self.server.list(&self.caller.authority, &name).await?;
+        let list = self.server.list(&self.caller.authority, &name).await?;
+
         if self.path == "ns/instance" {
             let (ip, port) = (text(fields, "ip"), text(fields, "port"));
-            let is_it = |host: &Value| host["ip"] == *ip && host["port"].to_string() == port;
-            let Some(mut one) = listed.list.find(&part.clusters, is_it) else {
+            let is_match = |host: &Value| host["ip"] == *ip && host["port"].to_string() == port;
+            let Some(mut instance) = list.list.find(&filter.clusters, is_match) else {
                 return Ok((StatusCode::NOT_FOUND, "no matched ip found!").into_response());
             };
-            one["service"] = one["serviceName"].clone();
-            return Ok(json_answer(self.version, &one.to_string()));
+            instance["service"] = instance["serviceName"].clone();
+            return Ok(json_answer(self.version, &instance.to_string()));
         }
-        let make = || {
+
+        let build = || {
             if self.version == ApiVersion::Three {
-                return json_answer(self.version, &listed.list.hosts(&part));
+                return json_answer(self.version, &list.list.hosts(&filter));
             }
-            let times = (listed.ms, HTTP_CACHE_MS);
-            let info = listed.list.service_info(&name.grouped(), &name, &part, times).concat();
+            let times = (list.ms, HTTP_CACHE_MS);
+            let info = list.list.service_info(&name.grouped(), &name, &filter, times).concat();
             json_answer(self.version, &String::from_utf8_lossy(&info))
         };
         let site = Peer::site_of(self.parts.extensions.get());
-        make_answer(self.server.node(), site, listed.list.whole.len(), make).await
+        make_answer(self.server.node(), site, list.list.whole.len(), build).await
     }
 }
 
@@ -371,16 +409,18 @@ mod tests {
     use crate::node::Node;
 
     #[tokio::test]
-    async fn parameters_take_memory_until_their_request_is_answered() {
+    async fn parameters_reserve_memory_until_the_budget_is_dropped() {
         let server = NacosServer::new(Node::lone().await, CancellationToken::new());
         let request = Request::builder()
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(Body::from("a=b"));
         let (parts, body) = request.unwrap().into_parts();
+
         let budget = BodyBudget::of(None);
         let fields = parameters(&server, &parts, body, &budget).await.unwrap();
         assert_eq!(text(&fields, "a"), "b");
         assert_eq!(server.0.bodies.taken(), 3 + VALUE_BYTES);
+
         drop(budget);
         assert_eq!(server.0.bodies.taken(), 0);
         server.node().stop().await;

@@ -1,14 +1,14 @@
-//! An instance as Nacos's clients know it, and as the registry does.
+//! Conversion between Nacos instances and the registry's.
 //!
 //! | Nacos | registry |
 //! |---|---|
 //! | `ip`, `port` | host and port |
 //! | `weight` 1.0 | weight 100 |
 //! | `enabled` is false | the status `out_of_service` |
-//! | `healthy` is false when it registers | the status `starting` |
+//! | `healthy` is false at registration | the status `starting` |
 //! | `groupName` | the group, unless it is `DEFAULT_GROUP` |
-//! | `clusterName` | the metadata [`CLUSTER_KEY`], unless it is `DEFAULT` |
-//! | `ephemeral` is false | a check of its port, which the registry runs as for clients of Consul |
+//! | `clusterName` | the metadata entry [`CLUSTER_KEY`], unless it is `DEFAULT` |
+//! | `ephemeral` is false | a TCP check of the port, which the registry runs like a Consul check |
 
 use std::collections::BTreeMap;
 
@@ -23,25 +23,27 @@ use crate::registry::{
 };
 use crate::types::{PathError, ZnodePath, bare_host, map_of};
 
-/// The metadata with the cluster of an instance. Spring Cloud Alibaba shows it by the same name.
+/// The metadata key for an instance's cluster. Spring Cloud Alibaba uses the same key.
 const CLUSTER_KEY: &str = "nacos.cluster";
-/// The greatest weight that Nacos accepts.
+/// The maximum weight that Nacos accepts.
 const WEIGHT_MAX: f64 = 10_000.0;
-/// How often the registry checks the port of a persistent instance, and how long that may take, ms.
-const CHECK_MS: (u64, u64) = (5_000, 3_000);
-/// After this time without a heartbeat an instance is unhealthy, unless its metadata say otherwise, ms.
+/// The interval of the TCP check of a persistent instance.
+const CHECK_INTERVAL_MS: u64 = 5_000;
+/// The timeout of that check.
+const CHECK_TIMEOUT_MS: u64 = 3_000;
+/// The default time without a heartbeat after which an instance is unhealthy.
 const UNHEALTHY_MS: u64 = 15_000;
-/// After this time it is removed, ms.
+/// The default time without a heartbeat after which an instance is removed.
 const REMOVED_MS: u64 = 30_000;
-/// The time between two heartbeats, ms.
+/// The default heartbeat interval.
 const BEAT_MS: u64 = 5_000;
 
-/// An instance in the request of a client.
+/// An instance as a client describes it in a request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct SentInstance {
     pub(super) ip: String,
     pub(super) port: u16,
-    /// `None` if the client does not say it, like the other options.
+    /// `None` if the client omitted it. The same goes for `is_enabled`.
     weight: Option<f64>,
     is_healthy: bool,
     pub(super) is_enabled: Option<bool>,
@@ -50,39 +52,44 @@ pub(super) struct SentInstance {
     pub(super) metadata: BTreeMap<String, String>,
 }
 
-/// Reads metadata: an object, its JSON, or `key=value` separated by commas.
+/// Parses the `metadata` parameter: a JSON object, a string that contains one, or comma-separated
+/// `key=value` pairs.
 fn metadata(fields: &Parameters) -> Result<BTreeMap<String, String>, ParameterError> {
-    let given = text(fields, "metadata");
-    if given.trim().is_empty() {
+    let raw = text(fields, "metadata");
+    if raw.trim().is_empty() {
         return Ok(BTreeMap::new());
     }
-    if let Ok(object) = serde_json::from_str::<Parameters>(&given) {
-        let present = object.iter().filter(|(_, value)| !value.is_null());
-        let texts = present.map(|(key, _)| (key.clone(), text(&object, key).into_owned()));
-        return Ok(map_of(texts));
+
+    if let Ok(object) = serde_json::from_str::<Parameters>(&raw) {
+        let non_null = object.iter().filter(|(_, value)| !value.is_null());
+        let entries = non_null.map(|(key, _)| (key.clone(), text(&object, key).into_owned()));
+        return Ok(map_of(entries));
     }
-    let pair = |pair: &str| {
+
+    let parse_pair = |pair: &str| {
         let (key, value) = pair.split_once('=')?;
         Some((key.trim().to_owned(), value.to_owned()))
     };
-    let why = "metadata: expected a JSON object with texts, or key=value separated by commas";
-    let pairs: Option<Vec<(String, String)>> = given.split(',').map(pair).collect();
-    pairs.map(map_of).ok_or_else(|| ParameterError(why.to_owned()))
+    let message = "metadata: expected a JSON object with texts, or key=value separated by commas";
+    let pairs: Option<Vec<(String, String)>> = raw.split(',').map(parse_pair).collect();
+    pairs.map(map_of).ok_or_else(|| ParameterError(message.to_owned()))
 }
 
 impl SentInstance {
-    /// Reads the fields of an instance. Error: a field is missing or has no valid value.
+    /// Parses an instance from request parameters. Fails if a parameter is missing or invalid.
     pub(super) fn read(fields: &Parameters) -> Result<SentInstance, ParameterError> {
         let ip = text(fields, "ip").trim().to_owned();
         if ip.is_empty() {
             return Err(ParameterError("ip is missing".to_owned()));
         }
+
         let weight: Option<f64> = value(fields, "weight")?;
         if let Some(weight) = weight.filter(|weight| !(0.0..=WEIGHT_MAX).contains(weight)) {
             return Err(ParameterError(format!(
                 "weight is {weight}: it must be 0 to {WEIGHT_MAX}"
             )));
         }
+
         let cluster = either(fields, "clusterName", "cluster").trim().to_owned();
         Ok(SentInstance {
             ip,
@@ -97,15 +104,17 @@ impl SentInstance {
         })
     }
 
-    /// Returns whether others can connect to it. Dubbo's consumers register themselves with the port 0, and repeat that until it succeeds. They
-    /// are not kept.
+    /// Returns whether the instance has a port to connect to. Dubbo consumers register themselves
+    /// with port 0, and retry until that succeeds, so such registrations are accepted but not
+    /// stored.
     pub(super) fn offers_something(&self) -> bool {
         self.port != 0
     }
 
-    /// Returns its registration in a service.
+    /// Converts the instance to a registration in the service `name`.
     pub(super) fn registration(self, name: &ServiceName) -> Result<Registration, PathError> {
         let (path, weight) = (self.path(name)?, self.registry_weight().unwrap_or(WEIGHT_DEFAULT));
+
         let mut metadata = self.metadata;
         if !self.is_ephemeral {
             check_of(&self.ip, self.port, self.is_healthy).store(&mut metadata);
@@ -113,12 +122,14 @@ impl SentInstance {
         if self.cluster != CLUSTER {
             metadata.insert(CLUSTER_KEY.to_owned(), self.cluster);
         }
+
         let status = match (self.is_enabled.unwrap_or(true), self.is_healthy) {
             (false, _) => "out_of_service",
-            // The check of a persistent instance decides.
+            // For a persistent instance, the check determines the health instead.
             (true, false) if self.is_ephemeral => "starting",
             (true, _) => "up",
         };
+
         Ok(Registration {
             service: Some(name.service.clone()),
             namespace: Some(name.namespace.clone()),
@@ -133,24 +144,26 @@ impl SentInstance {
         })
     }
 
-    /// Returns where the registry has it if it is new.
+    /// Returns the path at which the instance is stored if it is new.
     pub(super) fn path(&self, name: &ServiceName) -> Result<ZnodePath, PathError> {
-        let [begin, end] = self.identity(name);
-        name.list.child(&format!("{begin}{}{end}", self.cluster))
+        let [prefix, suffix] = self.identity(name);
+        name.list.child(&format!("{prefix}{}{suffix}", self.cluster))
     }
 
-    /// Returns the begin and the end of the name of its znode. Between them is its cluster.
+    /// Returns the prefix and suffix of the instance's znode name, which together identify it. The
+    /// cluster goes between them.
     pub(super) fn identity(&self, name: &ServiceName) -> [String; 2] {
-        let end = if self.is_ephemeral { "" } else { PERSISTENT };
-        [format!("{}#{}#", self.ip, self.port), format!("#{}{end}", name.group)]
+        let marker = if self.is_ephemeral { "" } else { PERSISTENT };
+        [format!("{}#{}#", self.ip, self.port), format!("#{}{marker}", name.group)]
     }
 
-    /// Returns its weight as the registry has it, if the client says it.
+    /// Returns the weight on the registry's scale, if the client specified one.
     pub(super) fn registry_weight(&self) -> Option<u32> {
         self.weight.map(registry_weight)
     }
 
-    /// Returns after which time without a heartbeat it is unhealthy, and after which further time it is removed, ms.
+    /// Returns the time without a heartbeat after which the instance is unhealthy, and the
+    /// additional time after which it is removed.
     pub(super) fn patience_ms(&self) -> (u64, u64) {
         let unhealthy_ms = preserved(&self.metadata, "heart.beat.timeout").unwrap_or(UNHEALTHY_MS);
         let removed_ms = preserved(&self.metadata, "ip.delete.timeout").unwrap_or(REMOVED_MS);
@@ -158,55 +171,58 @@ impl SentInstance {
     }
 }
 
-/// Returns what makes the registry check the port of an instance.
+/// Builds the TCP check for a persistent instance.
 fn check_of(ip: &str, port: u16, is_healthy: bool) -> CheckedService {
     let check = HealthCheck {
         id: format!("nacos:{ip}:{port}"),
         name: "Port of the instance".to_owned(),
         probe: Some(format!("tcp://{}", addr(ip, port))),
-        interval_ms: CHECK_MS.0,
-        timeout_ms: CHECK_MS.1,
-        // An instance that is not healthy has to answer first.
+        interval_ms: CHECK_INTERVAL_MS,
+        timeout_ms: CHECK_TIMEOUT_MS,
+        // An instance that registers as unhealthy must pass a probe first.
         status: if is_healthy { CheckStatus::Passing } else { CheckStatus::Critical },
         ..HealthCheck::default()
     };
+
     let (id, node) = (addr(ip, port), ip.to_owned());
     CheckedService { id, node, checks: vec![check], ..CheckedService::default() }
 }
 
-/// Returns one of the times that the metadata of an instance can change, ms.
+/// Reads a positive duration from the metadata key `preserved.<name>`, which is how Nacos lets an
+/// instance override its timeouts.
 fn preserved(metadata: &BTreeMap<String, String>, name: &str) -> Option<u64> {
     metadata.get(&format!("preserved.{name}"))?.trim().parse().ok().filter(|ms| *ms > 0)
 }
 
-/// Returns how often the client of an instance with these metadata should send heartbeats, ms.
+/// Returns the heartbeat interval for an instance with `metadata`.
 pub(super) fn beat_ms(metadata: &BTreeMap<String, String>) -> u64 {
     preserved(metadata, "heart.beat.interval").unwrap_or(BEAT_MS)
 }
 
-/// Returns a weight as the registry has it. Only 0 means that an instance gets no traffic.
+/// Converts a Nacos weight to the registry's scale. A positive weight never rounds to 0, which
+/// would mean no traffic.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is in range")]
 fn registry_weight(weight: f64) -> u32 {
-    let whole = (weight * f64::from(WEIGHT_DEFAULT)).round() as u32;
-    if weight > 0.0 { whole.max(1) } else { 0 }
+    let rounded = (weight * f64::from(WEIGHT_DEFAULT)).round() as u32;
+    if weight > 0.0 { rounded.max(1) } else { 0 }
 }
 
-/// An instance as the clients see it.
+/// An instance as Nacos clients see it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NacosInstance {
     pub(super) group: String,
     pub(super) cluster: String,
-    /// Whether it is in lists: it wants traffic, or will soon, and has not ended.
+    /// Whether the instance appears in lists: it is up or starting, and not dead.
     pub(super) is_listed: bool,
-    /// Whether it is ready.
+    /// Whether the instance's status is `up`.
     pub(super) is_ready: bool,
     pub(super) health: Health,
-    /// Its fields as JSON, without `healthy` and the first brace.
+    /// The fields as JSON, without `healthy` and the opening brace.
     pub(super) json: String,
 }
 
 impl NacosInstance {
-    /// Returns an instance of a service.
+    /// Converts an instance of `service` that was registered through any protocol.
     pub(super) fn of(
         service: &str,
         instance: &Instance,
@@ -215,9 +231,11 @@ impl NacosInstance {
     ) -> NacosInstance {
         let group = instance.group.as_deref().filter(|group| !group.is_empty()).unwrap_or(GROUP);
         let cluster = instance.metadata.get(CLUSTER_KEY).map_or(CLUSTER, String::as_str);
-        let is_shown = |key: &String| key != CLUSTER_KEY && !is_of_one_protocol(key);
-        let metadata = instance.metadata.iter().filter(|(key, _)| is_shown(key));
+
+        let is_exposed = |key: &String| key != CLUSTER_KEY && !is_of_one_protocol(key);
+        let metadata = instance.metadata.iter().filter(|(key, _)| is_exposed(key));
         let metadata = metadata.map(|(key, value)| (key.clone(), Value::from(&**value)));
+
         let (ip, service) = (bare_host(&instance.host), grouped(group, service));
         let fields = json!({
             "instanceId": format!("{ip}#{}#{cluster}#{service}", instance.port),
@@ -225,16 +243,17 @@ impl NacosInstance {
             "port": instance.port,
             "weight": f64::from(instance.weight) / f64::from(WEIGHT_DEFAULT),
             "enabled": !["out_of_service", "draining"].contains(&instance.status.as_str()),
-            // The others stay also without their programs.
-            "ephemeral": checked.is_none_or(|it| it.checks.is_empty() || it.has_ttl()),
+            // An instance that has only probe checks outlives its provider, so it is persistent.
+            "ephemeral": checked.is_none_or(|record| record.checks.is_empty() || record.has_ttl()),
             "clusterName": cluster,
             "serviceName": service,
             "metadata": Value::Object(map_of(metadata)),
         });
+
         NacosInstance {
             group: group.to_owned(),
             cluster: cluster.to_owned(),
-            // Programs with heartbeats stay in the list for a while after the last one.
+            // An instance that sends heartbeats stays listed for a while after the last one.
             is_listed: ["up", "starting"].contains(&instance.status.as_str())
                 && (health != Health::Gone || instance.removed_after_ms.is_some()),
             is_ready: instance.status == "up",
@@ -253,21 +272,23 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_an_instance_are_read_as_clients_write_them() {
+    fn parses_instances_as_clients_send_them() {
         let typed = json!({
             "ip": "10.0.0.7", "port": 8080, "weight": 1.5, "enabled": false, "clusterName": "HZ", "metadata": {"zone": "a", "no": null},
         });
-        let texts = json!({
+        let strings = json!({
             "ip": " 10.0.0.7 ", "port": "8080", "weight": "1.5", "enable": "false", "cluster": "HZ", "metadata": "{\"zone\":\"a\"}",
         });
-        let sent = read(typed).unwrap();
-        assert_eq!(Ok(&sent), read(texts).as_ref());
+        let instance = read(typed).unwrap();
+        assert_eq!(Ok(&instance), read(strings).as_ref());
+
         let name = ServiceName::new("dev", "RED", "shop").unwrap();
-        let registration = sent.registration(&name).unwrap();
+        let registration = instance.registration(&name).unwrap();
         assert_eq!(registration.id.as_deref(), Some("10.0.0.7#8080#HZ#RED"));
         assert_eq!((registration.weight, registration.group.as_deref()), (Some(150), Some("RED")));
         assert_eq!(registration.status.as_deref(), Some("out_of_service"));
         assert_eq!(registration.metadata[CLUSTER_KEY], "HZ");
+
         let pairs = read(json!({"ip": "h", "port": 1, "metadata": "a=1, b=x=y"})).unwrap();
         assert_eq!((&*pairs.metadata["a"], &*pairs.metadata["b"]), ("1", "x=y"));
 
@@ -283,8 +304,8 @@ mod tests {
         ] {
             let mut fields = json!({"ip": "10.0.0.7", "port": 80});
             fields[field] = value;
-            let ParameterError(why) = read(fields).unwrap_err();
-            assert!(why.starts_with(field), "{why}");
+            let ParameterError(message) = read(fields).unwrap_err();
+            assert!(message.starts_with(field), "{message}");
         }
     }
 
@@ -298,18 +319,19 @@ mod tests {
     }
 
     #[test]
-    fn metadata_change_how_long_an_instance_stays_without_heartbeats() {
-        let patience = |metadata: Value| {
-            let sent = read(json!({"ip": "h", "port": 1, "metadata": metadata})).unwrap();
-            (beat_ms(&sent.metadata), sent.patience_ms())
+    fn metadata_overrides_the_heartbeat_timeouts() {
+        let timings = |metadata: Value| {
+            let instance = read(json!({"ip": "h", "port": 1, "metadata": metadata})).unwrap();
+            (beat_ms(&instance.metadata), instance.patience_ms())
         };
-        assert_eq!(patience(json!({})), (5_000, (15_000, 15_000)));
+        assert_eq!(timings(json!({})), (5_000, (15_000, 15_000)));
+
         let metadata = json!({
             "preserved.heart.beat.interval": "1000", "preserved.heart.beat.timeout": 3000, "preserved.ip.delete.timeout": "9000",
         });
-        assert_eq!(patience(metadata), (1_000, (3_000, 6_000)));
+        assert_eq!(timings(metadata), (1_000, (3_000, 6_000)));
         assert_eq!(
-            patience(json!({"preserved.heart.beat.timeout": "0"})),
+            timings(json!({"preserved.heart.beat.timeout": "0"})),
             (5_000, (15_000, 15_000))
         );
     }

@@ -1,4 +1,4 @@
-//! What the program knows about this interface, and its section of the configuration.
+//! The Nacos protocol's static description and configuration section.
 
 use std::net::SocketAddr;
 
@@ -7,10 +7,10 @@ use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined,
 use crate::tls::TlsMode;
 use crate::values;
 
-/// Clients add this to the port that they are configured with, and use the result for gRPC.
+/// Clients add this offset to their configured port to get the gRPC port.
 const GRPC_ABOVE: u16 = 1_000;
 
-/// What never changes about it.
+/// Static information about the Nacos protocol.
 pub const ABOUT: About = About {
     name: "nacos",
     title: "Nacos",
@@ -25,19 +25,19 @@ pub const ABOUT: About = About {
 section! {
     /// `[nacos]`
     pub struct Section {
-        /// Address and port to listen on. Nacos's port is 8848, and clients since version 2 also use the port 1000 above it. Clients of Nacos
-        /// cannot connect if it is empty.
+        /// The address and port to listen on. Nacos's default port is 8848. Clients of version 2
+        /// and later also use this port plus 1000, for gRPC. Leave empty to disable the Nacos API.
         #[serde(deserialize_with = "values::optional_address")]
         pub listen: Option<SocketAddr> = None,
-        /// Whether clients use TLS. Has no effect without a certificate.
+        /// Whether clients connect with TLS. Has no effect without a certificate.
         pub tls: TlsMode = TlsMode::default(),
     }
 }
 
 impl Interface for Section {
-    fn open(&self, mut opening: Opening) -> OpenInterface {
-        let server = NacosServer::new(opening.node, opening.stop);
-        let (http, grpc) = (opening.sockets.next_tcp(), opening.sockets.next_tcp());
+    fn open(&self, mut context: Opening) -> OpenInterface {
+        let server = NacosServer::new(context.node, context.stop);
+        let (http, grpc) = (context.sockets.next_tcp(), context.sockets.next_tcp());
         let serving = serve(http, grpc, server.clone());
         OpenInterface::new(move || server.gauges(), serving)
     }

@@ -1,28 +1,34 @@
-//! The limits of this interface. The manual lists the public ones.
+//! Limits of the Nacos API. The public ones are listed in the manual.
 
 crate::limits! { LIMITS
-    /// Most connections of Nacos clients to one node. Further ones are closed immediately.
+    /// Maximum number of Nacos client connections per node. Further connections are closed
+    /// immediately.
     pub const NACOS_CONNECTIONS_MAX: usize = 65_536;
-    /// Requests of Nacos clients that one node processes at the same time. Further ones are refused, and the clients try their next server.
+    /// Maximum number of concurrent Nacos requests per node. Further requests are rejected, and
+    /// clients try their next server.
     pub const NACOS_REQUESTS_MAX: usize = 8_192;
-    /// Largest parameters of a request of a Nacos client in bytes: the largest entry of the configuration, escaped. Larger ones are refused with
-    /// 413.
+    /// Maximum size of the parameters of a Nacos request, in bytes: enough for the largest
+    /// configuration entry, URL-encoded. Larger requests are rejected with 413.
     pub const NACOS_BODY_BYTES_MAX: usize = 4 << 20;
-    /// Most services that one Nacos client follows. More are refused.
+    /// Maximum number of services that one Nacos client can subscribe to. Further subscriptions are
+    /// rejected.
     pub const NACOS_SERVICES_FOLLOWED_MAX: usize = 10_000;
-    /// Most instances in one registration of a Nacos client. More are refused.
+    /// Maximum number of instances in one Nacos batch registration. Larger batches are rejected.
     pub const NACOS_BATCH_MAX: usize = 1_000;
 }
 
-/// Memory for the parameters that one node receives from Nacos clients, in bytes. If they need more, the node refuses some with 503.
+/// Total memory for the parameters of Nacos HTTP requests per node, in bytes. Requests that would
+/// exceed it are rejected with 503.
 pub(super) const NACOS_BODIES_BYTES_MAX: usize = 64 << 20;
-/// Memory for the large messages of Nacos clients that one node processes at the same time, in bytes. Further ones are refused, and the
-/// clients try their next server.
+/// Total memory for large Nacos gRPC messages in progress per node, in bytes. Messages that would
+/// exceed it are rejected, and clients try their next server.
 pub(super) const NACOS_MESSAGES_BYTES_MAX: usize = 64 << 20;
-/// Memory for the names of the services and entries that all Nacos clients of one node follow, in bytes. Further ones are refused, and the
-/// clients try their next server.
+/// Total memory for the service and configuration subscriptions of all Nacos clients per node, in
+/// bytes. Further subscriptions are rejected, and clients try their next server.
 pub(super) const NACOS_FOLLOWED_BYTES_MAX: usize = 1 << 30;
-/// Most entries of the configuration to which one Nacos client listens. More are refused.
+/// Maximum number of configuration entries that one Nacos client can listen to. Further listeners
+/// are rejected.
 pub(super) const NACOS_ENTRIES_HEARD_MAX: usize = 10_000;
-/// Instances of one registration that are written at the same time. The others wait.
+/// Maximum number of instances of one batch registration that are written concurrently. The rest
+/// wait.
 pub(super) const NACOS_BATCH_WRITES_MAX: usize = 64;

@@ -1,4 +1,4 @@
-//! The lists of instances that clients get.
+//! Instance lists, and their encoding as Nacos's `ServiceInfo`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write;
@@ -13,12 +13,13 @@ use crate::registry::{Health, Protocol};
 use crate::services::{Projection, Registered};
 use crate::types::{ZnodePath, Zxid, map_of};
 
-/// How long clients use a list before they ask for it again, although they get all changes, ms.
+/// The `cacheMillis` for clients that receive pushes: how long they use a list before polling for
+/// it anyway.
 pub(super) const CACHE_MS: u64 = 10_000;
-/// How long clients use one if they do not get the changes, ms.
+/// The `cacheMillis` for HTTP clients, which receive no pushes.
 pub(super) const HTTP_CACHE_MS: u64 = 3_000;
 
-/// The services by group and name, with the numbers of their instances there.
+/// The number of listed instances, by group and service name.
 #[derive(Default)]
 pub(super) struct GroupedServices(BTreeMap<(String, Arc<str>), usize>);
 
@@ -28,8 +29,13 @@ impl Projection for GroupedServices {
 
     const PROTOCOL: Option<Protocol> = Some(Protocol::Nacos);
 
-    fn instance(service: &str, one: &Registered<'_>) -> NacosInstance {
-        NacosInstance::of(service, &one.instance, one.checked.as_ref(), one.health.0)
+    fn instance(service: &str, registered: &Registered<'_>) -> NacosInstance {
+        NacosInstance::of(
+            service,
+            &registered.instance,
+            registered.checked.as_ref(),
+            registered.health.0,
+        )
     }
 
     fn note_instance(
@@ -37,70 +43,76 @@ impl Projection for GroupedServices {
         _: Zxid,
         (service, _): &(Arc<str>, ZnodePath),
         instance: Arc<NacosInstance>,
-        is_there: bool,
+        is_present: bool,
     ) {
         if !instance.is_listed {
             return;
         }
-        let listing = (instance.group.clone(), service.clone());
-        let count = self.0.remove(&listing).unwrap_or_default();
-        let count = if is_there { count + 1 } else { count.saturating_sub(1) };
+
+        let key = (instance.group.clone(), service.clone());
+        let count = self.0.remove(&key).unwrap_or_default();
+        let count = if is_present { count + 1 } else { count.saturating_sub(1) };
         if count > 0 {
-            self.0.insert(listing, count);
+            self.0.insert(key, count);
         }
     }
 }
 
-/// A group, a service in it, and the number of its instances there.
+/// A group, a service in it, and the service's instance count in that group.
 pub(super) type Listing = (String, Arc<str>, usize);
 
 impl GroupedServices {
-    /// Yields the services of a group, or of all, sorted by group and name.
+    /// Returns the services of `group`, or of all groups for `None`, sorted by group and name.
     pub(super) fn services(&self, group: Option<&str>) -> impl Iterator<Item = Listing> {
         let first: (String, Arc<str>) = (group.unwrap_or_default().to_owned(), Arc::from(""));
         let services = self.0.range(first..);
-        let services = services.take_while(move |((of, _), _)| group.is_none_or(|it| it == of));
+        let services = services.take_while(move |((entry_group, _), _)| {
+            group.is_none_or(|wanted| wanted == entry_group)
+        });
         services.map(|((group, service), count)| (group.clone(), service.clone(), *count))
     }
 }
 
-/// The instances of a service by group.
+/// A service's instance lists, by group.
 pub(super) type GroupLists = HashMap<String, Arc<List>>;
 
-/// The instances of a service in one group.
+/// A service's instances in one group.
 #[derive(Debug)]
 pub(super) struct List {
-    /// What most clients want of it, which is encoded once for all of them.
+    /// The unfiltered list as the tail of a `ServiceInfo`. Most clients want this, so it is encoded
+    /// once for all of them.
     pub(super) whole: Bytes,
     instances: Vec<Arc<NacosInstance>>,
-    /// Whether the probes of all fail. Then the registry probably cannot reach them, and clients should call all.
+    /// Whether the probes of all ready instances fail. The registry then probably cannot reach
+    /// them, so they are reported as healthy.
     is_protected: bool,
 }
 
-/// The list of a service in one state of this node.
+/// A service's list at one state of this node.
 #[derive(Clone)]
 pub(super) struct ServiceList {
-    /// It is not less than that of earlier states.
+    /// The zxid of the state, which never decreases.
     pub(super) zxid: Zxid,
-    /// The time of the state, ms since 1970.
+    /// The time of the state, in milliseconds since the Unix epoch.
     pub(super) ms: u64,
     pub(super) list: Arc<List>,
 }
 
-/// Returns the lists of a service with these instances.
+/// Splits a service's `instances` into one list per group.
 pub(super) fn lists(instances: &[Arc<NacosInstance>]) -> Arc<GroupLists> {
-    let mut all: BTreeMap<String, Vec<Arc<NacosInstance>>> = BTreeMap::new();
-    for one in instances {
-        all.entry(one.group.clone()).or_default().push(one.clone());
+    let mut by_group: BTreeMap<String, Vec<Arc<NacosInstance>>> = BTreeMap::new();
+    for instance in instances {
+        by_group.entry(instance.group.clone()).or_default().push(instance.clone());
     }
-    let lists = all.into_iter().map(|(group, instances)| (group, Arc::new(List::new(instances))));
+    let lists =
+        by_group.into_iter().map(|(group, instances)| (group, Arc::new(List::new(instances))));
     Arc::new(map_of(lists))
 }
 
-/// Which part of a list a client wants.
+/// Selects the part of a list that a client wants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ListFilter {
-    /// The names of clusters, separated by commas; empty for all.
+    /// Comma-separated cluster names. Empty selects all clusters.
     pub(super) clusters: String,
     pub(super) only_healthy: bool,
 }
@@ -113,86 +125,98 @@ impl Default for List {
 
 impl List {
     fn new(instances: Vec<Arc<NacosInstance>>) -> List {
-        let ready =
-            instances.iter().filter(|one| one.is_listed && one.is_ready).map(|one| one.health);
+        let ready = instances
+            .iter()
+            .filter(|instance| instance.is_listed && instance.is_ready)
+            .map(|instance| instance.health);
         let ready: Vec<Health> = ready.collect();
         let is_protected = ready.contains(&Health::Unhealthy)
             && ready.iter().all(|health| *health >= Health::Unhealthy);
+
         let mut list = List { whole: Bytes::new(), instances, is_protected };
         list.whole = list.rest(&ListFilter::default()).into();
         list
     }
 
-    fn is_healthy(&self, one: &NacosInstance) -> bool {
-        let is_working = match one.health {
+    fn is_healthy(&self, instance: &NacosInstance) -> bool {
+        let is_reachable = match instance.health {
             Health::Gone => false,
             Health::Unhealthy => self.is_protected,
             Health::Healthy | Health::Suspect => true,
         };
-        one.is_ready && is_working
+        instance.is_ready && is_reachable
     }
 
-    /// Returns an instance of these clusters as JSON, also if it is disabled.
-    pub(super) fn find(&self, clusters: &str, is_it: impl Fn(&Value) -> bool) -> Option<Value> {
-        let json = |one: &Arc<NacosInstance>| {
-            serde_json::from_str(&format!(r#"{{"healthy":{},{}"#, self.is_healthy(one), one.json))
-                .ok()
+    /// Returns the JSON of the first instance in `clusters` that matches `predicate`, even if it is
+    /// disabled.
+    pub(super) fn find(&self, clusters: &str, predicate: impl Fn(&Value) -> bool) -> Option<Value> {
+        let to_json = |instance: &Arc<NacosInstance>| {
+            serde_json::from_str(&format!(
+                r#"{{"healthy":{},{}"#,
+                self.is_healthy(instance),
+                instance.json
+            ))
+            .ok()
         };
-        let is_there = |one: &&Arc<NacosInstance>| {
-            is_of(one, clusters) && (one.is_listed || one.health != Health::Gone)
+        let is_candidate = |instance: &&Arc<NacosInstance>| {
+            is_of(instance, clusters) && (instance.is_listed || instance.health != Health::Gone)
         };
-        self.instances.iter().filter(is_there).filter_map(json).find(is_it)
+        self.instances.iter().filter(is_candidate).filter_map(to_json).find(predicate)
     }
 
-    /// Returns the instances of a part as JSON.
-    pub(super) fn hosts(&self, part: &ListFilter) -> String {
+    /// Encodes the instances that match `filter` as a JSON array.
+    pub(super) fn hosts(&self, filter: &ListFilter) -> String {
         let mut hosts = String::from("[");
-        for one in self.instances.iter().filter(|one| one.is_listed) {
-            let is_healthy = self.is_healthy(one);
-            if is_of(one, &part.clusters) && (is_healthy || !part.only_healthy) {
+        for instance in self.instances.iter().filter(|instance| instance.is_listed) {
+            let is_healthy = self.is_healthy(instance);
+            if is_of(instance, &filter.clusters) && (is_healthy || !filter.only_healthy) {
                 let comma = if hosts.len() > 1 { "," } else { "" };
-                let written = write!(hosts, r#"{comma}{{"healthy":{is_healthy},{}"#, one.json);
-                written.expect("it is written to memory");
+                let result = write!(hosts, r#"{comma}{{"healthy":{is_healthy},{}"#, instance.json);
+                result.expect("it is written to memory");
             }
         }
         hosts + "]"
     }
 
-    /// Returns whether clients see the same in another list.
+    /// Returns whether `other` looks identical to clients.
     pub(super) fn shows_same(&self, other: &List) -> bool {
         self.whole == other.whole
     }
 
-    /// Returns a part of the list as the object `ServiceInfo`, with its time and for how long clients may use it, ms. They ignore it if its
-    /// time is earlier than that of their present one.
+    /// Encodes the filtered list as a `ServiceInfo`, in two chunks. `ms` becomes `lastRefTime`, and
+    /// `cache_ms` becomes `cacheMillis`. Clients ignore a list that is older than the one they
+    /// have.
     pub(super) fn service_info(
         &self,
         title: &str,
         name: &ServiceName,
-        part: &ListFilter,
+        filter: &ListFilter,
         (ms, cache_ms): (u64, u64),
     ) -> [Bytes; 2] {
-        let [title, group, clusters] = [title, &name.group, &part.clusters].map(Value::from);
-        let begin = format!(
+        let [title, group, clusters] = [title, &name.group, &filter.clusters].map(Value::from);
+        let head = format!(
             r#"{{"name":{title},"groupName":{group},"clusters":{clusters},"cacheMillis":{cache_ms},"lastRefTime":{ms},"#
         );
-        let is_whole = *part == ListFilter::default();
-        let rest = if is_whole { self.whole.clone() } else { self.rest(part).into() };
-        [begin.into(), rest]
+
+        let is_unfiltered = *filter == ListFilter::default();
+        let tail = if is_unfiltered { self.whole.clone() } else { self.rest(filter).into() };
+        [head.into(), tail]
     }
 
-    fn rest(&self, part: &ListFilter) -> String {
+    /// Encodes the part of a `ServiceInfo` that depends only on the instances and `filter`.
+    fn rest(&self, filter: &ListFilter) -> String {
         format!(
             r#""checksum":"","allIPs":false,"allIps":false,"reachProtectionThreshold":{},"valid":true,"hosts":{}}}"#,
             self.is_protected,
-            self.hosts(part),
+            self.hosts(filter),
         )
     }
 }
 
-/// Returns whether an instance is in one of these clusters, which are separated by commas. Without a name, it is.
-fn is_of(one: &NacosInstance, clusters: &str) -> bool {
-    clusters.is_empty() || clusters.split(',').any(|name| name.trim() == one.cluster)
+/// Returns whether `instance` is in one of the comma-separated `clusters`. An empty string matches
+/// all.
+fn is_of(instance: &NacosInstance, clusters: &str) -> bool {
+    clusters.is_empty() || clusters.split(',').any(|name| name.trim() == instance.cluster)
 }
 
 #[cfg(test)]
@@ -200,9 +224,9 @@ mod tests {
     use super::*;
 
     fn list(instances: &[(&str, bool, Health)]) -> Arc<List> {
-        let one = |(cluster, is_ready, health): &(&str, bool, Health)| {
+        let build = |(cluster, is_ready, health): &(&str, bool, Health)| {
             let (group, json) = ("G".to_owned(), format!(r#""c":"{cluster}"}}"#));
-            let shown = NacosInstance {
+            let instance = NacosInstance {
                 group,
                 cluster: (*cluster).to_owned(),
                 is_listed: true,
@@ -210,14 +234,14 @@ mod tests {
                 health: *health,
                 json,
             };
-            Arc::new(shown)
+            Arc::new(instance)
         };
-        let all: Vec<_> = instances.iter().map(one).collect();
-        lists(&all)["G"].clone()
+        let built: Vec<_> = instances.iter().map(build).collect();
+        lists(&built)["G"].clone()
     }
 
     #[test]
-    fn a_part_has_the_instances_that_the_client_asks_for() {
+    fn filter_selects_by_cluster_and_health() {
         let list = list(&[
             ("a", true, Health::Healthy),
             ("a", false, Health::Healthy),
@@ -225,12 +249,15 @@ mod tests {
             ("c", true, Health::Gone),
             ("c", true, Health::Unhealthy),
         ]);
+
         let hosts = |clusters: &str, only_healthy| {
-            let part = ListFilter { clusters: clusters.to_owned(), only_healthy };
-            let hosts: Vec<Value> = serde_json::from_str(&list.hosts(&part)).unwrap();
-            let one = |host: Value| format!("{}{}", host["c"].as_str().unwrap(), host["healthy"]);
-            hosts.into_iter().map(one).collect::<Vec<_>>().join(" ")
+            let filter = ListFilter { clusters: clusters.to_owned(), only_healthy };
+            let hosts: Vec<Value> = serde_json::from_str(&list.hosts(&filter)).unwrap();
+            let describe =
+                |host: Value| format!("{}{}", host["c"].as_str().unwrap(), host["healthy"]);
+            hosts.into_iter().map(describe).collect::<Vec<_>>().join(" ")
         };
+
         assert_eq!(hosts("", false), "atrue afalse btrue cfalse cfalse");
         assert_eq!(hosts("", true), "atrue btrue");
         assert_eq!(hosts("b, c", false), "btrue cfalse cfalse");
@@ -238,11 +265,12 @@ mod tests {
     }
 
     #[test]
-    fn if_the_probes_of_all_fail_clients_call_all() {
+    fn instances_are_reported_healthy_if_all_probes_fail() {
         let list = list(&[("a", true, Health::Unhealthy), ("b", false, Health::Healthy)]);
         let name = ServiceName::new("", "G", "shop").unwrap();
         let info = list.service_info("shop", &name, &ListFilter::default(), (7, CACHE_MS));
         let info: Value = serde_json::from_slice(&info.concat()).unwrap();
+
         assert_eq!(
             (&info["reachProtectionThreshold"], &info["lastRefTime"]),
             (&true.into(), &7.into())

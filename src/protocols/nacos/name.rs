@@ -1,22 +1,22 @@
-//! Services as Nacos's clients name them.
+//! Nacos service names, and their mapping to the registry.
 
 use super::fields::{ParameterError, Parameters, either, text};
 use crate::registry::own_directory;
 use crate::types::ZnodePath;
 
-/// The group of services without one.
+/// The group of a service that specifies none.
 pub(super) const GROUP: &str = "DEFAULT_GROUP";
-/// The cluster of instances without one.
+/// The cluster of an instance that specifies none.
 pub(super) const CLUSTER: &str = "DEFAULT";
-/// What some clients call the default namespace.
+/// The name that some clients use for the default namespace.
 const NAMESPACE: &str = "public";
-/// Separates a group from the name of a service.
+/// Separates the group from the service in a grouped name.
 const SEPARATOR: &str = "@@";
 
-/// A service of a group in a namespace.
+/// A fully qualified service name: namespace, group and service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct ServiceName {
-    /// The parent of its instances.
+    /// The parent znode of the service's instances.
     pub(super) list: ZnodePath,
     /// Empty for the default namespace.
     pub(super) namespace: String,
@@ -25,7 +25,8 @@ pub(super) struct ServiceName {
 }
 
 impl ServiceName {
-    /// Reads a name whose group can be a part of it, as in `GROUP@@shop`. Error: the name is missing, or is not valid in the registry.
+    /// Builds a name. `service` may include the group, as in `GROUP@@shop`. Fails if the service
+    /// name is missing, or is invalid in the registry.
     pub(super) fn new(
         namespace: &str,
         group: &str,
@@ -38,6 +39,7 @@ impl ServiceName {
         if service.is_empty() {
             return Err(ParameterError("serviceName is missing".to_owned()));
         }
+
         let namespace = registry_namespace(namespace).to_owned();
         Ok(ServiceName {
             list: own_directory(&namespace, service, "providers")?,
@@ -47,19 +49,19 @@ impl ServiceName {
         })
     }
 
-    /// Returns the name in the fields of a request. Errors: as for [`ServiceName::new`].
+    /// Reads the name from request parameters. Fails like [`ServiceName::new`].
     pub(super) fn read(fields: &Parameters) -> Result<ServiceName, ParameterError> {
         let namespace = either(fields, "namespaceId", "namespace");
         ServiceName::new(&namespace, &text(fields, "groupName"), &text(fields, "serviceName"))
     }
 
-    /// Returns the name with its group, as in `GROUP@@shop`.
+    /// Returns the grouped name, such as `GROUP@@shop`.
     pub(super) fn grouped(&self) -> String {
         grouped(&self.group, &self.service)
     }
 }
 
-/// Returns the namespace as the registry names it.
+/// Converts a Nacos namespace to the registry's name for it.
 pub(super) fn registry_namespace(namespace: &str) -> &str {
     match namespace.trim() {
         NAMESPACE => "",
@@ -76,14 +78,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_has_one_name_however_a_client_writes_it() {
+    fn all_spellings_of_a_service_name_are_equal() {
         let name = |namespace, group, service| ServiceName::new(namespace, group, service).unwrap();
         let expected = name("", "", "shop");
         assert_eq!(expected, name("public", GROUP, "DEFAULT_GROUP@@shop"));
         assert_eq!(expected.grouped(), "DEFAULT_GROUP@@shop");
+
         let other = name("dev", "RED", "shop");
         assert_eq!(other, name("dev", "", "RED@@shop"));
         assert_eq!(other.list.as_str(), "/ns/dev/services/shop/providers");
+
         for (namespace, service) in [("", ""), ("", "a/b"), ("", "A@@"), ("..", "shop")] {
             assert!(ServiceName::new(namespace, "", service).is_err(), "{namespace:?} {service:?}");
         }

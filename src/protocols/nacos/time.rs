@@ -1,7 +1,9 @@
-//! The time of a state, by which clients know whether a list is newer than theirs.
+//! The timestamp of a state (`lastRefTime`), by which clients tell whether a list is newer than
+//! theirs.
 //!
-//! The clock of the cluster never goes back, not even if the leader changes. But it does not run while the cluster is down, and clients that
-//! come from another server know lists with the time of day. So the registry has an offset between both, which only grows.
+//! The cluster clock never goes backwards, even when the leader changes. But it stops while the
+//! cluster is down, and clients that come from another server hold lists with wall-clock
+//! timestamps. The registry therefore stores an offset between the two clocks, which only grows.
 
 use crate::identity::superuser;
 use crate::node::Node;
@@ -9,12 +11,13 @@ use crate::services::{self, Caller};
 use crate::tree::Tree;
 use crate::types::{Data, ZnodePath};
 
-/// The znode with the offset in ms.
+/// The system znode that holds the offset, in milliseconds.
 const OFFSET: &str = "/roost/nacos";
-/// By how much the time may lag behind the time of day, ms.
+/// How far the timestamp may lag behind the wall clock before the offset is raised.
 const LAG_MS_MAX: u64 = 1_000;
 
-/// Returns the time of a state, ms since 1970. It is the same on all nodes, and never less than that of an earlier state.
+/// Returns the timestamp of a state, in milliseconds since the Unix epoch. It is the same on all
+/// nodes, and never less than that of an earlier state.
 pub(super) fn time_of(tree: &Tree) -> u64 {
     tree.cluster_ms() + known(tree).unwrap_or_else(|| present(tree))
 }
@@ -27,22 +30,23 @@ fn present(tree: &Tree) -> u64 {
     tree.wall_ms().saturating_sub(tree.cluster_ms())
 }
 
-/// Raises the offset if the time lags behind the time of day.
+/// Raises the stored offset if the timestamp lags behind the wall clock.
 pub(super) async fn catch_up(node: &Node) {
     let tree = node.local();
-    let is_late = known(&tree).is_none_or(|offset| offset + LAG_MS_MAX < present(&tree));
+    let is_lagging = known(&tree).is_none_or(|offset| offset + LAG_MS_MAX < present(&tree));
     // Before the first transaction, the tree has no time.
-    if !is_late || tree.wall_ms() == 0 || node.readiness().is_err() {
+    if !is_lagging || tree.wall_ms() == 0 || node.readiness().is_err() {
         return;
     }
+
     let caller = Caller::of(vec![superuser()]);
     let plan = |tree: &Tree| {
         let offset = known(tree).unwrap_or_default().max(present(tree));
         let path = ZnodePath::parse(OFFSET)?;
         Ok(tree.put_ops(&path, Data::new(offset.to_string().as_bytes())))
     };
-    if let Err(failed) = services::change(node, &caller, plan).await {
-        tracing::debug!(why = failed.into_message(), "cannot set the time for clients of Nacos");
+    if let Err(err) = services::change(node, &caller, plan).await {
+        tracing::debug!(why = err.into_message(), "cannot set the time for clients of Nacos");
     }
 }
 
@@ -54,7 +58,7 @@ mod tests {
     use crate::types::{Op, SessionId, Zxid};
 
     #[test]
-    fn the_time_does_not_follow_a_clock_that_goes_back() {
+    fn timestamp_uses_the_stored_offset_instead_of_the_wall_clock() {
         let mut tree = Tree::new();
         put(&mut tree, SessionId::NONE, "/a", "");
         assert_eq!(time_of(&tree), tree.wall_ms().max(tree.cluster_ms()));
@@ -67,11 +71,13 @@ mod tests {
         let node = Node::in_memory().await;
         catch_up(&node).await;
         assert_eq!(node.local().zxid(), Zxid(0), "there is no time yet");
+
         let first = Request::new(SessionId::NONE, Vec::new(), Op::NOOP);
         node.submit(first).await.unwrap();
         catch_up(&node).await;
         let tree = node.local();
         assert!(known(&tree).is_some());
+
         catch_up(&node).await;
         assert_eq!(node.local().zxid(), tree.zxid());
         node.stop().await;

@@ -1,28 +1,32 @@
-//! The file that tells a gRPC program where its lists come from (gRFC A27).
+//! The bootstrap file that tells a gRPC application where its xDS server is (gRFC A27).
 
 use std::path::Path;
 
 use serde_json::{Value, json};
 
-/// The variable that can have the whole file.
+/// The environment variable that can hold the file's contents.
 pub(super) const VARIABLE: &str = "GRPC_XDS_BOOTSTRAP_CONFIG";
 
-/// How a program connects.
+/// The channel credentials with which an application connects to the xDS server.
 #[derive(Debug)]
 pub enum Channel<'a> {
-    /// Without TLS.
+    /// Plaintext.
     Plain,
-    /// With TLS.
+    /// TLS.
     Secure {
-        /// The authority of the nodes. `None` for the authorities of the system.
+        /// The CA certificate that signed the nodes' certificates, or `None` to use the system's
+        /// roots.
         ca: Option<&'a Path>,
-        /// The program's certificate and its key.
+        /// The application's certificate and private key.
         identity: Option<(&'a Path, &'a Path)>,
     },
 }
 
-/// Returns the file for a program that uses these nodes, each as `HOST:PORT`. A program that starts uses the first one that answers. One
-/// that runs keeps to its node, and to its last lists while that cannot be reached, so one name with the addresses of all nodes is better.
+/// Builds the bootstrap file for `nodes`, each given as `HOST:PORT`.
+///
+/// On startup, an application uses the first node that responds. It then stays with that node, and
+/// keeps its last endpoints while the node is unreachable. A single DNS name that resolves to all
+/// nodes is therefore better.
 pub fn bootstrap(nodes: &[String], channel: &Channel<'_>) -> Value {
     let credentials = match channel {
         Channel::Plain => json!({"type": "insecure"}),
@@ -38,8 +42,9 @@ pub fn bootstrap(nodes: &[String], channel: &Channel<'_>) -> Value {
             json!({"type": "tls", "config": files})
         }
     };
+
     let server = |node| json!({"server_uri": node, "channel_creds": [credentials]});
     let servers: Vec<Value> = nodes.iter().map(server).collect();
-    // Clients for Node.js need a locality.
+    // The Node.js client requires a locality.
     json!({"xds_servers": servers, "node": {"id": "roost", "locality": {}}})
 }

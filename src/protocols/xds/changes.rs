@@ -1,5 +1,6 @@
-//! What all clients that see the same share: the clusters of all services, and which services have changed. So a client that follows many
-//! costs the node only as much as changes, however many services there are.
+//! State shared by all clients with the same visibility: the clusters of all services, and logs of
+//! which services have changed. The cost of a client with many subscriptions is therefore
+//! proportional to the changes, not to the number of services.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,34 +12,42 @@ use super::resources::ResourceKind;
 use crate::services::{Projection, Registered};
 use crate::types::{ZnodePath, Zxid};
 
-/// The services as xDS clients see them.
+/// The projection of all services to xDS resources.
 pub(super) struct Endpoints {
-    /// A cluster for each service that the clients find.
+    /// One cluster per visible service.
     pub(super) clusters: Constants,
+
+    /// The total length of the names in `clusters`.
     name_bytes: usize,
-    /// The services without a cluster, because there are too many.
+    /// The services that have no cluster because a limit was reached.
     left_out: BTreeSet<Arc<str>>,
-    /// The services whose clusters are new or gone.
+    /// The services whose clusters were added or removed.
     pub(super) changed_clusters: ChangeLog,
     /// The services whose instances have changed.
     pub(super) changed_lists: ChangeLog,
-    /// The state that all of this shows.
+    /// The zxid of the state that the other fields reflect.
     pub(super) zxid: Zxid,
 }
 
-/// The services that have changed, in order.
+/// A bounded log of the services that have changed, oldest first.
 #[derive(Default)]
 pub(super) struct ChangeLog {
     changes: VecDeque<(Zxid, Arc<str>)>,
-    /// Changes up to this one may be missing. `None` before the first state: what is gone by then was never noted.
+    /// Changes up to this zxid may be missing. `None` before the first state, because removals
+    /// before then were never recorded.
     floor: Option<Zxid>,
 }
 
 impl ChangeLog {
     fn add(&mut self, zxid: Zxid, service: Arc<str>) {
-        if self.changes.back().is_some_and(|(at, last)| *at == zxid && *last == service) {
+        if self
+            .changes
+            .back()
+            .is_some_and(|(last_zxid, last)| *last_zxid == zxid && *last == service)
+        {
             return;
         }
+
         self.changes.push_back((zxid, service));
         if self.changes.len() > XDS_CHANGES_MAX
             && let Some((oldest, _)) = self.changes.pop_front()
@@ -47,11 +56,15 @@ impl ChangeLog {
         }
     }
 
-    /// Returns the services that have changed after a state. `None` if that is no longer known.
+    /// Returns the services that have changed after `zxid`, or `None` if the log no longer goes
+    /// back that far.
     pub(super) fn since(&self, zxid: Zxid) -> Option<BTreeSet<Arc<str>>> {
-        let first = self.changes.partition_point(|(at, _)| *at <= zxid);
-        let later = self.changes.range(first..).map(|(_, service)| service.clone());
-        self.floor.is_some_and(|floor| zxid >= floor).then(|| later.collect())
+        if self.floor.is_none_or(|floor| zxid < floor) {
+            return None;
+        }
+
+        let first = self.changes.partition_point(|(changed_at, _)| *changed_at <= zxid);
+        Some(self.changes.range(first..).map(|(_, service)| service.clone()).collect())
     }
 }
 
@@ -72,31 +85,33 @@ impl Projection for Endpoints {
     type Instance = EndpointInstance;
     type Answer = Arc<ListEncodings>;
 
-    fn instance(_: &str, one: &Registered<'_>) -> EndpointInstance {
-        let instance = &one.instance;
+    fn instance(_: &str, registered: &Registered<'_>) -> EndpointInstance {
+        let instance = &registered.instance;
         EndpointInstance {
             host: instance.host.clone(),
             port: instance.port,
             weight: instance.weight,
             status: instance.status.clone(),
-            health: one.health.0,
+            health: registered.health.0,
             metadata: instance.metadata.clone(),
         }
     }
 
     fn note_service(&mut self, zxid: Zxid, service: &Arc<str>, is_listed: bool) {
         let Endpoints { clusters, name_bytes, left_out, changed_clusters, .. } = self;
-        let had = clusters.contains(service);
-        if is_listed && !had {
+        let has_cluster = clusters.contains(service);
+        if is_listed && !has_cluster {
             left_out.insert(service.clone());
-        } else if !is_listed && had {
+        } else if !is_listed && has_cluster {
             clusters.remove(service);
             *name_bytes -= service.len();
             changed_clusters.add(zxid, service.clone());
         } else if !is_listed {
             left_out.remove(service);
         }
-        // Envoy names all clusters in one request, when it asks for their endpoints.
+
+        // Add clusters while they fit. The limits exist because Envoy names all clusters in a
+        // single request for their endpoints.
         while clusters.len() < XDS_CLUSTERS_MAX
             && let Some(next) = left_out.first().cloned()
             && *name_bytes + next.len() <= XDS_CLUSTER_NAMES_BYTES_MAX
@@ -131,17 +146,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_learns_what_has_changed_since_it_looked() {
+    fn log_returns_the_changes_since_a_zxid() {
         let mut log = ChangeLog { floor: Some(Zxid(0)), ..ChangeLog::default() };
         let since = |log: &ChangeLog, zxid| {
             let names = log.since(Zxid(zxid));
             names.map(|names| names.iter().map(|name| name.to_string()).collect::<Vec<_>>())
         };
+
         for (zxid, service) in [(1, "a"), (2, "b"), (2, "b"), (3, "a"), (4, "c")] {
             log.add(Zxid(zxid), Arc::from(service));
         }
         assert_eq!(since(&log, 1), Some(vec!["a".to_owned(), "b".to_owned(), "c".to_owned()]));
         assert_eq!(since(&log, 4), Some(vec![]));
+
         for zxid in 5..=XDS_CHANGES_MAX as u64 + 2 {
             log.add(Zxid(zxid), Arc::from("d"));
         }
@@ -152,10 +169,11 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_was_left_out_gets_a_cluster_when_there_is_room() {
+    fn omitted_service_gets_a_cluster_when_capacity_frees_up() {
         let name = |letter: &str| letter.repeat(XDS_CLUSTER_NAMES_BYTES_MAX / 2).into();
         let [a, b, c]: [Arc<str>; 3] = ["a", "b", "c"].map(name);
-        let mut seen = Endpoints::default();
+        let mut projection = Endpoints::default();
+
         for (service, is_listed, expected) in [
             (&a, true, [true, false, false]),
             (&b, true, [true, true, false]),
@@ -165,17 +183,17 @@ mod tests {
             (&a, false, [false, true, true]),
             (&b, false, [false, false, true]),
         ] {
-            seen.note_service(Zxid(1), service, is_listed);
-            assert_eq!([&a, &b, &c].map(|name| seen.clusters.contains(name)), expected);
+            projection.note_service(Zxid(1), service, is_listed);
+            assert_eq!([&a, &b, &c].map(|name| projection.clusters.contains(name)), expected);
         }
     }
 
     #[test]
-    fn what_has_changed_before_the_first_state_is_unknown() {
-        let mut seen = Endpoints::default();
-        seen.note_service(Zxid(5), &Arc::from("web"), true);
-        seen.note_state(Zxid(5), 0);
-        for log in [&seen.changed_clusters, &seen.changed_lists] {
+    fn changes_before_the_first_state_are_unknown() {
+        let mut projection = Endpoints::default();
+        projection.note_service(Zxid(5), &Arc::from("web"), true);
+        projection.note_state(Zxid(5), 0);
+        for log in [&projection.changed_clusters, &projection.changed_lists] {
             assert_eq!((log.since(Zxid(4)), log.since(Zxid(5))), (None, Some(BTreeSet::new())));
         }
     }

@@ -1,4 +1,5 @@
-//! The listeners or clusters of many services, for responses that have all of them. After a change, only a few are encoded again.
+//! A set of listeners or clusters, for responses that must contain all of them. They are encoded in
+//! groups, so that a change re-encodes only one or two groups.
 
 use std::sync::Arc;
 
@@ -6,22 +7,22 @@ use bytes::Bytes;
 
 use super::resources::{ResourceKind, Variant, constant, head};
 
-/// Most resources that are encoded together.
+/// The maximum number of resources in a group.
 const GROUP_MAX: usize = 64;
 
-/// The listeners or clusters of some services.
+/// The listeners or clusters of a set of services.
 pub(super) struct Constants {
     kind: ResourceKind,
-    /// Sorted. Only the first one can be empty.
+    /// Sorted by name. Only the first group can be empty.
     groups: Vec<Group>,
     count: usize,
 }
 
 #[derive(Default)]
 struct Group {
-    /// Sorted.
+    /// The service names, sorted.
     names: Vec<Arc<str>>,
-    /// All of them as a part of a response. `None` after a change.
+    /// The group's resources, encoded as a chunk of a response. `None` after a change.
     encoded: Option<Bytes>,
 }
 
@@ -30,14 +31,16 @@ impl Constants {
         Constants { kind, groups: vec![Group::default()], count: 0 }
     }
 
-    /// Returns those of these services.
+    /// Creates a set with a resource for each of `names`.
     pub(super) fn of<'a>(
         kind: ResourceKind,
         names: impl Iterator<Item = &'a Arc<str>>,
     ) -> Constants {
-        let mut all = Constants::new(kind);
-        names.for_each(|name| all.insert(name));
-        all
+        let mut set = Constants::new(kind);
+        for name in names {
+            set.insert(name);
+        }
+        set
     }
 
     pub(super) fn len(&self) -> usize {
@@ -48,42 +51,46 @@ impl Constants {
         self.groups.iter().flat_map(|group| &group.names)
     }
 
-    /// Returns the place of the group that has a name, or would have it.
+    /// Returns the index of the group that contains `name`, or would contain it.
     fn place_of(&self, name: &str) -> usize {
         self.groups[1..].partition_point(|group| *group.names[0] <= *name)
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
         let names = &self.groups[self.place_of(name)].names;
-        names.binary_search_by(|one| (**one).cmp(name)).is_ok()
+        names.binary_search_by(|entry| (**entry).cmp(name)).is_ok()
     }
 
     pub(super) fn insert(&mut self, name: &Arc<str>) {
-        let place = self.place_of(name);
-        let group = &mut self.groups[place];
-        let Err(at) = group.names.binary_search(name) else { return };
-        group.names.insert(at, name.clone());
+        let index = self.place_of(name);
+        let group = &mut self.groups[index];
+        let Err(position) = group.names.binary_search(name) else { return };
+        group.names.insert(position, name.clone());
         group.encoded = None;
         self.count += 1;
+
         if group.names.len() > GROUP_MAX {
             let names = group.names.split_off(GROUP_MAX / 2);
-            self.groups.insert(place + 1, Group { names, encoded: None });
+            self.groups.insert(index + 1, Group { names, encoded: None });
         }
     }
 
     pub(super) fn remove(&mut self, name: &str) {
-        let place = self.place_of(name);
-        let group = &mut self.groups[place];
-        let Ok(at) = group.names.binary_search_by(|one| (**one).cmp(name)) else { return };
-        group.names.remove(at);
+        let index = self.place_of(name);
+        let group = &mut self.groups[index];
+        let Ok(position) = group.names.binary_search_by(|entry| (**entry).cmp(name)) else {
+            return;
+        };
+        group.names.remove(position);
         group.encoded = None;
         self.count -= 1;
-        if group.names.is_empty() && place > 0 {
-            self.groups.remove(place);
+
+        if group.names.is_empty() && index > 0 {
+            self.groups.remove(index);
         }
     }
 
-    /// Returns all resources as parts of a response.
+    /// Returns all resources as encoded chunks of a response.
     pub(super) fn parts(&mut self) -> Vec<Bytes> {
         let kind = self.kind;
         let parts = self.groups.iter_mut().map(|group| {
@@ -94,7 +101,7 @@ impl Constants {
     }
 }
 
-/// Returns one resource as a part of a response to clients that get everything.
+/// Encodes one resource as a chunk of a state-of-the-world response.
 pub(super) fn part(kind: ResourceKind, name: &str) -> Vec<u8> {
     let resource = constant(kind, name);
     [head(Variant::Whole, name, "", resource.len()), resource].concat()
@@ -112,28 +119,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn responses_have_all_and_few_are_encoded_after_a_change() {
+    fn set_stays_complete_and_reencodes_few_groups_per_change() {
         const MANY: u32 = 1_000;
-        let (mut all, mut expected) = (Constants::new(ResourceKind::Cluster), BTreeSet::new());
+        let (mut set, mut expected) = (Constants::new(ResourceKind::Cluster), BTreeSet::new());
         let (mut rng, mut before) = (StdRng::seed_from_u64(5), Vec::<Bytes>::new());
+
         for step in 0..3 * MANY {
             let name: Arc<str> = Arc::from(format!("s{}", rng.random_range(0..MANY)));
             if step < MANY || rng.random() {
-                all.insert(&name);
+                set.insert(&name);
                 expected.insert(name);
             } else {
-                all.remove(&name);
+                set.remove(&name);
                 expected.remove(&name);
             }
-            let parts = all.parts();
-            let is_new = |part: &&Bytes| before.iter().all(|one| one.as_ptr() != part.as_ptr());
+
+            let parts = set.parts();
+            let is_new =
+                |part: &&Bytes| before.iter().all(|previous| previous.as_ptr() != part.as_ptr());
             assert!(parts.iter().filter(is_new).count() <= 2, "step {step}");
             before.clone_from(&parts);
+
             if step % 100 == 0 {
                 let response = DiscoveryResponse::decode(&*parts.concat()).unwrap();
                 assert_eq!(response.resources.len(), expected.len());
-                assert!(all.names().eq(&expected) && all.len() == expected.len());
-                assert!(expected.iter().all(|name| all.contains(name)) && !all.contains("s"));
+                assert!(set.names().eq(&expected) && set.len() == expected.len());
+                assert!(expected.iter().all(|name| set.contains(name)) && !set.contains("s"));
             }
         }
     }

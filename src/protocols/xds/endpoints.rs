@@ -1,6 +1,7 @@
-//! The instances of a service as endpoints.
+//! Converts a service's instances to a `ClusterLoadAssignment`.
 //!
-//! Clients refuse a whole list if one endpoint is wrong, and keep the earlier list. So an instance that they would refuse is left out.
+//! If one endpoint is invalid, clients reject the whole assignment and keep the previous one.
+//! Instances that they would reject are therefore omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,14 +21,14 @@ use crate::blocking::work_on;
 use crate::registry::{Health, STATUS_DEFAULT, WEIGHT_DEFAULT, addr, callable, is_of_one_protocol};
 use crate::types::{bare_host, map_of};
 
-/// The label with the zone of an instance.
+/// The metadata key for an instance's zone.
 const ZONE: &str = "zone";
 /// `HEALTHY` in `envoy.config.core.v3.HealthStatus`
 const HEALTHY: i32 = 1;
-/// The metadata by which Envoy chooses a subset of the endpoints.
+/// The metadata namespace that Envoy's subset load balancer reads.
 const LOAD_BALANCER: &str = "envoy.lb";
 
-/// An instance.
+/// The fields of an instance that determine its endpoint.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct EndpointInstance {
     pub(super) host: String,
@@ -38,14 +39,14 @@ pub(super) struct EndpointInstance {
     pub(super) metadata: BTreeMap<String, String>,
 }
 
-/// The list of a service as clients get it.
+/// A service's `ClusterLoadAssignment`, encoded for responses.
 #[derive(Clone, Debug)]
 pub(super) struct EncodedList {
-    /// A `google.protobuf.Any`.
+    /// The resource, as a `google.protobuf.Any`.
     pub(super) resource: Bytes,
-    /// Its hash, the same on each node. Never 0.
+    /// A hash of the resource, which is the same on every node and never 0.
     pub(super) version: u64,
-    /// Whether it only says why the client may not have the list.
+    /// Whether this is only a placeholder that says why the client may not read the service.
     pub(super) is_refusal: bool,
 }
 
@@ -57,12 +58,13 @@ impl EncodedList {
     }
 }
 
-/// The list of a service, for all clients. It is encoded when the first one of a kind needs it.
+/// A service's assignment, shared by all clients. Each form is encoded when a client first needs
+/// it.
 #[derive(Debug)]
 pub(super) struct ListEncodings {
     service: String,
     instances: Vec<Arc<EndpointInstance>>,
-    /// For gRPC programs, which do not use the metadata, and for Envoy.
+    /// The form without metadata, for gRPC applications, and the form with it, for Envoy.
     encoded: [OnceCell<EncodedList>; 2],
 }
 
@@ -72,67 +74,79 @@ impl ListEncodings {
         Arc::new(ListEncodings { service, instances, encoded: Default::default() })
     }
 
-    /// Returns the list for this kind of client. `report` gets what is left out, once.
+    /// Returns the assignment, with or without endpoint metadata. When it is first encoded,
+    /// `report` is called with the omitted instances.
     pub(super) async fn get(
         &self,
-        has_metadata: bool,
+        with_metadata: bool,
         report: impl FnOnce(&[(String, &'static str)]),
     ) -> EncodedList {
         let encode = async || {
             work_on(self.instances.len(), || {
-                let (assignment, left_out) = assigned(&self.service, &self.instances, has_metadata);
-                report(&left_out);
+                let (assignment, omitted) = assigned(&self.service, &self.instances, with_metadata);
+                report(&omitted);
                 EncodedList::of(&assignment)
             })
         };
-        self.encoded[usize::from(has_metadata)].get_or_init(encode).await.clone()
+        self.encoded[usize::from(with_metadata)].get_or_init(encode).await.clone()
     }
 }
 
-/// Returns the list of a service, and `host:port` of the instances that are not in it because clients would refuse it, with the reason.
+/// Builds a service's assignment. Also returns the `host:port` of each instance that was omitted
+/// because clients would reject it, with the reason.
 ///
-/// Only Envoy obeys the weights of endpoints. gRPC obeys the weights of localities, so instances with different weights have different
-/// localities.
+/// Only Envoy honours endpoint weights. gRPC honours locality weights, so instances with different
+/// weights are put into different localities.
 fn assigned(
     service: &str,
     instances: &[Arc<EndpointInstance>],
-    has_metadata: bool,
+    with_metadata: bool,
 ) -> (ClusterLoadAssignment, Vec<(String, &'static str)>) {
-    let (mut left_out, mut addresses) = (Vec::new(), BTreeSet::new());
-    // Envoy would call draining ones if there are no others. Calls in progress finish without being in the list.
-    let is_up = |one: &&Arc<EndpointInstance>| one.status == STATUS_DEFAULT && one.weight > 0;
-    let mut all: Vec<&Arc<EndpointInstance>> = instances.iter().filter(is_up).collect();
-    callable(&mut all, |one| one.health);
-    // Clients refuse sums above the maximum.
-    let sum: u64 = all.iter().map(|one| u64::from(one.weight)).sum();
+    let (mut omitted, mut addresses) = (Vec::new(), BTreeSet::new());
+
+    // Omit draining instances, which Envoy would use if there were no others. Calls in progress
+    // finish anyway.
+    let is_up = |instance: &&Arc<EndpointInstance>| {
+        instance.status == STATUS_DEFAULT && instance.weight > 0
+    };
+    let mut routable: Vec<&Arc<EndpointInstance>> = instances.iter().filter(is_up).collect();
+    callable(&mut routable, |instance| instance.health);
+
+    // Scale the weights down if necessary, because clients reject a sum above `u32::MAX`.
+    let sum: u64 = routable.iter().map(|instance| u64::from(instance.weight)).sum();
     let divisor = sum / u64::from(u32::MAX / 2) + 1;
+
     let mut localities: BTreeMap<(&str, u32), LocalityLbEndpoints> = BTreeMap::new();
-    for one in all {
-        let Ok(ip) = bare_host(&one.host).parse::<IpAddr>() else {
-            left_out.push((addr(&one.host, one.port), "clients need an IP address"));
+    for instance in routable {
+        let Ok(ip) = bare_host(&instance.host).parse::<IpAddr>() else {
+            omitted.push((addr(&instance.host, instance.port), "clients need an IP address"));
             continue;
         };
+
         let ip = ip.to_canonical();
-        if !addresses.insert((ip, one.port)) {
-            let why = "several instances have this address";
-            left_out.push((addr(&one.host, one.port), why));
+        if !addresses.insert((ip, instance.port)) {
+            let reason = "several instances have this address";
+            omitted.push((addr(&instance.host, instance.port), reason));
             continue;
         }
-        let weight = u32::try_from(u64::from(one.weight) / divisor).unwrap_or(u32::MAX).max(1);
-        let zone = one.metadata.get(ZONE).map_or("", String::as_str);
-        let locality = localities.entry((zone, one.weight)).or_default();
+
+        let weight = u32::try_from(u64::from(instance.weight) / divisor).unwrap_or(u32::MAX).max(1);
+        let zone = instance.metadata.get(ZONE).map_or("", String::as_str);
+        let locality = localities.entry((zone, instance.weight)).or_default();
         *locality.load_balancing_weight.get_or_insert_default() += weight;
-        let address = SocketAddress { address: ip.to_string(), port_value: one.port.into() };
+        let address = SocketAddress { address: ip.to_string(), port_value: instance.port.into() };
         let address = Address { socket_address: Some(address) };
         locality.lb_endpoints.push(LbEndpoint {
             endpoint: Some(Endpoint { address: Some(address) }),
             health_status: HEALTHY,
-            metadata: has_metadata.then(|| metadata(one)).flatten(),
+            metadata: with_metadata.then(|| metadata(instance)).flatten(),
             load_balancing_weight: Some(weight),
         });
     }
+
     let localities = localities.into_iter().map(|((zone, weight), mut locality)| {
-        // Envoy compares its own locality with these.
+        // Leave the sub-zone empty for the default weight, because Envoy compares these localities
+        // with its own.
         let sub_zone = match weight {
             WEIGHT_DEFAULT => String::new(),
             _ => format!("weight {weight}"),
@@ -140,24 +154,30 @@ fn assigned(
         locality.locality = Some(Locality { zone: zone.to_owned(), sub_zone });
         locality
     });
+
     let assignment = without_instances(service, None);
-    (ClusterLoadAssignment { endpoints: localities.collect(), ..assignment }, left_out)
+    (ClusterLoadAssignment { endpoints: localities.collect(), ..assignment }, omitted)
 }
 
-/// Returns the metadata of an instance for Envoy. `None` if it has none.
+/// Returns an instance's metadata for Envoy, or `None` if it has none.
 fn metadata(instance: &EndpointInstance) -> Option<EndpointMetadata> {
-    let all = instance.metadata.iter().filter(|(key, _)| !is_of_one_protocol(key));
-    let fields = all.map(|(key, value)| (key.clone(), Value { string_value: Some(value.clone()) }));
+    let labels = instance.metadata.iter().filter(|(key, _)| !is_of_one_protocol(key));
+    let fields =
+        labels.map(|(key, value)| (key.clone(), Value { string_value: Some(value.clone()) }));
     let fields: BTreeMap<String, Value> = map_of(fields);
+    if fields.is_empty() {
+        return None;
+    }
+
     let filter_metadata = map_of([(LOAD_BALANCER.to_owned(), Struct { fields })]);
     Some(EndpointMetadata { filter_metadata })
-        .filter(|all| all.filter_metadata.values().any(|all| !all.fields.is_empty()))
 }
 
-/// Returns a list without instances. If the client may not have the real one, its calls fail at once, with this reason.
-pub(super) fn without_instances(service: &str, refusal: Option<String>) -> ClusterLoadAssignment {
-    let policy = refusal.map(|category| {
-        // The denominator is 100 by default.
+/// Returns an assignment without endpoints. With a `denial`, it also drops all calls, so that they
+/// fail immediately with that reason.
+pub(super) fn without_instances(service: &str, denial: Option<String>) -> ClusterLoadAssignment {
+    let policy = denial.map(|category| {
+        // The denominator defaults to 100.
         let all = Some(Percentage { numerator: 100 });
         Policy { drop_overloads: vec![DropOverload { category, drop_percentage: all }] }
     });
@@ -180,25 +200,25 @@ mod tests {
         Arc::new(EndpointInstance { host, port: 80, weight, status, health, metadata })
     }
 
-    /// Shows each locality as `ZONE/SUB_ZONE WEIGHT: ADDRESS HEALTH WEIGHT, …`.
+    /// Formats each locality as `ZONE/SUB_ZONE WEIGHT: ADDRESS HEALTH WEIGHT, …`.
     fn shown(instances: &[Arc<EndpointInstance>]) -> Vec<String> {
-        let endpoint = |one: &LbEndpoint| {
-            let address = one.endpoint.as_ref().unwrap().address.as_ref().unwrap();
+        let endpoint = |entry: &LbEndpoint| {
+            let address = entry.endpoint.as_ref().unwrap().address.as_ref().unwrap();
             let address = &address.socket_address.as_ref().unwrap().address;
-            let weight = one.load_balancing_weight.unwrap();
-            format!("{address} {} {weight}", one.health_status)
+            let weight = entry.load_balancing_weight.unwrap();
+            format!("{address} {} {weight}", entry.health_status)
         };
-        let locality = |one: &LocalityLbEndpoints| {
-            let Locality { zone, sub_zone } = one.locality.as_ref().unwrap();
-            let weight = one.load_balancing_weight.unwrap_or(0);
-            let all: Vec<String> = one.lb_endpoints.iter().map(endpoint).collect();
-            format!("{zone}/{sub_zone} {weight}: {}", all.join(", "))
+        let locality = |entry: &LocalityLbEndpoints| {
+            let Locality { zone, sub_zone } = entry.locality.as_ref().unwrap();
+            let weight = entry.load_balancing_weight.unwrap_or(0);
+            let endpoints: Vec<String> = entry.lb_endpoints.iter().map(endpoint).collect();
+            format!("{zone}/{sub_zone} {weight}: {}", endpoints.join(", "))
         };
         assigned("web", instances, false).0.endpoints.iter().map(locality).collect()
     }
 
     #[test]
-    fn weights_are_localities_and_what_clients_refuse_is_left_out() {
+    fn weights_become_localities_and_invalid_endpoints_are_omitted() {
         let healthy = |host, weight, status| known(host, weight, "", status, Health::Healthy);
         let all = [
             healthy("10.0.0.1", 100, "up"),
@@ -213,6 +233,7 @@ mod tests {
             known("10.0.0.8", 100, "a", "up", Health::Unhealthy),
             known("10.0.0.9", 100, "a", "up", Health::Gone),
         ];
+
         assert_eq!(
             shown(&all),
             [
@@ -221,13 +242,14 @@ mod tests {
                 "a/ 100: 10.0.0.7 1 100",
             ]
         );
-        let (_, left_out) = assigned("web", &all, false);
-        let left_out: Vec<&str> = left_out.iter().map(|(address, _)| address.as_str()).collect();
-        assert_eq!(left_out, ["[::ffff:10.0.0.1]:80", "shop.internal:80"]);
+
+        let (_, omitted) = assigned("web", &all, false);
+        let omitted: Vec<&str> = omitted.iter().map(|(address, _)| address.as_str()).collect();
+        assert_eq!(omitted, ["[::ffff:10.0.0.1]:80", "shop.internal:80"]);
     }
 
     #[test]
-    fn if_all_are_unhealthy_all_are_offered() {
+    fn unhealthy_instances_are_listed_if_none_is_healthy() {
         let all = [
             known("10.0.0.1", 100, "", "up", Health::Unhealthy),
             known("10.0.0.2", 100, "", "up", Health::Unhealthy),
@@ -241,8 +263,9 @@ mod tests {
         let hosts: Vec<String> = (1..200).map(|host| format!("10.0.0.{host}")).collect();
         let all = hosts.iter().map(|host| known(host, u32::MAX, "", "up", Health::Healthy));
         let all: Vec<_> = all.chain([known("10.0.1.1", 1, "", "up", Health::Healthy)]).collect();
+
         let localities = assigned("web", &all, false).0.endpoints;
-        let weights = localities.iter().map(|it| it.load_balancing_weight.unwrap());
+        let weights = localities.iter().map(|locality| locality.load_balancing_weight.unwrap());
         let weights: Vec<u64> = weights.map(u64::from).collect();
         assert!(weights[0] == 1 && weights.iter().sum::<u64>() <= u32::MAX.into(), "{weights:?}");
     }

@@ -1,4 +1,4 @@
-//! What the program knows about this interface, and its section of the configuration.
+//! The xDS protocol's static description and configuration section.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section
 use crate::tls::TlsMode;
 use crate::values;
 
-/// What never changes about it.
+/// Static information about the xDS protocol.
 pub const ABOUT: About = About {
     name: "xds",
     title: "xDS",
@@ -21,13 +21,13 @@ pub const ABOUT: About = About {
     addresses: variable,
 };
 
-/// Returns the variable with which a program uses these nodes.
+/// Formats the environment variable assignment that points a gRPC application to `nodes`.
 fn variable(scheme: &str, nodes: &[SocketAddr]) -> String {
     let nodes: Vec<String> = nodes.iter().map(SocketAddr::to_string).collect();
     match scheme {
         _ if nodes.is_empty() => String::new(),
         "http" => format!("{VARIABLE}='{}'", bootstrap(&nodes, &Channel::Plain)),
-        // The command knows the files for TLS.
+        // With TLS, let the command fill in the certificate paths.
         _ => format!("{VARIABLE}=\"$(roost xds bootstrap {})\"", nodes.join(" ")),
     }
 }
@@ -35,15 +35,15 @@ fn variable(scheme: &str, nodes: &[SocketAddr]) -> String {
 section! {
     /// `[xds]`
     pub struct Section {
-        /// Address and port to listen on. Programs cannot connect if it is empty.
+        /// The address and port to listen on. Leave empty to disable xDS.
         #[serde(deserialize_with = "values::optional_address")]
         pub listen: Option<SocketAddr> = None,
-        /// Whether clients use TLS. Has no effect without a certificate.
+        /// Whether clients connect with TLS. Has no effect without a certificate.
         pub tls: TlsMode = TlsMode::default(),
-        /// Networks whose hosts may read services without a certificate.
+        /// The networks from which hosts may read services without a client certificate.
         #[serde(deserialize_with = "values::networks")]
         pub networks: Vec<Network> = values::private_networks(),
-        /// Networks whose hosts may connect without TLS although `tls` is `required`.
+        /// The networks from which hosts may connect without TLS even though `tls` is `required`.
         #[serde(deserialize_with = "values::networks")]
         pub plain_networks: Vec<Network> = Vec::new(),
     }
@@ -57,10 +57,10 @@ impl Interface for Section {
         ]
     }
 
-    fn open(&self, mut opening: Opening) -> OpenInterface {
-        let server = XdsServer::new(opening.node, self.networks.clone(), opening.stop.clone());
-        let (socket, plain) = (opening.sockets.next_tcp(), self.plain_networks.clone());
-        let serving = serve(socket, server.clone(), plain, opening.stop);
+    fn open(&self, mut context: Opening) -> OpenInterface {
+        let server = XdsServer::new(context.node, self.networks.clone(), context.stop.clone());
+        let (socket, plain) = (context.sockets.next_tcp(), self.plain_networks.clone());
+        let serving = serve(socket, server.clone(), plain, context.stop);
         OpenInterface::new(move || server.gauges(), serving)
     }
 }

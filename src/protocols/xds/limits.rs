@@ -1,34 +1,43 @@
-//! The limits of this interface. The manual lists the public ones.
+//! Limits of the xDS server. The public ones are listed in the manual.
 
 crate::limits! { LIMITS
-    /// Most connections of xDS clients to one node. Further ones are closed immediately.
+    /// Maximum number of xDS client connections per node. Further connections are closed
+    /// immediately.
     pub const XDS_CONNECTIONS_MAX: usize = 65_536;
-    /// Most streams on which xDS clients follow services of one node. Further ones end with `RESOURCE_EXHAUSTED`.
+    /// Maximum number of xDS streams per node. Further streams are closed with
+    /// `RESOURCE_EXHAUSTED`.
     pub const XDS_STREAMS_MAX: usize = 65_536;
-    /// Most clusters that an Envoy gets which follows all of them (`cds_config`). Further services get theirs when others are gone.
+    /// Maximum number of clusters that an Envoy with a wildcard subscription (`cds_config`)
+    /// receives. Further services get a cluster when others are removed.
     pub const XDS_CLUSTERS_MAX: usize = 100_000;
-    /// Most names of one kind, such as endpoints, on one stream of an xDS client. With more, the stream ends with `RESOURCE_EXHAUSTED`.
+    /// Maximum number of resource names of one type, such as endpoints, on one xDS stream. Beyond
+    /// that, the stream is closed with `RESOURCE_EXHAUSTED`.
     pub const XDS_NAMES_MAX: usize = 131_072;
-    /// Memory for what all xDS clients of one node follow, in bytes: about 100 for each name of a client with many, and 1,000 otherwise.
-    /// Streams that need more end with `RESOURCE_EXHAUSTED`.
+    /// Total memory for the subscriptions of all xDS clients per node, in bytes. A name takes about
+    /// 100 bytes for a client with many subscriptions, and about 1,000 otherwise. Streams that
+    /// would exceed the limit are closed with `RESOURCE_EXHAUSTED`.
     pub const XDS_NAMES_BYTES_MAX: usize = 1 << 30;
-    /// Most services for which an xDS client can ask at once if it polls. More are refused with 400.
+    /// Maximum number of services in one xDS REST request. Larger requests are rejected with 400.
     pub const XDS_SERVICES_MAX: usize = 4_096;
-    /// Largest request of an xDS client that polls, in bytes. Larger ones are refused with 400.
+    /// Maximum size of an xDS REST request, in bytes. Larger requests are rejected with 400.
     pub const XDS_BODY_BYTES_MAX: usize = 512 << 10;
 }
 
-/// Bytes of the lists in one response to an xDS client, apart from the last list. Further ones are in the next response: gRPC in Go refuses
-/// more than 4 MiB.
+/// Maximum size of the assignments in one response, in bytes, not counting the last one. The rest
+/// go into the next response, because grpc-go rejects messages above 4 MiB.
 pub(super) const XDS_RESPONSE_BYTES_MAX: usize = 1 << 20;
-/// Memory for the requests that one node receives from xDS clients that poll, in bytes. If they need more, the node refuses some with 503.
+/// Total memory for the bodies of xDS REST requests per node, in bytes. Requests that would exceed
+/// it are rejected with 503.
 pub(super) const XDS_BODIES_BYTES_MAX: usize = 16 << 20;
-/// Largest message of an xDS client, in bytes: Envoy names all clusters in one. For a larger one the stream ends.
+/// Maximum size of a message from an xDS client, in bytes. It is large because Envoy names all
+/// clusters in one message. A larger one closes the stream.
 pub(super) const XDS_MESSAGE_BYTES_MAX: usize = 16 << 20;
-/// Bytes of the names of all clusters that an Envoy gets, so that it can ask for their endpoints. Further services get theirs when others
-/// are gone.
+/// Maximum total length of the cluster names that an Envoy receives, in bytes, so that its request
+/// for their endpoints fits in one message. Further services get a cluster when others are removed.
 pub(super) const XDS_CLUSTER_NAMES_BYTES_MAX: usize = 12 << 20;
-/// Services that a client follows one by one. One that follows more looks which of all services have changed.
+/// Maximum number of services that a client subscribes to individually. A client with more uses the
+/// shared change log instead.
 pub(super) const XDS_FOLLOWED_ALONE_MAX: usize = 1_000;
-/// Changes that a node keeps for clients that follow many services. A client that has missed older ones gets everything again.
+/// Maximum length of the change log for clients with many subscriptions. A client that has missed
+/// older changes is sent everything again.
 pub(super) const XDS_CHANGES_MAX: usize = 16_384;

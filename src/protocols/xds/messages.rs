@@ -1,7 +1,7 @@
-//! The messages of xDS, with the fields that clients need and their numbers. Clients ignore what is missing. `resources` writes listeners,
-//! clusters and the responses around all resources.
+//! The xDS protobuf messages, reduced to the fields that clients need; they accept the absence of
+//! the others. Listeners, clusters and the response envelopes are encoded by hand in `resources`.
 //!
-//! Clients that poll get the same lists as JSON, so these types have both forms.
+//! REST clients receive the same assignments as JSON, so those types support both encodings.
 
 use std::collections::BTreeMap;
 
@@ -9,25 +9,28 @@ use prost::Message;
 use prost::bytes::Bytes;
 use serde::Serialize;
 
-/// `envoy.service.discovery.v3.DiscoveryRequest`, of the variant in which the client repeats everything that it wants
+/// `envoy.service.discovery.v3.DiscoveryRequest`, the state-of-the-world request, in which the
+/// client repeats all its subscriptions.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct DiscoveryRequest {
     #[prost(message, optional, tag = "2")]
     pub(super) node: Option<ClientNode>,
-    /// Texts. They are not copied, because a client repeats all names with each answer.
+    /// These are strings, but are decoded as bytes to avoid copies, because a client repeats all
+    /// names in every ACK.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub(super) resource_names: Vec<Bytes>,
     #[prost(string, tag = "4")]
     pub(super) type_url: String,
-    /// The nonce of the response that this request answers. Empty for the first request of a stream.
+    /// The nonce of the response that this request acknowledges. Empty in the first request of a
+    /// stream.
     #[prost(string, tag = "5")]
     pub(super) response_nonce: String,
-    /// Why the client refuses that response.
+    /// Set if the client rejects (NACKs) that response.
     #[prost(message, optional, tag = "6")]
     pub(super) error_detail: Option<RpcStatus>,
 }
 
-/// `envoy.service.discovery.v3.DeltaDiscoveryRequest`, of the incremental variant
+/// `envoy.service.discovery.v3.DeltaDiscoveryRequest`, the request of the incremental variant.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct DeltaDiscoveryRequest {
     #[prost(message, optional, tag = "1")]
@@ -38,7 +41,8 @@ pub(super) struct DeltaDiscoveryRequest {
     pub(super) resource_names_subscribe: Vec<Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub(super) resource_names_unsubscribe: Vec<Bytes>,
-    /// What the client has from an earlier stream, with the versions. Only in the first request.
+    /// The resources that the client has from an earlier stream, with their versions. Set only in
+    /// the first request.
     #[prost(btree_map = "string, string", tag = "5")]
     pub(super) initial_resource_versions: BTreeMap<String, String>,
     #[prost(message, optional, tag = "7")]
@@ -48,7 +52,7 @@ pub(super) struct DeltaDiscoveryRequest {
 /// `envoy.config.core.v3.Node`
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ClientNode {
-    /// The name of the client's program, such as `envoy`.
+    /// The client's name, such as `envoy`.
     #[prost(string, tag = "6")]
     pub(super) user_agent_name: String,
 }
@@ -91,7 +95,7 @@ pub(super) struct Policy {
 /// `envoy.config.endpoint.v3.ClusterLoadAssignment.Policy.DropOverload`
 #[derive(Clone, PartialEq, Message, Serialize)]
 pub(super) struct DropOverload {
-    /// Clients show it to the program whose calls fail.
+    /// Clients report this to the application as the reason why its calls fail.
     #[prost(string, tag = "1")]
     pub(super) category: String,
     #[prost(message, optional, tag = "2")]
@@ -144,12 +148,12 @@ pub(super) struct LbEndpoint {
 /// `envoy.config.core.v3.Metadata`
 #[derive(Clone, PartialEq, Message, Serialize)]
 pub(super) struct EndpointMetadata {
-    /// By the filter that reads them.
+    /// Keyed by the name of the filter that reads the metadata.
     #[prost(btree_map = "string, message", tag = "1")]
     pub(super) filter_metadata: BTreeMap<String, Struct>,
 }
 
-/// `google.protobuf.Struct`, whose JSON is an object
+/// `google.protobuf.Struct`, which is a plain object in JSON.
 #[derive(Clone, PartialEq, Message, Serialize)]
 #[serde(transparent)]
 pub(super) struct Struct {
@@ -157,7 +161,7 @@ pub(super) struct Struct {
     pub(super) fields: BTreeMap<String, Value>,
 }
 
-/// `google.protobuf.Value`, if it is a text
+/// `google.protobuf.Value`, limited to strings.
 #[derive(Clone, PartialEq, Message, Serialize)]
 #[serde(transparent)]
 pub(super) struct Value {
@@ -182,7 +186,7 @@ pub(super) struct Address {
 /// `envoy.config.core.v3.SocketAddress`
 #[derive(Clone, PartialEq, Message, Serialize)]
 pub(super) struct SocketAddress {
-    /// An IP address: clients refuse the whole list if there is a name.
+    /// Must be an IP address. Clients reject the whole assignment if it is a host name.
     #[prost(string, tag = "2")]
     pub(super) address: String,
     #[prost(uint32, tag = "3")]

@@ -1,31 +1,38 @@
-//! xDS: gRPC programs and Envoy follow services without a library. docs/XDS.md is the manual.
+//! An xDS management server, through which Envoy and gRPC applications discover services without a
+//! roost library. See `docs/XDS.md` for the manual.
 //!
-//! A client subscribes to resources by name, and gets each one again when it changes. The endpoints have the name of their service.
+//! A client subscribes to resources by name, and is sent each one again when it changes. A
+//! service's endpoints (its `ClusterLoadAssignment`) are named after the service.
 //!
-//! | file | task |
+//! | file | purpose |
 //! |---|---|
-//! | `messages` | the messages of the protocol |
-//! | `resources` | kinds of resources; listeners and clusters, which are the same for each service |
-//! | `constants` | the listeners or clusters of many services, encoded |
-//! | `endpoints` | the instances of a service as endpoints |
-//! | `changes` | which clusters there are, and which services have changed, for all clients |
-//! | `subscribed` | the subscriptions of a client, and the resources that it lacks |
-//! | `stream` | a client that follows services |
-//! | `poll` | a client that asks again and again |
-//! | `bootstrap` | the file that tells a program where its lists come from |
-//! | `interface` | the section of the configuration, and how `server` opens the interface |
+//! | `messages` | protobuf messages |
+//! | `resources` | resource types; listeners and clusters, which have the same form for every service |
+//! | `constants` | pre-encoded sets of listeners or clusters |
+//! | `endpoints` | conversion of a service's instances to endpoints |
+//! | `changes` | the set of clusters and the logs of changed services, shared between clients |
+//! | `subscribed` | a client's subscriptions, and the resources that it has yet to receive |
+//! | `stream` | gRPC streams |
+//! | `poll` | REST polling |
+//! | `bootstrap` | the bootstrap file that points a gRPC application to roost |
+//! | `interface` | configuration section and startup |
 //!
 //! **Rules:**
 //!
-//! - Clients believe each list at once. So a node sends the first list of a service only after it has applied everything that was
-//!   committed before the client asked. Without a leader, it sends none, and the clients keep what they have.
-//! - A client that asks for something that does not exist would wait for 15 s. So each name has a listener and a cluster. If no instance is
-//!   registered, the list is empty: calls fail at once, and work as soon as there is one.
-//! - If a listener or a cluster is missing in a response, clients delete it. So a response has all that the client wants of these kinds.
-//! - Clients refuse a list with one wrong endpoint. `endpoints` leaves out what they would refuse.
-//! - The list of a service is encoded once for all clients that see the same. After a change, the work for each client is in proportion to
-//!   the change, however many services it follows. Only the protocol itself demands more: without its incremental variant, a response has all
-//!   clusters, and a request names all services again.
+//! - Clients apply every response immediately. A node therefore sends a service's first assignment
+//!   only after it has applied everything that was committed before the subscription. Without a
+//!   leader it sends nothing, and clients keep what they have.
+//! - A client waits 15 seconds for a resource that does not exist, so every name has a listener and
+//!   a cluster. If no instance is registered, the assignment is empty: calls fail fast, and succeed
+//!   as soon as an instance appears.
+//! - Clients delete a listener or cluster that is missing from a response, so a response contains
+//!   all subscribed resources of these types.
+//! - Clients reject (NACK) a whole assignment if one endpoint is invalid, so `endpoints` omits
+//!   whatever they would reject.
+//! - A service's assignment is encoded once for all clients with the same visibility. After a
+//!   change, the work per client is proportional to the change, regardless of how many services it
+//!   subscribes to. Only the protocol itself can demand more: in the state-of-the-world variant, a
+//!   response contains all clusters, and every request repeats all names.
 
 mod bootstrap;
 mod changes;
@@ -77,23 +84,26 @@ use resources::ResourceKind;
 pub use bootstrap::{Channel, bootstrap};
 pub use interface::{ABOUT, Section};
 
-/// How long a client waits for a node that has no leader or is behind. After 15 s, it would take the services for missing.
+/// How long a client is kept waiting by a node that has no leader or is lagging. After 15 seconds,
+/// the client would conclude that the services do not exist.
 const PATIENCE: Duration = Duration::from_secs(8);
 
-/// The interface of one node. A clone is the same one.
+/// The xDS server of one node. Clones share the same state.
 #[derive(Clone)]
 pub struct XdsServer(Arc<Inner>);
 
 struct Inner {
     node: Node,
+
+    /// The networks from which clients may connect without a certificate.
     networks: Vec<Network>,
     stop: CancellationToken,
     catalogue: Catalogue<Endpoints>,
     connections: FairLimit,
     streams: FairLimit,
-    /// The memory that is left for what clients follow, in bytes.
+    /// Limits the memory used by subscriptions, in bytes.
     names: FairLimit,
-    /// The room that is left for the requests of clients that poll, in bytes.
+    /// Limits the memory used by the bodies of REST requests, in bytes.
     bodies: FairLimit,
     sent: AtomicU64,
     refused_lists: AtomicU64,
@@ -104,7 +114,8 @@ struct Inner {
 }
 
 impl XdsServer {
-    /// Returns the interface of a node for programs in these networks, or with a certificate. `stop` ends its streams.
+    /// Creates a server for `node` that admits clients in `networks`, and clients with a
+    /// certificate. Its streams close when `stop` is cancelled.
     pub fn new(node: Node, networks: Vec<Network>, stop: CancellationToken) -> XdsServer {
         XdsServer(Arc::new(Inner {
             catalogue: Catalogue::new(node.clone()),
@@ -124,7 +135,7 @@ impl XdsServer {
         }))
     }
 
-    /// Returns its metrics.
+    /// Returns the current metrics.
     pub fn gauges(&self) -> Vec<Gauge> {
         let Inner { connections, streams, sent, refused_lists, refused_clients, .. } = &*self.0;
         let value = |counter: &AtomicU64| counter.load(Relaxed) as f64;
@@ -142,88 +153,95 @@ impl XdsServer {
         &self.0.node
     }
 
-    /// Waits until clients should use another node.
+    /// Completes when clients should move to another node.
     async fn ends(&self) {
         http_server::ends(self.node(), &self.0.stop).await;
     }
 
-    /// Returns the identities of a client. Error: it may read nothing.
+    /// Returns a client's identities. Fails if the client is outside the allowed networks and has
+    /// no certificate.
     fn identify(&self, extensions: &Extensions) -> Result<Vec<AclId>, ServiceError> {
         let Inner { node, networks, refused_clients, refusing, .. } = &*self.0;
         let peer = extensions.get::<Peer>();
         let mut authority: Vec<AclId> = peer.into_iter().flat_map(Peer::identities).collect();
+
         let ip = address(peer);
         if networks.iter().any(|network| network.contains(ip)) {
-            // These hosts may read all services that the rules about subscribing allow for their addresses.
+            // The client may read any service that the subscription rules allow for its address.
             authority.push(guest());
         } else if peer.is_none_or(|peer| peer.subjects.is_empty()) {
             refused_clients.fetch_add(1, Relaxed);
             if let Some(requests) = refusing.note(node.now_micros() / 1_000) {
-                // For `roost doctor`.
-                let why = "it asks for services by xDS without a certificate, but its network is not in xds.networks";
-                node.access().refuse_login(&ip.to_string(), why);
+                // Record the rejection for `roost doctor`.
+                let reason = "it asks for services by xDS without a certificate, but its network is not in xds.networks";
+                node.access().refuse_login(&ip.to_string(), reason);
                 tracing::warn!(%ip, requests, "refusing xDS clients outside xds.networks that have no certificate");
             }
-            let why = format!("{ip} is not in xds.networks, and the client has no certificate");
-            return Err(ServiceError::because(Code::NoAuth, why));
+            let reason = format!("{ip} is not in xds.networks, and the client has no certificate");
+            return Err(ServiceError::because(Code::NoAuth, reason));
         }
+
         Ok(authority)
     }
 
-    /// Waits until this node has applied what was committed so far: the client may know it from another node. Error: it cannot.
+    /// Waits until this node has applied everything committed so far, which the client may have
+    /// seen on another node. Fails if that takes too long or there is no leader.
     async fn catch_up(&self) -> Result<(), ServiceError> {
-        let reading = self.node().read(Consistency::Linearizable, Zxid(0));
-        match timeout(PATIENCE, reading).await {
-            Ok(read) => Ok(read.map(drop)?),
+        let read = self.node().read(Consistency::Linearizable, Zxid(0));
+        match timeout(PATIENCE, read).await {
+            Ok(result) => Ok(result.map(drop)?),
             Err(_) => Err(Error::NoLeader.into()),
         }
     }
 
-    /// Returns the present list of a service, which says so if the client may not have it, and the zxid of its latest change.
+    /// Returns a service's current assignment, and the zxid of its latest change. If the client may
+    /// not read the service, the assignment drops all calls with the reason.
     async fn list(
         &self,
         authority: &[AclId],
         service: &str,
-        has_metadata: bool,
+        with_metadata: bool,
     ) -> Result<(EncodedList, Zxid), ServiceError> {
-        let found = self.0.catalogue.service(authority, "", service).await;
-        if let Ok(Some(found)) = &found {
-            let make = |instances: &[_]| ListEncodings::new(service, instances);
-            let report = |left_out: &[_]| self.report_left_out(service, left_out);
-            let list = found.answer(make).await.get(has_metadata, report).await;
-            return Ok((list, found.revision));
+        let result = self.0.catalogue.service(authority, "", service).await;
+        if let Ok(Some(entry)) = &result {
+            let build = |instances: &[_]| ListEncodings::new(service, instances);
+            let report = |omitted: &[_]| self.report_left_out(service, omitted);
+            let assignment = entry.answer(build).await.get(with_metadata, report).await;
+            return Ok((assignment, entry.revision));
         }
-        // The client may also be refused a service that does not exist. Each refusal is written to the audit.
+
+        // Check the permission even if the service does not exist. Every denial goes to the audit
+        // log.
         let caller = Caller::of(authority.to_vec());
         let admitted = caller.admit(self.node(), ("", service), Right::Follow);
-        let refusal = match found.err().or(admitted.err()) {
-            Some(failed) if failed.is_temporary() => return Err(failed),
-            failed => failed.map(ServiceError::into_message),
+        let denial = match result.err().or(admitted.err()) {
+            Some(err) if err.is_temporary() => return Err(err),
+            err => err.map(ServiceError::into_message),
         };
-        Ok((EncodedList::of(&without_instances(service, refusal)), Zxid(0)))
+        Ok((EncodedList::of(&without_instances(service, denial)), Zxid(0)))
     }
 
-    /// Notes that a client refuses a response.
-    fn note_refusal(&self, authority: &[AclId], kind: ResourceKind, why: &str) {
+    /// Counts and logs a client's rejection (NACK) of a response.
+    fn note_refusal(&self, authority: &[AclId], kind: ResourceKind, reason: &str) {
         let Inner { node, refused_lists, unreadable, .. } = &*self.0;
         refused_lists.fetch_add(1, Relaxed);
         if let Some(lists) = unreadable.note(node.now_micros() / 1_000) {
             let client = address_of(authority);
-            let why = shortened(why).into_owned();
+            let reason = shortened(reason).into_owned();
             tracing::warn!(
                 client,
                 ?kind,
                 lists,
-                why,
+                why = reason,
                 "an xDS client refuses a list, and keeps the earlier one"
             );
         }
     }
 
-    /// Logs which instances clients do not get.
+    /// Logs the instances that were omitted from an assignment, at a limited rate.
     fn report_left_out(&self, service: &str, left_out: &[(String, &str)]) {
         let now_ms = self.node().now_micros() / 1_000;
-        if let Some((first, why)) = left_out.first()
+        if let Some((first, reason)) = left_out.first()
             && self.0.left_out.note(now_ms).is_some()
         {
             let count = left_out.len();
@@ -231,14 +249,15 @@ impl XdsServer {
                 service,
                 count,
                 first,
-                why,
+                why = reason,
                 "leaving instances out of the lists for xDS"
             );
         }
     }
 }
 
-/// Serves xDS clients like [`http_server::serve`]. Clients in the networks `plain` need no TLS, even if the port requires it.
+/// Serves xDS clients like [`http_server::serve`]. Clients in the `plain` networks may connect
+/// without TLS even if the port requires it.
 pub async fn serve(
     listener: impl Into<Listener>,
     server: XdsServer,
@@ -249,12 +268,14 @@ pub async fn serve(
     let http2 = Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, is_in_handshake: true });
     let router = router(server);
     let without_tls = Some(only_from(plain, router.clone()));
+
     let (name, refuse) = (ABOUT.title, http_server::refused);
     let served = Served { name, router, without_tls, connections, http2, refuse };
     http_server::serve(listener.into(), node, served, shutdown).await
 }
 
-/// Returns the interface for clients that do not use TLS although the port requires it: only for those in these networks.
+/// Wraps `router` for plaintext connections to a port that requires TLS, so that it admits only
+/// clients in `networks`.
 fn only_from(networks: Vec<Network>, router: Router) -> Router {
     let admit = move |request: Request, next: Next| {
         let ip = address(request.extensions().get());
@@ -263,15 +284,15 @@ fn only_from(networks: Vec<Network>, router: Router) -> Router {
             if is_admitted {
                 return next.run(request).await;
             }
-            let why = "this port requires TLS: use https://, or channel credentials of the type tls. For a client that has none, an \
+            let message = "this port requires TLS: use https://, or channel credentials of the type tls. For a client that has none, an \
                        operator can permit its network in xds.plain_networks";
-            grpc::unary(Err(Status::new(grpc::Code::Unavailable, why)))
+            grpc::unary(Err(Status::new(grpc::Code::Unavailable, message)))
         }
     };
     router.layer(from_fn(admit))
 }
 
-/// Returns the address of a client.
+/// Returns a client's IP address, or localhost if it is unknown.
 fn address(peer: Option<&Peer>) -> IpAddr {
     let ip = peer.and_then(|peer| peer.address.parse().ok());
     ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))

@@ -1,7 +1,10 @@
-//! Kinds of resources. A gRPC program asks for a listener, then for the cluster in its route, then for the endpoints of the cluster. Only
-//! the endpoints say anything: listeners and clusters exist for each name, and never change.
+//! Resource types, and the hand-written protobuf encoding of listeners and clusters.
+//!
+//! A gRPC application requests a listener, then the cluster in its route, and then that cluster's
+//! endpoints. Only the endpoints carry information: a listener and a cluster exist for every name,
+//! and never change.
 
-/// What a client can subscribe to.
+/// A resource type that clients can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum ResourceKind {
     Listener,
@@ -20,10 +23,11 @@ impl ResourceKind {
     const ALL: [ResourceKind; 3] =
         [ResourceKind::Listener, ResourceKind::Cluster, ResourceKind::Endpoints];
 
-    /// Returns the kind with this URL, which clients of the method for endpoints leave out. `None` if this server has no such resources.
+    /// Parses a type URL. An empty one means endpoints, because EDS clients may omit it. Returns
+    /// `None` for an unsupported type.
     pub(super) fn of(type_url: &str) -> Option<ResourceKind> {
-        let is_it = |kind: &ResourceKind| kind.type_url() == type_url || type_url.is_empty();
-        ResourceKind::ALL.into_iter().rfind(is_it)
+        let is_match = |kind: &ResourceKind| kind.type_url() == type_url || type_url.is_empty();
+        ResourceKind::ALL.into_iter().rfind(is_match)
     }
 
     pub(super) fn type_url(self) -> &'static str {
@@ -37,16 +41,18 @@ impl ResourceKind {
     }
 }
 
-/// How a client learns of changes.
+/// The variant of the xDS protocol that a stream uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Variant {
-    /// "State of the world": a request names everything that the client wants, and a response has all listeners or clusters.
+    /// State of the world: each request names all subscriptions, and each response contains all
+    /// listeners or clusters.
     Whole,
-    /// "Delta": requests and responses have only what differs.
+    /// Delta: requests and responses contain only the differences.
     Incremental,
 }
 
-/// Returns a listener by which calls of a service go to its cluster, or the cluster, encoded as a `google.protobuf.Any`.
+/// Encodes a service's listener, which routes its calls to its cluster, or that cluster, as a
+/// `google.protobuf.Any`.
 pub(super) fn constant(kind: ResourceKind, service: &str) -> Vec<u8> {
     let value = match kind {
         ResourceKind::Listener => listener(service),
@@ -55,45 +61,48 @@ pub(super) fn constant(kind: ResourceKind, service: &str) -> Vec<u8> {
     any(kind.type_url(), value)
 }
 
-/// Returns what comes before a resource of so many bytes in a response, whose parts can be sent in any order.
+/// Encodes the prefix that makes a resource of `bytes` bytes an element of a response's
+/// `resources`. Such elements can be concatenated in any order.
 pub(super) fn head(variant: Variant, name: &str, version: &str, bytes: usize) -> Vec<u8> {
     let resource = begin(2, bytes);
     if variant == Variant::Whole {
         return resource;
     }
+
+    // A delta response wraps each resource in a `Resource` message with its version and name.
     let wrapped = [field(1, version), field(3, name), resource].concat();
     [begin(2, wrapped.len() + bytes), wrapped].concat()
 }
 
-/// Encodes the begin of a field whose value has so many bytes.
+/// Encodes the tag and length of a length-delimited field.
 fn begin(number: usize, bytes: usize) -> Vec<u8> {
-    let mut begin = Vec::new();
-    // 2: a value with a length.
+    let mut header = Vec::new();
+    // Wire type 2 is length-delimited.
     for varint in [number << 3 | 2, bytes] {
-        prost::encode_length_delimiter(varint, &mut begin).expect("a vector has room");
+        prost::encode_length_delimiter(varint, &mut header).expect("a vector has room");
     }
-    begin
+    header
 }
 
-/// Encodes a field of a message: its number, and a text or another message. A message is a sequence of fields.
+/// Encodes a string or message field. A message is just the concatenation of its fields.
 pub(super) fn field(number: usize, value: impl AsRef<[u8]>) -> Vec<u8> {
     let value = value.as_ref();
     [&begin(number, value.len()), value].concat()
 }
 
-/// Encodes a field whose value is one of the numbers that the protocol defines.
+/// Encodes an enum field whose number and value each fit in one byte.
 fn choice(number: u8, value: u8) -> Vec<u8> {
     vec![number << 3, value]
 }
 
-/// Returns a `google.protobuf.Any`.
+/// Wraps an encoded `message` in a `google.protobuf.Any`.
 pub(super) fn any(type_url: &str, message: impl AsRef<[u8]>) -> Vec<u8> {
     [field(1, type_url), field(2, message)].concat()
 }
 
-/// Returns an `envoy.config.listener.v3.Listener`.
+/// Encodes an `envoy.config.listener.v3.Listener`.
 fn listener(service: &str) -> Vec<u8> {
-    // Clients refuse a route without a prefix.
+    // Clients reject a route without a prefix match.
     let (prefix, action) = (field(1, ""), field(1, service));
     let route = [field(1, prefix), field(2, action)].concat();
     let virtual_host = [field(2, "*"), field(3, route)].concat();
@@ -102,7 +111,8 @@ fn listener(service: &str) -> Vec<u8> {
     [field(1, service), field(19, field(1, any(MANAGER, manager)))].concat()
 }
 
-/// Returns an `envoy.config.cluster.v3.Cluster`, whose endpoints come on the same stream.
+/// Encodes an `envoy.config.cluster.v3.Cluster` whose endpoints are delivered over the same ADS
+/// stream.
 fn cluster(service: &str) -> Vec<u8> {
     let source = [field(3, ""), choice(6, V3)].concat();
     [field(1, service), choice(2, EDS), field(3, field(1, source))].concat()

@@ -1,4 +1,4 @@
-//! Requests about entries by gRPC.
+//! The gRPC requests of the configuration service.
 
 use std::sync::Arc;
 
@@ -14,43 +14,50 @@ use crate::nacos::frame::Said;
 use crate::services::{Caller, ServiceError};
 
 impl NacosServer {
-    /// Carries out a request about entries. Returns the fields of the answer, each after a comma.
+    /// Executes a configuration request. Returns the response's fields as JSON, each preceded by a
+    /// comma.
     pub(in crate::nacos) async fn configure(
         &self,
         client: &Arc<NacosClient>,
         caller: &Caller,
-        said: &Said,
+        request: &Said,
     ) -> Result<Parts, ServiceError> {
-        let fields = &said.fields;
-        match said.kind.as_str() {
+        let fields = &request.fields;
+        match request.kind.as_str() {
             "ConfigQueryRequest" => {
                 let entry = self.latest(&caller.authority, &ConfigName::read(fields)?).await?;
                 return Ok(Parts(vec![Bytes::from_static(b","), entry.fields.clone()]));
             }
             "ConfigPublishRequest" => {
-                let none = Parameters::new();
-                let more = fields.get("additionMap").and_then(Value::as_object).unwrap_or(&none);
+                let empty = Parameters::new();
+                let attributes =
+                    fields.get("additionMap").and_then(Value::as_object).unwrap_or(&empty);
                 let (content, cas_md5) = (text(fields, "content"), text(fields, "casMd5"));
                 let name = ConfigName::read(fields)?;
-                self.publish(caller, &name, (&content, &cas_md5), more).await?;
+                self.publish(caller, &name, (&content, &cas_md5), attributes).await?;
             }
             "ConfigRemoveRequest" => {
                 self.remove(caller, &ConfigName::read(fields)?, fields).await?
             }
+
+            // `ConfigBatchListenRequest`
             _ => {
                 let known = fields.get("configListenContexts").and_then(Value::as_array);
                 let known = known.into_iter().flatten().filter_map(Value::as_object);
-                // Entries with invalid names cannot exist. The client follows the others.
-                let known = known.filter_map(|one| {
-                    Some((ConfigName::read(one).ok()?, text(one, "md5").into_owned()))
+                // An entry with an invalid name cannot exist, so skip it and subscribe to the
+                // others.
+                let known = known.filter_map(|context| {
+                    Some((ConfigName::read(context).ok()?, text(context, "md5").into_owned()))
                 });
                 let known: Vec<_> = known.collect();
+
                 if fields.get("listen") == Some(&Value::Bool(false)) {
                     for (name, _) in known {
                         client.unfollow(&Arc::new(Topic::Entry(name)));
                     }
                     return Ok(String::new().into());
                 }
+
                 let changed = self.listen(client, &caller.authority, &known).await?;
                 return Ok(format!(r#","changedConfigs":{}"#, json!(changed)).into());
             }

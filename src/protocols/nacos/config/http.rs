@@ -1,4 +1,4 @@
-//! Requests about entries by HTTP.
+//! The HTTP requests of the configuration service.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -20,15 +20,15 @@ use crate::nacos::limits::NACOS_ENTRIES_HEARD_MAX;
 use crate::services::ServiceError;
 use crate::types::Code;
 
-/// Separates the entries in a request for changes, and in its answer.
+/// Separates the entries in a listener request and in its response.
 const ENTRIES: char = '\u{1}';
-/// Separates the parts of an entry in both.
+/// Separates the fields of one entry.
 const PARTS: char = '\u{2}';
-/// How long before its client gives up a waiting request is answered, ms.
+/// A long poll returns this long before the client's own timeout.
 const AHEAD_MS: u64 = 500;
 
 impl NacosRequest<'_> {
-    /// Answers a request about entries.
+    /// Handles a configuration request.
     pub(in crate::nacos) async fn configure(&self) -> Result<Response, ServiceError> {
         let NacosRequest { server, version, fields, caller, .. } = self;
         match (self.parts.method.as_str(), self.path) {
@@ -50,20 +50,22 @@ impl NacosRequest<'_> {
         }
     }
 
-    /// Returns the text of a header; empty if it is missing.
+    /// Returns a header's value, or an empty string if it is missing.
     fn header(&self, name: &str) -> &str {
         self.parts.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
 
+    /// Returns an entry in the format of the request's API version.
     async fn read(&self) -> Result<Response, ServiceError> {
         check(self.fields)?;
         let name = ConfigName::read(self.fields)?;
         let entry = match self.server.latest(&self.caller.authority, &name).await {
-            Err(missing) if missing.is(Code::NoNode) => {
-                return Ok(failure(self.version, (StatusCode::NOT_FOUND, 20_004), missing));
+            Err(err) if err.is(Code::NoNode) => {
+                return Ok(failure(self.version, (StatusCode::NOT_FOUND, 20_004), err));
             }
             entry => entry?,
         };
+
         match self.version {
             ApiVersion::One => {}
             ApiVersion::Two => {
@@ -75,14 +77,16 @@ impl NacosRequest<'_> {
                 return Ok(json_answer(self.version, &format!("{{{fields}}}")));
             }
         }
-        let kind = [(CONTENT_TYPE, "text/plain;charset=UTF-8")];
-        let mut response = (kind, Bytes::copy_from_slice(&entry.content)).into_response();
-        let about = [
+
+        // Version 1 returns the raw content, with the attributes in headers.
+        let content_type = [(CONTENT_TYPE, "text/plain;charset=UTF-8")];
+        let mut response = (content_type, Bytes::copy_from_slice(&entry.content)).into_response();
+        let headers = [
             ("content-md5", &entry.md5),
             ("config-type", &entry.kind),
             ("encrypted-data-key", &entry.key),
         ];
-        for (name, value) in about {
+        for (name, value) in headers {
             if let Ok(value) = HeaderValue::from_str(value) {
                 response.headers_mut().insert(name, value);
             }
@@ -90,7 +94,8 @@ impl NacosRequest<'_> {
         Ok(response)
     }
 
-    /// Returns the entries that differ from those of the client. If there is none, the answer can wait for a change.
+    /// Handles a listener request: returns the entries that differ from the client's copies. If
+    /// there are none, it may long-poll for a change.
     async fn listen(&self) -> Result<Response, ServiceError> {
         let text = text(self.fields, "Listening-Configs");
         if text.is_empty() {
@@ -98,22 +103,25 @@ impl NacosRequest<'_> {
                 "Listening-Configs is missing: send it as a form",
             ));
         }
+
         let known = known(&text);
         let client = NacosClient::new(self.server, self.parts.extensions.get(), None, "");
         let changed = self.server.listen(&client, &self.caller.authority, &known).await?;
-        let wait_ms: u64 = self.header("long-pulling-timeout").parse().unwrap_or(0);
-        let may_wait = wait_ms > 0 && self.header("long-pulling-timeout-no-hangup") != "true";
+        let timeout_ms: u64 = self.header("long-pulling-timeout").parse().unwrap_or(0);
+        let may_wait = timeout_ms > 0 && self.header("long-pulling-timeout-no-hangup") != "true";
         if !changed.is_empty() || !may_wait {
             return Ok(changed.iter().map(written).collect::<String>().into_response());
         }
-        let wait_ms = wait_ms.saturating_sub(AHEAD_MS).min(POLL_ANSWERED_MS_MAX);
+
+        let timeout_ms = timeout_ms.saturating_sub(AHEAD_MS).min(POLL_ANSWERED_MS_MAX);
         let server = self.server.clone();
-        // Clients accept that the rest of the answer comes later. Meanwhile, the request takes no place from others.
-        let waiting = async move {
+        // Send the headers now and the body later, which clients accept. That way the waiting
+        // request does not count against the limit on concurrent requests.
+        let long_poll = async move {
             let changed = tokio::select! {
                 biased;
                 () = server.ends() => None,
-                news = client.topics.next(Duration::from_millis(wait_ms)) => news,
+                update = client.topics.next(Duration::from_millis(timeout_ms)) => update,
             };
             let Some(Ok(changed)) = changed else { return Ok(String::new()) };
             let names = changed.topics.iter().filter_map(|topic| match &**topic {
@@ -122,12 +130,14 @@ impl NacosRequest<'_> {
             });
             Ok::<_, Infallible>(names.collect())
         };
-        Ok(Body::from_stream(stream::once(waiting)).into_response())
+        Ok(Body::from_stream(stream::once(long_poll)).into_response())
     }
 }
 
-/// Reads which entries a client has, and the MD5 of each. Entries with invalid names cannot exist, and are left out. More than the limit are
-/// not read, because they take much more memory than their text.
+/// Parses `Listening-Configs`: the entries that a client has, each with its MD5.
+///
+/// Entries with invalid names cannot exist, and are skipped. Parsing stops just past the limit,
+/// because parsed entries take far more memory than their text.
 fn known(text: &str) -> Vec<(ConfigName, String)> {
     let entry = |entry: &str| {
         let mut parts = entry.split(PARTS);
@@ -137,7 +147,8 @@ fn known(text: &str) -> Vec<(ConfigName, String)> {
     text.split_terminator(ENTRIES).filter_map(entry).take(NACOS_ENTRIES_HEARD_MAX + 1).collect()
 }
 
-/// Returns an entry as clients read it in the answer: escaped, with the namespace if they have sent one.
+/// Encodes a changed entry for the response: URL-encoded, and with the tenant if the client sent
+/// one.
 fn written(name: &ConfigName) -> String {
     let ConfigName { tenant, group, data_id, .. } = name;
     let tenant = if tenant.is_empty() { String::new() } else { format!("{PARTS}{tenant}") };

@@ -1,16 +1,19 @@
-//! The configuration for clients of Nacos: they publish, read and remove entries, and listen to changes.
+//! The Nacos configuration service: clients publish, read and remove entries, and listen for
+//! changes.
 //!
-//! An entry is the znode `/nacos/GROUP/DATA_ID` of its namespace, and the content is its data. What else clients say about it, such as the
-//! format, is JSON in its child `details`, if there is anything. So other interfaces can read, change, protect and back up entries, too.
+//! An entry is the znode `/nacos/GROUP/DATA_ID` in its namespace, with the content as its data. Any
+//! further attributes, such as the format, are stored as JSON in the child `details`. Other
+//! protocols can therefore read, change, protect and back up entries too.
 //!
-//! | file | task |
+//! | file | purpose |
 //! |---|---|
-//! | `name` | entries as clients name them, and their znodes |
-//! | `entry` | reads, writes and compares entries |
-//! | `http`, `grpc` | the requests of both interfaces |
+//! | `name` | entry names and their znodes |
+//! | `entry` | reading, writing and comparing entries |
+//! | `http`, `grpc` | the request handlers |
 //!
-//! **Rule:** Clients compare the MD5 of their content with that of the entry, and read the entry again if they differ. A node that lags behind
-//! must not make them replace a newer content by an older one. So it gets the latest state before it says that an entry differs.
+//! **Rule:** Clients compare the MD5 of their copy with the entry's, and re-read the entry if they
+//! differ. A lagging node must not make them replace newer content with older, so it does a
+//! linearizable read before it reports a difference.
 
 mod entry;
 mod grpc;

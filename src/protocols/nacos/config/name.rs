@@ -1,4 +1,4 @@
-//! Entries as Nacos's clients name them.
+//! The names of configuration entries, and their znodes.
 
 use serde::Serialize;
 
@@ -8,26 +8,28 @@ use crate::registry::namespaced;
 use crate::services::ServiceError;
 use crate::types::{PathError, ZnodePath};
 
-/// The znode above all groups of a namespace.
+/// The parent znode of all groups in a namespace.
 pub(super) const ROOT: &str = "/nacos";
-/// The child of an entry with what else clients say about it.
+/// The name of the child znode that holds an entry's attributes.
 const DETAILS: &str = "details";
 
-/// An entry as a client names it. Its JSON has the names that clients know.
+/// An entry's name as the client spelled it. It serializes with the field names that clients
+/// expect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(in crate::nacos) struct ConfigName {
-    /// The znode. It is the first field, so that names are sorted by it.
+    /// The entry's znode. This is the first field, so that names sort by it.
     #[serde(skip)]
     pub(in crate::nacos) path: ZnodePath,
-    /// The namespace. Some clients write `public` for the default one and others nothing, and they know an entry only by their own name.
+    /// The namespace. Some clients call the default one `public` and others leave it empty. The
+    /// spelling is kept, because a client recognizes an entry only by the name that it used.
     pub(in crate::nacos) tenant: String,
     pub(in crate::nacos) group: String,
     pub(in crate::nacos) data_id: String,
 }
 
 impl ConfigName {
-    /// Error: the name is missing, or is not valid in the registry.
+    /// Builds a name. Fails if `data_id` is missing, or if a part is invalid in the registry.
     pub(super) fn new(
         tenant: &str,
         group: &str,
@@ -37,19 +39,21 @@ impl ConfigName {
         if data_id.is_empty() {
             return Err(ServiceError::bad_arguments("dataId is missing"));
         }
+
         let group = if group.is_empty() { GROUP.to_owned() } else { group };
         let path = ZnodePath::parse(ROOT)?.child(&group)?.child(&data_id)?;
         let path = namespaced(registry_namespace(&tenant), &path)?;
         Ok(ConfigName { path, tenant, group, data_id })
     }
 
-    /// Returns the name in the fields of a request; their names depend on the interface and its version. Errors: as for [`ConfigName::new`].
+    /// Reads the name from request parameters, whose names vary by transport and API version. Fails
+    /// like [`ConfigName::new`].
     pub(super) fn read(fields: &Parameters) -> Result<ConfigName, ServiceError> {
         let tenant = either(fields, "tenant", "namespaceId");
         ConfigName::new(&tenant, &either(fields, "group", "groupName"), &text(fields, "dataId"))
     }
 
-    /// Returns the znode with what else clients say about it.
+    /// Returns the path of the znode that holds the entry's attributes.
     pub(super) fn details(&self) -> Result<ZnodePath, PathError> {
         self.path.child(DETAILS)
     }
