@@ -1,4 +1,4 @@
-//! Requests in few words, and a client that sends many in order.
+//! Shorthand constructors for requests, and a client that pipelines writes in order.
 
 use std::collections::VecDeque;
 use std::task::Poll;
@@ -9,17 +9,17 @@ use roost::types::{
     Code, CreateMode, Data, Error, Failure, Op, Reply, SessionId, Stat, ZnodePath, Zxid,
 };
 
-/// Returns a path known to be valid.
+/// Parses a path that is known to be valid.
 pub(crate) fn path(text: &str) -> ZnodePath {
     ZnodePath::parse(text).unwrap()
 }
 
-/// Returns a request without a session.
+/// Builds a request that has no session.
 pub(crate) fn request(op: Op) -> Request {
     by(SessionId::NONE, op)
 }
 
-/// Returns a request of a session that belongs to no connection.
+/// Builds a request for a session that is not attached to a connection.
 pub(crate) fn by(session: SessionId, op: Op) -> Request {
     Request::new(session, Vec::new(), op)
 }
@@ -49,15 +49,15 @@ pub(crate) fn delete(text: &str) -> Op {
     Op::Delete { path: path(text), version: None }
 }
 
-/// Carries out a write that must succeed.
+/// Submits a write, and panics unless it succeeds.
 pub(crate) async fn done(node: &Node, request: Request) -> (Zxid, Reply) {
-    let what = format!("{:?}", request.op);
-    let answer = node.submit(request).await.unwrap_or_else(|err| panic!("{what}: {err}"));
-    let reply = answer.result.unwrap_or_else(|failure| panic!("{what}: {failure:?}"));
-    (answer.zxid, reply)
+    let description = format!("{:?}", request.op);
+    let response = node.submit(request).await.unwrap_or_else(|err| panic!("{description}: {err}"));
+    let reply = response.result.unwrap_or_else(|failure| panic!("{description}: {failure:?}"));
+    (response.zxid, reply)
 }
 
-/// Carries out a write that the tree must refuse.
+/// Submits a write, and returns the code with which the tree rejects it. Panics if it succeeds.
 pub(crate) async fn refused(node: &Node, request: Request) -> Code {
     match node.submit(request).await.unwrap().result {
         Err(Failure { code, .. }) => code,
@@ -65,7 +65,7 @@ pub(crate) async fn refused(node: &Node, request: Request) -> Code {
     }
 }
 
-/// Opens a session that belongs to no connection.
+/// Opens a session that is not attached to a connection.
 pub(crate) async fn open_session(node: &Node, timeout_ms: u32) -> SessionId {
     let password = node.sessions().new_password();
     match done(node, request(Op::OpenSession { timeout_ms, password, owner: None })).await {
@@ -74,7 +74,7 @@ pub(crate) async fn open_session(node: &Node, timeout_ms: u32) -> SessionId {
     }
 }
 
-/// Returns the stat in an answer to a set.
+/// Returns the stat in the reply to a set or a create.
 pub(crate) fn stat_of(reply: &Reply) -> Stat {
     match reply {
         Reply::DataSet { stat } | Reply::Created { stat, .. } => *stat,
@@ -84,7 +84,8 @@ pub(crate) fn stat_of(reply: &Reply) -> Stat {
 
 type Submitted<T> = (T, BoxFuture<'static, Result<TxnResult, Error>>);
 
-/// Writes through one node, submitted in order and many at a time; `T` is what the client notes of each.
+/// Pipelines writes through one node, in order. `T` is a tag that the caller attaches to each
+/// write.
 pub(crate) struct Pipeline<T> {
     node: Node,
     waiting: VecDeque<Submitted<T>>,
@@ -95,31 +96,32 @@ impl<T> Pipeline<T> {
         Pipeline { node, waiting: VecDeque::new() }
     }
 
-    /// Returns how many are on their way.
+    /// Returns the number of writes in flight.
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Submits. Returns the error if the node refuses it at once, and then does not note it. One that the node took up and
-    /// lost at once, because it was just stopping, is no refusal.
-    pub(crate) fn submit(&mut self, note: T, request: Request) -> Result<(), Error> {
+    /// Submits `request`. If the node rejects it immediately, returns the error and does not track
+    /// the write. An immediate `OutcomeUnknown`, from a node that is stopping, is not a rejection.
+    pub(crate) fn submit(&mut self, tag: T, request: Request) -> Result<(), Error> {
         let node = self.node.clone();
         let mut submitted = async move { node.submit(request).await }.boxed();
-        // The node takes it up when it is polled first, which is now and hence in order.
+
+        // A write is submitted when its future is first polled, so poll now to preserve the order.
         let waker = futures::task::noop_waker();
         match submitted.poll_unpin(&mut std::task::Context::from_waker(&waker)) {
             Poll::Ready(Err(err)) if err != Error::OutcomeUnknown => return Err(err),
             Poll::Ready(outcome) => {
-                self.waiting.push_back((note, futures::future::ready(outcome).boxed()));
+                self.waiting.push_back((tag, futures::future::ready(outcome).boxed()));
             }
-            Poll::Pending => self.waiting.push_back((note, submitted)),
+            Poll::Pending => self.waiting.push_back((tag, submitted)),
         }
         Ok(())
     }
 
-    /// Waits for the answer to the oldest one. `None` when there is none.
+    /// Waits for the result of the oldest write. Returns `None` if none is in flight.
     pub(crate) async fn next(&mut self) -> Option<(T, Result<TxnResult, Error>)> {
-        let (note, submitted) = self.waiting.pop_front()?;
-        Some((note, submitted.await))
+        let (tag, submitted) = self.waiting.pop_front()?;
+        Some((tag, submitted.await))
     }
 }

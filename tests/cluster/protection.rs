@@ -1,4 +1,5 @@
-//! No service loses too many providers at once because of silence, under any leader, and all other sessions end in time.
+//! Tests removal protection: under any leader, no service loses too many unresponsive providers at
+//! once, and all other sessions expire on time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -22,12 +23,12 @@ use crate::ops::{
 
 const PROVIDERS: &str = "/services/web/providers";
 const MANY: usize = 20;
-/// A fifth of them may go.
+/// The number of providers that must stay, because only a fifth may be removed.
 const KEPT: usize = 16;
 const TIMEOUT_MS: u32 = 1_500;
 
 async fn folders(node: &Node) {
-    for at in [
+    for parent in [
         "/services",
         "/services/web",
         PROVIDERS,
@@ -35,16 +36,17 @@ async fn folders(node: &Node) {
         "/roost/policies",
         "/roost/policies/removal",
     ] {
-        done(node, request(create(at, b""))).await;
+        done(node, request(create(parent, b""))).await;
     }
 }
 
-/// Opens this many sessions, each with a provider.
-async fn register(node: &Node, many: usize, timeout_ms: u32) -> Vec<SessionId> {
-    // At once: on a busy machine the first sessions would end before the last ones have begun.
-    let registering = (0..many).map(|at| async move {
+/// Opens `count` sessions and registers one provider in each.
+async fn register(node: &Node, count: usize, timeout_ms: u32) -> Vec<SessionId> {
+    // Register concurrently. Otherwise, on a busy machine, the first sessions would expire before
+    // the last ones are opened.
+    let registering = (0..count).map(|index| async move {
         let session = open_session(node, timeout_ms).await;
-        let data = format!(r#"{{"host":"10.0.0.{at}","port":80}}"#);
+        let data = format!(r#"{{"host":"10.0.0.{index}","port":80}}"#);
         let provider = create_as(&format!("{PROVIDERS}/{session}"), &data, CreateMode::Ephemeral);
         done(node, by(session, provider)).await;
         session
@@ -52,45 +54,49 @@ async fn register(node: &Node, many: usize, timeout_ms: u32) -> Vec<SessionId> {
     futures::future::join_all(registering).await
 }
 
+/// Returns the `czxid` of each provider, by path.
 fn listed(node: &Node) -> BTreeMap<String, Zxid> {
     let tree = node.local();
     let all = tree.get(PROVIDERS).into_iter().flat_map(|all| all.children());
     all.map(|path| (path.to_string(), tree.get(path.as_str()).unwrap().stat().czxid)).collect()
 }
 
-/// Keeps sessions alive through any node until the returned flag is set.
+/// Sends heartbeats for `sessions` through every reachable node, until the returned flag is set.
 fn speak(cluster: &Arc<Cluster>, sessions: Vec<SessionId>) -> (Arc<AtomicBool>, JoinHandle<()>) {
-    let (cluster, silent) = (cluster.clone(), Arc::new(AtomicBool::new(false)));
-    let is_over = silent.clone();
-    let speaking = tokio::spawn(async move {
-        while !is_over.load(Ordering::Relaxed) {
+    let (cluster, stop) = (cluster.clone(), Arc::new(AtomicBool::new(false)));
+    let should_stop = stop.clone();
+    let task = tokio::spawn(async move {
+        while !should_stop.load(Ordering::Relaxed) {
             for node in cluster.reachable() {
-                sessions.iter().for_each(|session| node.sessions().touch(*session));
+                for session in &sessions {
+                    node.sessions().touch(*session);
+                }
             }
-            // A heartbeat is what this is.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     });
-    (silent, speaking)
+    (stop, task)
 }
 
-async fn policy(node: &Node, name: &str, rest: &str, mode: CreateMode) {
-    let data = format!(r#"{{"set_by":"a test","reason":"it is one",{rest}}}"#);
-    let at = format!("/roost/policies/removal/{name}");
-    done(node, request(create_as(&at, &data, mode))).await;
+async fn policy(node: &Node, name: &str, fields: &str, mode: CreateMode) {
+    let data = format!(r#"{{"set_by":"a test","reason":"it is one",{fields}}}"#);
+    let policy_path = format!("/roost/policies/removal/{name}");
+    done(node, request(create_as(&policy_path, &data, mode))).await;
 }
 
-async fn suspects(node: &Node, many: usize) {
-    let are_there = || (node.local().suspect_count() == many).then_some(());
-    until(&format!("{many} sessions are suspect"), are_there).await;
+async fn suspects(node: &Node, count: usize) {
+    let has_count = || (node.local().suspect_count() == count).then_some(());
+    until(&format!("{count} sessions are suspect"), has_count).await;
 }
 
-/// Follows every change until the end, like a consumer. Returns the smallest number of providers that it has known.
-async fn fewest(node: Node, end: Arc<AtomicBool>) -> usize {
+/// Subscribes like a consumer until `stop` is set, and returns the smallest number of providers
+/// that it ever saw.
+async fn fewest(node: Node, stop: Arc<AtomicBool>) -> usize {
     let filter = Filter { path: path(PROVIDERS), kind: WatchKind::Children };
     let mut stream = node.subscribe(vec![filter], None, 0).unwrap();
     let (mut known, mut fewest) = (BTreeSet::new(), usize::MAX);
-    while !end.load(Ordering::Relaxed) {
+
+    while !stop.load(Ordering::Relaxed) {
         match stream.next(Duration::from_millis(50)).await.expect("its node lives") {
             Delivery::Snapshot { tree, reset } => {
                 assert!(reset.is_none(), "it would not know what was in between");
@@ -114,32 +120,33 @@ async fn fewest(node: Node, end: Arc<AtomicBool>) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_twenty_silent_providers_sixteen_stay_though_the_leader_dies_and_come_back_as_they_were()
-{
+async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and_recover() {
     let cluster = Cluster::start(3, Setup { seed: 91, ..Setup::default() }).await;
     let node = cluster.node(1);
     folders(&node).await;
     let sessions = register(&node, MANY, TIMEOUT_MS).await;
-    let (silent, speaking) = speak(&cluster, sessions.clone());
+    let (stop_heartbeats, heartbeats) = speak(&cluster, sessions.clone());
     let first = cluster.leader().await;
     let other = cluster.node(cluster.others(first)[0]);
-    // The consumer counts from its first list on, and its node may be behind.
+
+    // The consumer starts counting at its first snapshot, so wait until its node has caught up.
     let registered = node.local().zxid();
-    let is_there = || (other.local().zxid() >= registered).then_some(());
-    until("the consumer's node has all registrations", is_there).await;
-    silent.store(true, Ordering::Relaxed);
-    speaking.await.unwrap();
-    let end = Arc::new(AtomicBool::new(false));
-    let consumer = tokio::spawn(fewest(other.clone(), end.clone()));
+    let has_caught_up = || (other.local().zxid() >= registered).then_some(());
+    until("the consumer's node has all registrations", has_caught_up).await;
+
+    stop_heartbeats.store(true, Ordering::Relaxed);
+    heartbeats.await.unwrap();
+    let stop_consumer = Arc::new(AtomicBool::new(false));
+    let consumer = tokio::spawn(fewest(other.clone(), stop_consumer.clone()));
     suspects(&other, KEPT).await;
     assert_eq!(listed(&other).len(), KEPT);
 
     cluster.crash(first, 0).await;
     let second = cluster.leader().await;
     let leader = cluster.node(second);
-    // The next leader gives all sessions their full timeout, and then finds them as silent as the previous one did.
-    let begun_ms = cluster.clock.now_ms();
-    let passed = || (cluster.clock.now_ms() > begun_ms + 3 * u64::from(TIMEOUT_MS)).then_some(());
+    // The new leader gives every session its full timeout, and then also finds them unresponsive.
+    let start_ms = cluster.clock.now_ms();
+    let passed = || (cluster.clock.now_ms() > start_ms + 3 * u64::from(TIMEOUT_MS)).then_some(());
     until("every session's time is up again", passed).await;
     done(&leader, request(create("/mark", b""))).await;
     assert_eq!((listed(&leader).len(), leader.local().suspect_count()), (KEPT, KEPT));
@@ -148,29 +155,31 @@ async fn of_twenty_silent_providers_sixteen_stay_though_the_leader_dies_and_come
     let standing = leader.local();
     let standing = standing.standing(PROVIDERS, standing.cluster_ms()).unwrap();
     assert_eq!((standing.present, standing.lost), (KEPT as u64, (MANY - KEPT) as u64));
-    let (silent, speaking) = speak(&cluster, sessions.clone());
+
+    let (stop_heartbeats, heartbeats) = speak(&cluster, sessions.clone());
     suspects(&leader, 0).await;
     assert_eq!(listed(&leader), before, "no provider had to register again");
-    let back = sessions.iter().filter(|it| leader.local().session(**it).is_some());
-    assert_eq!(back.count(), KEPT);
-    end.store(true, Ordering::Relaxed);
+    let surviving = sessions.iter().filter(|session| leader.local().session(**session).is_some());
+    assert_eq!(surviving.count(), KEPT);
+    stop_consumer.store(true, Ordering::Relaxed);
     assert_eq!(consumer.await.unwrap(), KEPT);
 
-    // An operator switches it off for a planned shut-down.
+    // An operator turns protection off for a planned shutdown.
     let off = r#""pattern":"/services/**","mode":"off","expires_at_ms":1"#;
     policy(&leader, "move", off, CreateMode::Ttl(600_000)).await;
-    silent.store(true, Ordering::Relaxed);
-    speaking.await.unwrap();
+    stop_heartbeats.store(true, Ordering::Relaxed);
+    heartbeats.await.unwrap();
     until("all are gone", || listed(&leader).is_empty().then_some(())).await;
     assert_eq!(leader.local().suspect_count(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_silence_of_providers_is_put_off_and_not_for_ever() {
+async fn only_expiry_of_providers_is_delayed_and_only_for_a_limited_time() {
     let cluster = Cluster::start(1, Setup { seed: 92, ..Setup::default() }).await;
     let node = cluster.node(1);
     folders(&node).await;
-    // If clients close their sessions, their providers are removed at once, even if no provider stays.
+
+    // Providers that close their sessions are removed immediately, even if none remains.
     for session in register(&node, MANY, 60_000).await {
         done(&node, request(Op::CloseSession { session, unless_moved_from: None })).await;
     }
@@ -179,6 +188,7 @@ async fn only_silence_of_providers_is_put_off_and_not_for_ever() {
     let sessions = register(&node, MANY, TIMEOUT_MS).await;
     let lock = open_session(&node, TIMEOUT_MS).await;
     done(&node, by(lock, create_ephemeral("/lock"))).await;
+
     let confirm = |session| Op::Expire {
         session,
         unless_moved_from: None,
@@ -186,6 +196,7 @@ async fn only_silence_of_providers_is_put_off_and_not_for_ever() {
         term: None,
     };
     assert_eq!(refused(&node, request(confirm(lock))).await, roost::types::Code::NoNode);
+
     suspects(&node, KEPT).await;
     until("the lock is free", || node.local().get("/lock").is_none().then_some(())).await;
     let suspect = |it: &&SessionId| node.local().suspect(**it).is_some();
@@ -193,7 +204,7 @@ async fn only_silence_of_providers_is_put_off_and_not_for_ever() {
     done(&node, request(confirm(held[0]))).await;
     assert_eq!((listed(&node).len(), node.local().suspect_count()), (KEPT - 1, KEPT - 1));
 
-    // A hold that is over already.
+    // With a maximum hold time that has already passed, all holds end.
     let brief = r#""pattern":"/services/web/providers","max_hold_s":1"#;
     policy(&node, "brief", brief, CreateMode::Persistent).await;
     until("no session is held", || listed(&node).is_empty().then_some(())).await;
@@ -201,7 +212,7 @@ async fn only_silence_of_providers_is_put_off_and_not_for_ever() {
     assert_eq!((tree.suspect_count(), tree.session_count()), (0, 0));
 }
 
-/// Returns the same result for every address, and notes the addresses.
+/// A prober that returns the same outcome for every address, and records the addresses.
 struct FixedProber {
     found: Mutex<ProbeOutcome>,
     asked: Mutex<BTreeSet<SocketAddr>>,
@@ -214,23 +225,28 @@ impl Prober for FixedProber {
 
     fn probe(&self, ProbeTarget { at, .. }: ProbeTarget) -> BoxFuture<'static, Probed> {
         self.asked.lock().insert(at);
-        let found = *self.found.lock();
-        async move { (found, String::new()) }.boxed()
+        let outcome = *self.found.lock();
+        async move { (outcome, String::new()) }.boxed()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_provider_that_answers_probes_is_held_and_one_that_refuses_them_is_removed() {
+async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_are_refused() {
     let prober = FixedProber { found: Mutex::new(ProbeOutcome::Answers), asked: Mutex::default() };
     let prober = Arc::new(prober);
-    let of_all = prober.clone();
-    let setup =
-        Setup { seed: 93, prober: Some(Arc::new(move |_| of_all.clone())), ..Setup::default() };
+    let shared_prober = prober.clone();
+    let setup = Setup {
+        seed: 93,
+        prober: Some(Arc::new(move |_| shared_prober.clone())),
+        ..Setup::default()
+    };
     let cluster = Cluster::start(1, setup).await;
     let node = cluster.node(1);
     folders(&node).await;
     done(&node, request(create("/roost/policies/probe", b""))).await;
-    // None would be held by the share, and all but the addresses 0 and 1 may be asked.
+
+    // The ratio holds no provider, so only probes can. The probe policy covers every address except
+    // 10.0.0.0, and the prober denies 10.0.0.1.
     policy(
         &node,
         "all",
@@ -242,6 +258,7 @@ async fn a_silent_provider_that_answers_probes_is_held_and_one_that_refuses_them
         "networks":["10.0.0.1","10.0.0.2/31","10.0.0.4/30"]}"#;
     done(&node, request(create_as("/roost/policies/probe/all", probe, CreateMode::Persistent)))
         .await;
+
     let sessions = register(&node, 8, TIMEOUT_MS).await;
     let name = open_session(&node, TIMEOUT_MS).await;
     let named = create_as(
@@ -250,19 +267,23 @@ async fn a_silent_provider_that_answers_probes_is_held_and_one_that_refuses_them
         CreateMode::Ephemeral,
     );
     done(&node, by(name, named)).await;
+
     suspects(&node, 6).await;
     until("instances that may not be probed are gone", || (listed(&node).len() == 6).then_some(()))
         .await;
-    let left: Vec<bool> =
-        sessions.iter().map(|it| node.local().suspect(*it).is_some_and(|it| it.answers)).collect();
-    assert_eq!(left, [false, false, true, true, true, true, true, true]);
-    let asked: Vec<String> = prober.asked.lock().iter().map(SocketAddr::to_string).collect();
-    // The configuration permits also the first address, but no policy makes its answer count.
-    let permitted = [0, 2, 3, 4, 5, 6, 7].map(|at| format!("10.0.0.{at}:80"));
-    assert_eq!(asked, permitted);
+    let is_held: Vec<bool> = sessions
+        .iter()
+        .map(|session| node.local().suspect(*session).is_some_and(|suspect| suspect.answers))
+        .collect();
+    assert_eq!(is_held, [false, false, true, true, true, true, true, true]);
 
-    // One of them is heard of: it is no longer asked about and no longer suspect.
-    let (silent, speaking) = speak(&cluster, vec![sessions[2]]);
+    let probed: Vec<String> = prober.asked.lock().iter().map(SocketAddr::to_string).collect();
+    // The configuration also permits probing 10.0.0.0, but no policy makes that result count.
+    let permitted = [0, 2, 3, 4, 5, 6, 7].map(|index| format!("10.0.0.{index}:80"));
+    assert_eq!(probed, permitted);
+
+    // One provider resumes its heartbeats, so it is no longer probed or suspect.
+    let (stop_heartbeats, heartbeats) = speak(&cluster, vec![sessions[2]]);
     suspects(&node, 5).await;
     *prober.found.lock() = ProbeOutcome::Refuses;
     until("they are gone", || (listed(&node).len() == 1).then_some(())).await;
@@ -273,8 +294,9 @@ async fn a_silent_provider_that_answers_probes_is_held_and_one_that_refuses_them
         3,
         "refusals use up nothing"
     );
+
     *prober.found.lock() = ProbeOutcome::Silent;
-    silent.store(true, Ordering::Relaxed);
-    speaking.await.unwrap();
+    stop_heartbeats.store(true, Ordering::Relaxed);
+    heartbeats.await.unwrap();
     until("all are gone", || listed(&node).is_empty().then_some(())).await;
 }

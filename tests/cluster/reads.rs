@@ -1,4 +1,4 @@
-//! What a read may see, by its consistency.
+//! Tests what a read may see at each consistency level.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use roost::types::{Error, NodeId, Zxid};
 use crate::harness::{Cluster, Setup, eventually, in_time, until};
 use crate::ops::{create, done, request, set};
 
-/// Returns the number that the register holds in a state.
+/// Returns the value of the register in `view`.
 fn register(view: &View) -> u64 {
     let data = view.tree.get("/register").expect("the register exists").data().unwrap().clone();
     std::str::from_utf8(&data).unwrap().parse().unwrap()
@@ -22,7 +22,7 @@ async fn write(node: &Node, number: u64) -> Zxid {
     done(node, request(set("/register", number.to_string().as_bytes(), None))).await.0
 }
 
-/// Returns a cluster with a register that holds 0.
+/// Starts a three-node cluster with a register that holds 0.
 async fn with_register(seed: u64) -> std::sync::Arc<Cluster> {
     with_register_on(3, seed).await
 }
@@ -33,7 +33,8 @@ async fn with_register_on(nodes: NodeId, seed: u64) -> std::sync::Arc<Cluster> {
     cluster
 }
 
-/// Writes through one node and reads through the next, `count` times from the number after `from`.
+/// Writes the `count` values after `from`, each through one node, and reads each back through the
+/// next node.
 async fn write_here_and_read_there(cluster: &Cluster, nodes: &[NodeId], from: u64, count: u64) {
     for number in from + 1..=from + count {
         let writer = nodes[number as usize % nodes.len()];
@@ -46,7 +47,7 @@ async fn write_here_and_read_there(cluster: &Cluster, nodes: &[NodeId], from: u6
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_linearizable_read_sees_what_was_acknowledged_anywhere_while_leaders_change() {
+async fn linearizable_read_sees_every_acknowledged_write_across_leader_changes() {
     let cluster = with_register(21).await;
     let mut number = 0;
     for round in 0..8 {
@@ -55,26 +56,30 @@ async fn a_linearizable_read_sees_what_was_acknowledged_anywhere_while_leaders_c
         let survivors = cluster.others(leader);
         write_here_and_read_there(&cluster, &all, number, 12).await;
         number += 12;
+
         match round % 4 {
             0 => cluster.crash(leader, 0).await,
             1 => cluster.isolate(leader),
             2 => cluster.stop(leader).await,
             _ => {
                 let to = survivors[round % 2];
-                let asked = cluster.node(survivors[0]).cluster().transfer(to).await;
-                assert_eq!(asked, Ok(()), "leadership goes from {leader} to {to}");
+                let result = cluster.node(survivors[0]).cluster().transfer(to).await;
+                assert_eq!(result, Ok(()), "leadership goes from {leader} to {to}");
             }
         }
+
         write_here_and_read_there(&cluster, &survivors, number, 12).await;
         number += 12;
+
         match round % 4 {
             0 | 2 => drop(cluster.boot(leader).await),
             1 => {
                 cluster.rejoin(leader);
-                // Without a leader it refuses writes at once.
-                let hears =
+                // Wait for it to find the leader, because it rejects writes immediately without
+                // one.
+                let has_leader =
                     || (cluster.node(leader).cluster().leaderless_ms() < 1_000).then_some(());
-                until("it hears from the new leader", hears).await;
+                until("it hears from the new leader", has_leader).await;
             }
             _ => {}
         }
@@ -83,7 +88,7 @@ async fn a_linearizable_read_sees_what_was_acknowledged_anywhere_while_leaders_c
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_cut_off_answers_stale_reads_with_their_age_and_no_linearizable_ones() {
+async fn isolated_leader_serves_stale_reads_with_their_age_but_no_linearizable_reads() {
     let cluster = with_register(22).await;
     let old = cluster.leader().await;
     write(&cluster.node(old), 1).await;
@@ -96,7 +101,7 @@ async fn a_leader_that_was_cut_off_answers_stale_reads_with_their_age_and_no_lin
     let mut waiting = tokio::spawn(async move { linearizable(&node).await });
     let node = cluster.node(old);
     let mut last_age_ms = 0;
-    let grown = async || {
+    let is_old = async || {
         let view = node.read(Consistency::Stale, Zxid(0)).await.expect("stale reads always work");
         assert_eq!(register(&view), 1);
         let age_ms = view.age_ms.expect("it has led");
@@ -104,29 +109,31 @@ async fn a_leader_that_was_cut_off_answers_stale_reads_with_their_age_and_no_lin
         last_age_ms = age_ms;
         (age_ms > 700).then_some(())
     };
-    eventually("the stale state is old", grown).await;
+    eventually("the stale state is old", is_old).await;
+
     let cut_for_ms = cluster.clock.now_ms() - cut_at_ms;
     assert!(cut_for_ms > 0 && !waiting.is_finished(), "a read without a majority was answered");
+
     cluster.rejoin(old);
     let view = in_time("the read", &mut waiting).await.unwrap().unwrap();
     assert_eq!(register(&view), 2, "the read that waited sees what was written meanwhile");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_still_hears_a_leader_without_a_majority_does_not_think_itself_up_to_date()
-{
+async fn follower_of_a_leader_without_quorum_does_not_claim_to_be_up_to_date() {
     let cluster = with_register_on(5, 26).await;
     let old = cluster.leader().await;
     let follower = cluster.others(old)[0];
     write(&cluster.node(old), 1).await;
     cluster.settled().await;
+
     cluster.isolate_together(&[old, follower]);
     let new = cluster.leader().await;
     write(&cluster.node(new), 2).await;
     let written_ms = cluster.clock.now_ms();
 
     let node = cluster.node(follower);
-    let grown = async || {
+    let is_old = async || {
         let since_ms = cluster.clock.now_ms() - written_ms;
         let view = node.read(Consistency::Stale, Zxid(0)).await.expect("stale reads always work");
         assert_eq!(register(&view), 1);
@@ -134,7 +141,7 @@ async fn a_follower_that_still_hears_a_leader_without_a_majority_does_not_think_
         assert!(age_ms >= since_ms, "lacks a write of {since_ms} ms ago, claims {age_ms} ms");
         (since_ms > 1000).then_some(())
     };
-    eventually("the stale state is old", grown).await;
+    eventually("the stale state is old", is_old).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,8 +157,9 @@ async fn a_sequential_read_waits_until_its_node_has_applied_the_zxid_it_names() 
     let node = cluster.node(behind);
     let view = node.read(Consistency::Sequential, Zxid(0)).await.unwrap();
     assert_eq!((register(&view), view.age_ms), (0, None), "without a zxid it does not wait");
+
     let mut waiting = tokio::spawn(async move { node.read(Consistency::Sequential, zxid).await });
-    // It has every chance to answer wrongly: only the link that it waits for is missing.
+    // Give the read time to return too early. The node is running, and only its link is down.
     let early = tokio::time::timeout(Duration::from_millis(300), &mut waiting).await;
     assert!(early.is_err(), "answered without the zxid");
     cluster.rejoin(behind);

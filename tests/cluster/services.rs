@@ -1,4 +1,5 @@
-//! The lists of services, which no log and no snapshot has: every node finds the same.
+//! Tests that every node derives the same service index, which is stored in neither the log nor
+//! snapshots.
 
 use roost::node::OwningConnection;
 use roost::types::Feature;
@@ -19,20 +20,24 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
     setup.raft.log_entries_kept = 20;
     let cluster = Cluster::start(3, setup).await;
     let node = cluster.node(1);
+
     for list in LISTS {
-        for (at, _) in list.match_indices('/').skip(1).chain([(list.len(), "")]) {
-            let above = &list[..at];
-            if node.local().get(above).is_none() {
-                done(&node, request(create(above, b""))).await;
+        for (index, _) in list.match_indices('/').skip(1).chain([(list.len(), "")]) {
+            let ancestor = &list[..index];
+            if node.local().get(ancestor).is_none() {
+                done(&node, request(create(ancestor, b""))).await;
             }
         }
     }
-    let (mine, other) = (open_session(&node, 60_000).await, open_session(&node, 60_000).await);
+
+    let (kept_session, closed_session) =
+        (open_session(&node, 60_000).await, open_session(&node, 60_000).await);
     let entry = |n: usize| format!("{}/{n:03}", LISTS[n % LISTS.len()]);
     for n in 0..120 {
-        let session = if n % 3 == 0 { other } else { mine };
+        let session = if n % 3 == 0 { closed_session } else { kept_session };
         done(&node, by(session, create_ephemeral(&entry(n)))).await;
     }
+
     cluster.crash(3, 0).await;
     for n in 0..120 {
         match n % 5 {
@@ -41,8 +46,9 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
             _ => {}
         }
     }
-    let close = roost::types::Op::CloseSession { session: other, unless_moved_from: None };
+    let close = roost::types::Op::CloseSession { session: closed_session, unless_moved_from: None };
     done(&node, request(close)).await;
+
     cluster.boot(3).await;
     cluster.stop(2).await;
     cluster.boot(2).await;
@@ -50,14 +56,16 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
         let node = cluster.node(id);
         eventually("a snapshot", async || node.cluster().status().await.ok()?.snapshot).await;
     }
+
     let tree = cluster.settled().await;
     assert_eq!(tree.services(), &tree.found_services());
     let lists = tree.services().lists("", "web");
     assert_eq!(lists.len(), 4, "{lists:?}");
     let entries = |path: &str| tree.services().list(path).unwrap().entries;
-    let left = |list: usize| (0..120).filter(|n| n % 4 == list && n % 5 != 1 && n % 3 != 0).count();
-    for (at, list) in LISTS.into_iter().enumerate() {
-        assert_eq!(entries(list), left(at), "{list}");
+    let remaining =
+        |list: usize| (0..120).filter(|n| n % 4 == list && n % 5 != 1 && n % 3 != 0).count();
+    for (index, list) in LISTS.into_iter().enumerate() {
+        assert_eq!(entries(list), remaining(index), "{list}");
     }
     for id in 1..=3 {
         assert_eq!(cluster.node(id).local().services(), tree.services(), "node {id}");
@@ -65,21 +73,23 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_knows_whether_a_connection_to_another_one_has_registered_an_instance() {
+async fn every_node_knows_whether_a_connection_on_another_node_owns_an_instance() {
     let cluster = Cluster::start(3, Setup { seed: 301, ..Setup::default() }).await;
     for id in 1..=3 {
         let has_feature = || cluster.node(id).local().has(Feature::OwnersOfInstances);
         until("all nodes know the question", || has_feature().then_some(())).await;
     }
+
     let instance = path("/services/web/providers/a");
     let owners = cluster.node(1).instances().owners();
-    let is_owned = async |by: u64| {
-        let asked = [instance.clone(), path("/services/web/providers/b")].into();
-        let owned = cluster.node(by).instances().owned(asked).await;
+    let is_owned = async |node_id: u64| {
+        let paths = [instance.clone(), path("/services/web/providers/b")].into();
+        let owned = cluster.node(node_id).instances().owned(paths).await;
         assert!(owned.iter().all(|path| *path == instance), "{owned:?}");
         !owned.is_empty()
     };
-    // Two processes, of which one leaves.
+
+    // Two processes own the instance, and leave one after the other.
     let now_ms = cluster.node(1).now_micros() / 1_000;
     let processes = [(); 2].map(|()| OwningConnection::new(now_ms));
     for process in &processes {
@@ -88,8 +98,8 @@ async fn every_node_knows_whether_a_connection_to_another_one_has_registered_an_
     for (process, expected) in processes.iter().zip([true, false]) {
         assert!(is_owned(2).await);
         owners.change(process, std::iter::empty(), [&instance].into_iter());
-        for by in 1..=3 {
-            assert_eq!(is_owned(by).await, expected, "asked by {by}");
+        for node_id in 1..=3 {
+            assert_eq!(is_owned(node_id).await, expected, "asked by {node_id}");
         }
     }
 }

@@ -1,7 +1,7 @@
-//! When a session ends, and when it must not. The rules are those of `roost::session`.
+//! Tests when a session expires and when it must not, according to the rules in `roost::session`.
 //!
-//! *Early* is checked by the clock, since a slow machine only makes everything later; *late* is checked by order, against
-//! another session.
+//! Early expiry is checked against the clock, because a slow machine only makes things later. Late
+//! expiry is checked by order, relative to another session.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ async fn cluster(seed: u64) -> Arc<Cluster> {
     Cluster::start(3, Setup { seed, ..Setup::default() }).await
 }
 
-/// Opens a session with one ephemeral znode, named after a text.
+/// Opens a session that owns the ephemeral znode `/<name>`.
 async fn open_with_ephemeral(node: &Node, name: &str, timeout_ms: u32) -> SessionId {
     let session = open_session(node, timeout_ms).await;
     done(node, by(session, create_ephemeral(&format!("/{name}")))).await;
@@ -25,17 +25,19 @@ async fn open_with_ephemeral(node: &Node, name: &str, timeout_ms: u32) -> Sessio
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_has_restarted_says_that_it_does_not_know_its_clients() {
+async fn restarted_node_reports_that_its_clients_are_unknown() {
     let cluster = cluster(61).await;
     let unknown = async |id: NodeId| {
         let ask = |node: Node| async move { node.access().anonymous_clients(None).await.unknown };
         cluster.on(id, ask).await
     };
+
     cluster.stop(2).await;
     cluster.boot(2).await;
-    // Nobody has registered anything.
+    // There are no sessions yet, so no client can be unknown.
     let is_back = async || unknown(1).await.is_empty().then_some(());
     eventually("node 2 answers", is_back).await;
+
     open_session(&cluster.node(1), 40_000).await;
     let is_known = async || (unknown(2).await == [2]).then_some(());
     eventually("node 2 has applied the session", is_known).await;
@@ -47,7 +49,8 @@ async fn gone(node: &Node, session: SessionId) {
     until("the session has ended", ended).await;
 }
 
-/// Keeps a session alive through any node that answers, as a client does. Returns how often it was renewed.
+/// Keeps `session` alive through any node that responds, as a client would, until `stop` is set.
+/// Returns the number of renewals.
 async fn keep_alive(
     cluster: Arc<Cluster>,
     session: SessionId,
@@ -55,26 +58,27 @@ async fn keep_alive(
     stop: Arc<AtomicBool>,
 ) -> u64 {
     let mut renewed = 0;
-    let mut full_since_ms = cluster.clock.now_ms();
-    let mut at = 0;
+    let mut renewed_ms = cluster.clock.now_ms();
+    let mut attempt = 0;
+
     while !stop.load(Ordering::Relaxed) {
         let nodes = cluster.reachable();
-        at += 1;
-        let node = nodes[at % nodes.len()].clone();
-        let asked_ms = cluster.clock.now_ms();
+        attempt += 1;
+        let node = nodes[attempt % nodes.len()].clone();
+        let sent_ms = cluster.clock.now_ms();
         match tokio::time::timeout(Duration::from_millis(400), node.sessions().renew(session)).await
         {
             Ok(Ok(true)) => {
                 renewed += 1;
-                full_since_ms = asked_ms;
+                renewed_ms = sent_ms;
                 tokio::time::sleep(Duration::from_millis(40)).await;
             }
             Ok(Ok(false)) => {
-                let silent_ms = cluster.clock.now_ms() - full_since_ms;
+                let silent_ms = cluster.clock.now_ms() - renewed_ms;
                 assert!(silent_ms >= timeout_ms, "{session} ended {silent_ms} ms after a renewal");
                 panic!("this machine is too slow to keep a session of {timeout_ms} ms alive");
             }
-            // The node is stopping, or without a leader for now: the next one.
+            // The node is stopping or has no leader, so try the next one.
             Ok(Err(_)) | Err(_) => {}
         }
     }
@@ -87,12 +91,13 @@ async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partit
     let cluster = cluster(31).await;
     let stop = Arc::new(AtomicBool::new(false));
     let mut keepers = Vec::new();
-    for at in 0..12 {
-        let node = cluster.node(at % 3 + 1);
-        let session = open_with_ephemeral(&node, &format!("kept-{at}"), TIMEOUT_MS).await;
+    for index in 0..12 {
+        let node = cluster.node(index % 3 + 1);
+        let session = open_with_ephemeral(&node, &format!("kept-{index}"), TIMEOUT_MS).await;
         let keeping = keep_alive(cluster.clone(), session, TIMEOUT_MS.into(), stop.clone());
         keepers.push((session, tokio::spawn(keeping)));
     }
+
     for round in 0..4 {
         let leader = cluster.leader().await;
         let follower = cluster.others(leader)[0];
@@ -104,7 +109,7 @@ async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partit
             }
             1 => {
                 cluster.isolate(follower);
-                // The timeout is what is tested: it has to pass.
+                // This tests the timeout, so it really has to elapse.
                 tokio::time::sleep(Duration::from_millis(u64::from(TIMEOUT_MS) + 500)).await;
                 cluster.rejoin(follower);
             }
@@ -116,6 +121,7 @@ async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partit
         }
         cluster.settled().await;
     }
+
     stop.store(true, Ordering::Relaxed);
     for (session, keeper) in keepers {
         let renewed = in_time("a keeper ends", keeper).await.unwrap();
@@ -126,18 +132,19 @@ async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partit
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rule_1_never_early_a_leader_without_a_majority_promises_nothing_to_who_renews_through_it()
-{
+async fn rule_1_never_early_a_leader_without_quorum_confirms_no_renewal() {
     let cluster = cluster(39).await;
     let old = cluster.leader().await;
     let session = open_with_ephemeral(&cluster.node(old), "promised", 1_000).await;
     cluster.settled().await;
+
     cluster.isolate(old);
     let node = cluster.node(old);
     let mut renewing = tokio::spawn(async move { node.sessions().renew(session).await });
     let new = cluster.leader().await;
     gone(&cluster.node(new), session).await;
-    // A client with a successful answer would now believe in a session that has ended.
+
+    // If the renewal had succeeded, the client would now believe in an expired session.
     let early = tokio::time::timeout(Duration::from_millis(100), &mut renewing).await;
     assert!(early.is_err(), "answered without a majority: {early:?}");
     cluster.rejoin(old);
@@ -156,6 +163,7 @@ async fn rule_2_a_silent_session_ends_before_one_that_is_due_some_ticks_later_an
             open_with_ephemeral(&node, &names.0, 900),
             open_with_ephemeral(&node, &names.1, sentinel_ms),
         );
+
         gone(&node, sentinel).await;
         assert!(cluster.clock.now_ms() - opened_ms >= u64::from(sentinel_ms), "early");
         let tree = node.local();
@@ -164,7 +172,7 @@ async fn rule_2_a_silent_session_ends_before_one_that_is_due_some_ticks_later_an
     }
 }
 
-/// Waits until a session ends and checks that it was given its full timeout from a moment on.
+/// Waits until `session` expires, and asserts that it got its full timeout counting from `from_ms`.
 async fn has_full_timeout_from(
     cluster: &Cluster,
     node: &Node,
@@ -180,12 +188,12 @@ async fn has_full_timeout_from(
     );
 }
 
-/// Opens a session and lets half of its timeout pass; again, should this machine have been too slow for that.
+/// Opens a session and waits for half of its timeout. Starts over if the machine was so slow that
+/// much more time passed.
 async fn half_spent(cluster: &Cluster, node: &Node, timeout_ms: u32) -> SessionId {
     loop {
         let opened_ms = cluster.clock.now_ms();
         let session = open_session(node, timeout_ms).await;
-        // Half of the timeout is what has to be spent.
         tokio::time::sleep(Duration::from_millis(u64::from(timeout_ms) / 2)).await;
         if cluster.clock.now_ms() - opened_ms < u64::from(timeout_ms) * 3 / 4 {
             return session;
@@ -200,9 +208,11 @@ async fn rule_3_after_a_leader_change_every_session_has_its_full_timeout_again()
     let leader = cluster.leader().await;
     let node = cluster.node(cluster.others(leader)[0]);
     let session = half_spent(&cluster, &node, TIMEOUT_MS).await;
+
     let changed_ms = cluster.clock.now_ms();
     cluster.crash(leader, 0).await;
     has_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, changed_ms).await;
+
     let next = cluster.node(cluster.leader().await);
     let restarts =
         next.monitoring().gauges().into_iter().find(|(name, ..)| *name == "roost_session_restarts");
@@ -217,6 +227,7 @@ async fn a_session_that_was_heard_from_by_a_stopping_node_has_its_full_timeout()
     let stopping = cluster.others(leader)[0];
     let node = cluster.node(stopping);
     let session = half_spent(&cluster, &node, TIMEOUT_MS).await;
+
     let heard_ms = cluster.clock.now_ms();
     node.sessions().touch_soon(session, &[]);
     cluster.stop(stopping).await;
@@ -231,11 +242,13 @@ async fn rule_5_without_a_quorum_nothing_expires_and_then_every_session_has_its_
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
     let session = half_spent(&cluster, &node, TIMEOUT_MS).await;
+
     for id in 1..=3 {
         cluster.isolate(id);
     }
-    // The timeout is what is tested: it has to pass.
+    // This tests the timeout, so it really has to elapse.
     tokio::time::sleep(Duration::from_millis(u64::from(TIMEOUT_MS) + 500)).await;
+
     let returned_ms = cluster.clock.now_ms();
     for id in 1..=3 {
         assert!(cluster.node(id).local().session(session).is_some(), "expired without a quorum");
@@ -245,17 +258,19 @@ async fn rule_5_without_a_quorum_nothing_expires_and_then_every_session_has_its_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_leader_expires_one_that_is_cut_off_removes_nothing() {
+async fn isolated_leader_expires_no_session() {
     const TIMEOUT_MS: u32 = 1_000;
     let cluster = cluster(36).await;
     let old = cluster.leader().await;
     let session = open_with_ephemeral(&cluster.node(old), "silent", TIMEOUT_MS).await;
     cluster.settled().await;
+
     cluster.isolate(old);
     let new = cluster.leader().await;
     gone(&cluster.node(new), session).await;
     let kept = cluster.node(old).local();
     assert!(kept.session(session).is_some() && kept.get("/silent").is_some());
+
     cluster.rejoin(old);
     gone(&cluster.node(old), session).await;
     assert!(cluster.settled().await.get("/silent").is_none());
@@ -270,7 +285,7 @@ async fn a_node_reports_the_end_of_a_session_only_after_it_has_deleted_the_znode
     for round in 0..12 {
         let name = format!("mine-{round}");
         let session = open_with_ephemeral(&cluster.node(far), &name, 30_000).await;
-        let asking = tokio::spawn({
+        let renewing = tokio::spawn({
             let node = cluster.node(far);
             async move {
                 while node.sessions().renew(session).await.unwrap() {}
@@ -279,14 +294,15 @@ async fn a_node_reports_the_end_of_a_session_only_after_it_has_deleted_the_znode
                 assert!(tree.get(&format!("/{name}")).is_none(), "its znode is still here");
             }
         });
+
         let close = Op::CloseSession { session, unless_moved_from: None };
         done(&cluster.node(near), request(close)).await;
-        in_time("the answer that it has ended", asking).await.unwrap();
+        in_time("the answer that it has ended", renewing).await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_that_moved_is_not_closed_for_its_former_owner() {
+async fn moved_session_cannot_be_closed_by_its_former_owner() {
     let cluster = cluster(38).await;
     let owner = |node: NodeId| Some(Owner { node, generation: 1 });
     let node = cluster.node(1);
@@ -295,9 +311,11 @@ async fn a_session_that_moved_is_not_closed_for_its_former_owner() {
     let (_, Reply::Session { session, .. }) = done(&node, request(open)).await else { panic!() };
     let attach = Op::AttachSession { session, password, owner: owner(2), timeout_ms: 30_000 };
     done(&cluster.node(2), request(attach)).await;
+
     let close = |seen| Op::CloseSession { session, unless_moved_from: Some(seen) };
     assert_eq!(refused(&node, request(close(owner(1)))).await, Code::SessionMoved);
     assert!(cluster.settled().await.session(session).is_some());
+
     let mut late = by(session, create_ephemeral("/late"));
     late.owner = owner(1);
     assert_eq!(refused(&node, late).await, Code::SessionMoved);

@@ -1,4 +1,4 @@
-//! Snapshots and purges under load, and nodes that start from nothing.
+//! Tests snapshots and log purges under load, and nodes that start with no data.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use crate::harness::{Cluster, Setup, eventually, until};
 use crate::load;
 use crate::ops::{Pipeline, create, done, request, set};
 
-/// Waits until a node has taken a snapshot and removed log that it contains. Returns the last index removed.
+/// Waits until the node has taken a snapshot and purged the log that it covers. Returns the last
+/// purged index.
 async fn purged(cluster: &Cluster, id: NodeId) -> u64 {
     let node = cluster.node(id);
     eventually("the log is purged", async || {
@@ -24,13 +25,15 @@ async fn cluster(seed: u64) -> Arc<Cluster> {
     Cluster::start(3, setup).await
 }
 
-/// Snapshots are due by bytes. A slow node puts many writes into each entry, so a purge that waits for a number of entries comes late.
+/// Snapshots are triggered by bytes. A slow node batches many writes into each entry, so a purge
+/// that waited for a number of entries would come too late.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_snapshot_lets_the_log_be_purged_even_if_it_has_few_entries() {
     let mut setup = Setup { seed: 74, snapshot_log_bytes: 64 << 10, ..Setup::default() };
     setup.raft.log_entries_kept = 10;
     let cluster = Cluster::start(1, setup).await;
     let node = cluster.node(1);
+
     done(&node, request(create("/filler", b""))).await;
     for _ in 0..40 {
         done(&node, request(set("/filler", &[7; 20_000], None))).await;
@@ -39,7 +42,7 @@ async fn every_snapshot_lets_the_log_be_purged_even_if_it_has_few_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wiped_node_stays_outside_and_a_new_one_takes_its_place_by_snapshot_while_writes_go_on() {
+async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load() {
     let cluster = cluster(71).await;
     load::prepare(&cluster.node(1)).await;
     let (load, writers) = load::start(&cluster, 1..=2, 71);
@@ -54,13 +57,16 @@ async fn a_wiped_node_stays_outside_and_a_new_one_takes_its_place_by_snapshot_wh
     load.reach(before + 5_000).await;
     assert_eq!((wiped.cluster_id(), wiped.local().zxid()), (None, Zxid(0)), "it is let in again");
     assert_eq!(wiped.readiness(), Err(Error::NotInitialized.to_string()));
-    let again = cluster.node(1).cluster().add_learner(cluster.member(3)).await;
-    assert!(matches!(again, Err(Error::Refused(_) | Error::NoLeader)), "{again:?}");
-    let Err(Error::Refused(why)) = cluster.init([3, 1, 2]).await else {
+
+    let result = cluster.node(1).cluster().add_learner(cluster.member(3)).await;
+    assert!(matches!(result, Err(Error::Refused(_) | Error::NoLeader)), "{result:?}");
+    let Err(Error::Refused(reason)) = cluster.init([3, 1, 2]).await else {
         panic!("a second cluster")
     };
-    assert!(why.contains("still have the data of cluster"), "{why}");
-    // The members still send over their old connections. Nothing of that may reach the node's consensus, which has forgotten its votes.
+    assert!(reason.contains("still have the data of cluster"), "{reason}");
+
+    // The members still send messages over their old connections. None may reach the node's Raft
+    // instance, which has forgotten its votes.
     let before = load.events.load(std::sync::atomic::Ordering::Relaxed);
     load.reach(before + 5_000).await;
     assert_eq!(wiped.cluster().local_status().term, 0, "it has taken part");
@@ -74,9 +80,11 @@ async fn a_wiped_node_stays_outside_and_a_new_one_takes_its_place_by_snapshot_wh
     asked(&cluster, async |node| node.cluster().add_learner(member.clone()).await).await;
     asked(&cluster, async |node| node.cluster().promote(4).await).await;
     asked(&cluster, async |node| node.cluster().remove(3).await).await;
+
     let before = load.events.load(std::sync::atomic::Ordering::Relaxed);
     load.reach(before + 2_000).await;
     load::finish(&load, writers).await;
+
     let tree = cluster.settled().await;
     assert_eq!(fresh.local().digest(), tree.digest());
     assert!(
@@ -90,11 +98,12 @@ async fn a_wiped_node_stays_outside_and_a_new_one_takes_its_place_by_snapshot_wh
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_came_by_a_snapshot_has_its_members_in_its_own_snapshots_too() {
+async fn membership_received_in_a_snapshot_is_kept_in_later_snapshots() {
     let cluster = cluster(73).await;
     load::prepare(&cluster.node(1)).await;
     let (load, writers) = load::start(&cluster, 1..=2, 73);
-    // While the node is down, another node joins, and the others purge the log entry of this change.
+
+    // While node 3 is down, node 4 joins, and the others purge that change from their logs.
     cluster.crash(3, 0).await;
     cluster.boot(4).await;
     let member = cluster.member(4);
@@ -105,33 +114,37 @@ async fn who_came_by_a_snapshot_has_its_members_in_its_own_snapshots_too() {
         let is_gone = async || (node.cluster().local_status().purged > joined).then_some(());
         eventually("the log of the change is purged", is_gone).await;
     }
+
     let late = cluster.boot(3).await;
-    let came = async || late.cluster().local_status().snapshot.filter(|at| Some(*at) > joined);
-    let came = eventually("it comes by a snapshot", came).await;
-    let took = async || late.cluster().local_status().purged.filter(|purged| *purged > came);
-    eventually("it takes one itself and purges what is in it", took).await;
+    let installed =
+        async || late.cluster().local_status().snapshot.filter(|index| Some(*index) > joined);
+    let installed = eventually("it comes by a snapshot", installed).await;
+    let has_purged =
+        async || late.cluster().local_status().purged.filter(|purged| *purged > installed);
+    eventually("it takes one itself and purges what is in it", has_purged).await;
     load::finish(&load, writers).await;
     cluster.settled().await;
 
-    // No other node runs that could tell it the members.
+    // Restart node 3 alone, so that no other node can tell it the members.
     for id in 1..=4 {
         cluster.crash(id, 0).await;
     }
     let alone = cluster.boot(3).await;
     let members = alone.cluster().local_status().members.into_iter();
-    let members: Vec<(NodeId, bool)> = members.map(|one| (one.member.node, one.voter)).collect();
+    let members: Vec<(NodeId, bool)> =
+        members.map(|status| (status.member.node, status.voter)).collect();
     assert_eq!(members, [(1, true), (2, true), (3, true), (4, false)]);
 }
 
-/// Asks for a change of the membership, again while there is no leader to do it.
+/// Requests a membership change, retrying while there is no leader.
 async fn asked(cluster: &Cluster, change: impl AsyncFn(roost::node::Node) -> Result<(), Error>) {
     eventually("the membership is changed", async || {
         let leader = cluster.leader().await;
         match change(cluster.node(leader)).await {
             Ok(()) => Some(()),
             Err(Error::NoLeader) => None,
-            // A repetition of what was done although the answer was lost.
-            Err(Error::Refused(why)) if why.contains("member already") => Some(()),
+            // An earlier attempt succeeded, but its response was lost.
+            Err(Error::Refused(reason)) if reason.contains("member already") => Some(()),
             Err(err) => panic!("{err}"),
         }
     })
@@ -143,6 +156,7 @@ async fn nodes_that_are_killed_under_load_come_back_from_snapshots_and_agree() {
     let cluster = cluster(72).await;
     load::prepare(&cluster.node(1)).await;
     let (load, writers) = load::start(&cluster, 1..=3, 72);
+
     for round in 0..4 {
         for id in 1..=3 {
             purged(&cluster, id).await;
@@ -154,25 +168,28 @@ async fn nodes_that_are_killed_under_load_come_back_from_snapshots_and_agree() {
         load.reach(before + 3_000).await;
         cluster.boot(victim).await;
     }
+
     load::finish(&load, writers).await;
     let tree = cluster.settled().await;
     println!("{} znodes at zxid {}", tree.znode_count(), tree.zxid());
-    // Everybody goes down at once, and everything acknowledged is there again.
+
+    // Crash all nodes at once. Every acknowledged write must survive.
     for id in 1..=3 {
         cluster.crash(id, 0).await;
     }
     for id in 1..=3 {
         cluster.boot(id).await;
     }
-    let again = eventually("everything acknowledged is there again", async || {
-        let again = cluster.settled().await;
-        (again.zxid() >= tree.zxid()).then_some(again)
+
+    let recovered = eventually("everything acknowledged is there again", async || {
+        let recovered = cluster.settled().await;
+        (recovered.zxid() >= tree.zxid()).then_some(recovered)
     })
     .await;
-    assert_eq!(again.digest(), tree.digest());
+    assert_eq!(recovered.digest(), tree.digest());
 }
 
-/// What a client may expect of a write through a node that has then loaded a snapshot.
+/// The outcome that a client may expect for a write through a node that then installs a snapshot.
 #[derive(Debug)]
 enum Expected {
     Created,
@@ -182,8 +199,7 @@ enum Expected {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_of_a_node_that_is_caught_up_by_a_snapshot_are_answered_by_their_key_or_unknown_or_sent_again()
- {
+async fn writes_pending_during_a_snapshot_install_are_resolved_by_key_unknown_or_resent() {
     let mut setup = Setup { seed: 73, snapshot_log_bytes: 64 << 10, ..Setup::default() };
     setup.raft.log_entries_kept = 10;
     let cluster = Cluster::start(3, setup).await;
@@ -191,6 +207,7 @@ async fn writes_of_a_node_that_is_caught_up_by_a_snapshot_are_answered_by_their_
     let behind = cluster.others(leader)[0];
     done(&cluster.node(leader), request(create("/filler", b""))).await;
     cluster.settled().await;
+
     let mut writes = Pipeline::new(cluster.node(behind));
     let mut write = |expected: Expected, path: &str, key: Option<&str>| {
         let mut request = request(create(path, b""));
@@ -198,31 +215,33 @@ async fn writes_of_a_node_that_is_caught_up_by_a_snapshot_are_answered_by_their_
         writes.submit((expected, path.to_owned()), request).unwrap();
     };
 
-    // These writes get into the log, but the node does not receive the log.
+    // These writes reach the log, but the node does not receive their entries.
     cluster.deafen(behind);
-    for at in 0..20 {
-        write(Expected::Created, &format!("/keyed-{at}"), Some(&format!("key {at}")));
-        write(Expected::Unknown, &format!("/bare-{at}"), None);
+    for index in 0..20 {
+        write(Expected::Created, &format!("/keyed-{index}"), Some(&format!("key {index}")));
+        write(Expected::Unknown, &format!("/bare-{index}"), None);
     }
     write(Expected::Refused, "/filler", Some("a refusal"));
     write(Expected::Unknown, "/last", None);
-    let through = cluster.node(leader);
-    until("the writes are applied elsewhere", || through.local().get("/last").cloned()).await;
-    let missed = through.cluster().local_status().applied;
-    // These writes do not leave the node. When it is connected again, they may reach the leader so early that they are part of the
-    // snapshot. Then the outcome of writes without a key is unknown, too.
+    let leader_node = cluster.node(leader);
+    until("the writes are applied elsewhere", || leader_node.local().get("/last").cloned()).await;
+    let missed = leader_node.cluster().local_status().applied;
+
+    // These writes never leave the node. After it reconnects, they may reach the leader early
+    // enough to be included in the snapshot, in which case the outcome of those without a key is
+    // also unknown.
     cluster.isolate(behind);
-    for at in 0..20 {
-        let key = format!("later {at}");
-        match at % 2 {
-            0 => write(Expected::Created, &format!("/later-{at}"), Some(&key)),
-            _ => write(Expected::CreatedOrUnknown, &format!("/later-{at}"), None),
+    for index in 0..20 {
+        let key = format!("later {index}");
+        match index % 2 {
+            0 => write(Expected::Created, &format!("/later-{index}"), Some(&key)),
+            _ => write(Expected::CreatedOrUnknown, &format!("/later-{index}"), None),
         }
     }
 
     eventually("the log that the node needs is gone", async || {
         for _ in 0..20 {
-            done(&through, request(set("/filler", &[7; 20_000], None))).await;
+            done(&leader_node, request(set("/filler", &[7; 20_000], None))).await;
         }
         let purged = cluster
             .reachable()
@@ -232,20 +251,22 @@ async fn writes_of_a_node_that_is_caught_up_by_a_snapshot_are_answered_by_their_
         purged.into_iter().all(|purged| purged > missed).then_some(())
     })
     .await;
+
     cluster.rejoin(behind);
     while let Some(((expected, path), outcome)) = writes.next().await {
-        let is_right = match (&expected, &outcome) {
-            (Expected::Created | Expected::CreatedOrUnknown, Ok(answer)) => {
-                matches!(answer.result, Ok(Reply::Created { .. }))
+        let is_expected = match (&expected, &outcome) {
+            (Expected::Created | Expected::CreatedOrUnknown, Ok(response)) => {
+                matches!(response.result, Ok(Reply::Created { .. }))
             }
-            (Expected::Refused, Ok(answer)) => {
-                matches!(answer.result, Err(Failure { code: Code::NodeExists, .. }))
+            (Expected::Refused, Ok(response)) => {
+                matches!(response.result, Err(Failure { code: Code::NodeExists, .. }))
             }
             (Expected::Unknown | Expected::CreatedOrUnknown, Err(Error::OutcomeUnknown)) => true,
             _ => false,
         };
-        assert!(is_right, "{path}: {expected:?}, but: {outcome:?}");
+        assert!(is_expected, "{path}: {expected:?}, but: {outcome:?}");
     }
+
     let tree = cluster.settled().await;
     let root = tree.get("/").unwrap();
     assert_eq!(root.children().filter(|path| path.name().contains('-')).count(), 60);

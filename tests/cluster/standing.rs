@@ -1,4 +1,4 @@
-//! Nodes that must not take part any more, and how they find out.
+//! Tests how nodes that must no longer participate in the cluster find that out.
 
 use std::sync::Arc;
 
@@ -8,57 +8,60 @@ use roost::types::{Error, NodeId};
 use crate::harness::{Cluster, Setup, eventually, until};
 use crate::ops::{create, done, request};
 
-/// Returns a cluster whose members all know that they are members.
+/// Starts a cluster in which every node knows that it is a member.
 async fn cluster(seed: u64) -> Arc<Cluster> {
     let cluster = Cluster::start(3, Setup { seed, ..Setup::default() }).await;
     write(&cluster, 1, "/before").await;
     cluster
 }
 
-/// Has the leader change something, the next one if it loses leadership meanwhile; returns why it was refused.
+/// Runs `change` on the leader, retrying on the next leader if leadership is lost. Fails with the
+/// reason if the change is rejected.
 async fn ask(
     cluster: &Cluster,
-    ask: impl AsyncFn(Node) -> Result<(), Error>,
+    change: impl AsyncFn(Node) -> Result<(), Error>,
 ) -> Result<(), String> {
     eventually("the leader decides", async || {
-        match ask(cluster.node(cluster.leader().await)).await {
-            Err(Error::Refused(why)) => Some(Err(why)),
+        match change(cluster.node(cluster.leader().await)).await {
+            Err(Error::Refused(reason)) => Some(Err(reason)),
             outcome => outcome.ok().map(Ok),
         }
     })
     .await
 }
 
-/// Waits until a node knows that it must stop, and returns the reason.
+/// Waits until the node knows that it must stop, and returns the reason.
 async fn out(cluster: &Cluster, id: NodeId) -> String {
     let node = cluster.node(id);
     until("the node stops", || node.fatal()).await
 }
 
-/// Writes through a node, and waits until all that run have it.
+/// Writes through one node, and waits until all running nodes have applied the write.
 async fn write(cluster: &Cluster, through: NodeId, path: &str) {
     done(&cluster.node(through), request(create(path, b""))).await;
     cluster.settled().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn removed_members_stop_whether_they_have_heard_of_it_or_not() {
+async fn removed_members_stop_even_if_they_missed_their_removal() {
     let cluster = cluster(171).await;
     let leader = cluster.leader().await;
     let [follower, last] = cluster.others(leader).try_into().unwrap();
+
     cluster.isolate(follower);
     ask(&cluster, async |node| node.cluster().remove(follower).await).await.unwrap();
     assert_eq!(cluster.node(follower).fatal(), None, "it does not know yet");
-    cluster.rejoin(follower);
-    let why = out(&cluster, follower).await;
-    assert!(why.contains(&format!("node {follower} was removed from the cluster")), "{why}");
-    cluster.stop(follower).await;
-    // It does not start again, either.
-    let why = cluster.refuses(follower).await;
-    assert!(why.contains("was removed"), "{why}");
 
-    if let Err(why) = ask(&cluster, async |node| node.cluster().remove(leader).await).await {
-        assert!(why.contains("is not a member"), "its successor is asked again: {why}");
+    cluster.rejoin(follower);
+    let reason = out(&cluster, follower).await;
+    assert!(reason.contains(&format!("node {follower} was removed from the cluster")), "{reason}");
+    cluster.stop(follower).await;
+    // It also refuses to start again.
+    let reason = cluster.refuses(follower).await;
+    assert!(reason.contains("was removed"), "{reason}");
+
+    if let Err(reason) = ask(&cluster, async |node| node.cluster().remove(leader).await).await {
+        assert!(reason.contains("is not a member"), "its successor is asked again: {reason}");
     }
     assert!(out(&cluster, leader).await.contains("was removed"));
     cluster.stop(leader).await;
@@ -74,37 +77,44 @@ async fn an_id_is_never_used_twice_even_if_nothing_was_written_through_its_node(
     let join = async |node: Node| node.cluster().add_learner(member.clone()).await;
     ask(&cluster, &join).await.unwrap();
     ask(&cluster, async |node| node.cluster().remove(4).await).await.unwrap();
+
     cluster.stop(4).await;
     cluster.wipe(4);
     cluster.boot(4).await;
-    let why = ask(&cluster, &join).await.unwrap_err();
-    assert!(why.contains("was used in this cluster before"), "{why}");
+    let reason = ask(&cluster, &join).await.unwrap_err();
+    assert!(reason.contains("was used in this cluster before"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_disk_that_was_restored_from_a_copy_is_refused() {
+async fn disk_restored_from_an_old_copy_is_rejected() {
     let cluster = cluster(173).await;
     let leader = cluster.leader().await;
     let [first, second] = cluster.others(leader).try_into().unwrap();
     let copy = cluster.copy(first);
     write(&cluster, leader, "/forgotten").await;
 
-    // The leader knows what this node has acknowledged as soon as it has done so. The others are a majority without it.
+    // Wait until the leader has seen this node's acknowledgement. The write may have committed
+    // without it, because the others form a quorum.
     let written = cluster.node(leader).applied();
     until("it acknowledges the write", || {
         let members = cluster.node(leader).cluster().local_status().members;
-        let known = members.iter().find(|one| one.member.node == first)?;
+        let known = members.iter().find(|status| status.member.node == first)?;
         (known.matched >= written).then_some(())
     })
     .await;
-    cluster.crash(first, 0).await;
-    let present = cluster.copy(first);
-    cluster.restore(first, copy.copied());
-    let why = cluster.refuses(first).await;
-    assert!(why.contains("is an old copy") && why.contains("has acknowledged entry"), "{why}");
 
-    // After a while, the other member also knows this, without that leader. It has also stored that the node has started since.
-    cluster.restore(first, present);
+    cluster.crash(first, 0).await;
+    let current = cluster.copy(first);
+    cluster.restore(first, copy.copied());
+    let reason = cluster.refuses(first).await;
+    assert!(
+        reason.contains("is an old copy") && reason.contains("has acknowledged entry"),
+        "{reason}"
+    );
+
+    // Eventually, the other follower knows this too, even without that leader. It has also recorded
+    // that the node has restarted since the copy was made.
+    cluster.restore(first, current);
     cluster.boot(first).await;
     write(&cluster, leader, "/forgotten-too").await;
     let acknowledged = cluster.node(first).applied().unwrap();
@@ -113,19 +123,20 @@ async fn a_disk_that_was_restored_from_a_copy_is_refused() {
         (known >= Some(acknowledged)).then_some(())
     })
     .await;
+
     cluster.crash(first, 0).await;
     cluster.crash(leader, 0).await;
     cluster.restore(first, copy);
-    let why = cluster.refuses(first).await;
-    assert!(why.contains("with another copy of this data directory"), "{why}");
+    let reason = cluster.refuses(first).await;
+    assert!(reason.contains("with another copy of this data directory"), "{reason}");
 
-    // The cluster accepts a node whose data were not changed by hand.
+    // The cluster accepts a node whose data has not been tampered with.
     cluster.boot(leader).await;
     write(&cluster, second, "/after").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_gets_other_addresses_unless_they_are_wrong() {
+async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
     let cluster = cluster(174).await;
     let moved =
         Addresses { node: 3, http_addr: Some("elsewhere:2".into()), ..Addresses::default() };
@@ -133,23 +144,24 @@ async fn a_member_gets_other_addresses_unless_they_are_wrong() {
     let seen =
         || cluster.node(3).cluster().local_status().members[2].member.http_addr == "elsewhere:2";
     until("all see it", || seen().then_some(())).await;
-    for (peer, http, word) in [
+
+    for (peer, http, expected) in [
         (Some("0.0.0.0:1"), None, "other machines cannot reach"),
         (None, Some("node-3:1"), "node 3 already uses"),
         (Some("node-3:9"), None, "node 3 at node-3:9"),
         (Some("elsewhere:9"), None, "has not connected from there"),
     ] {
         let [peer_addr, http_addr] = [peer, http].map(|addr| addr.map(str::to_owned));
-        let wrong = Addresses { node: 3, peer_addr, http_addr, zk_addr: None };
-        let refused =
-            ask(&cluster, async |node| node.cluster().set_addresses(wrong.clone()).await).await;
-        let why = refused.unwrap_err();
-        assert!(why.contains(word), "{why}");
+        let invalid = Addresses { node: 3, peer_addr, http_addr, zk_addr: None };
+        let result =
+            ask(&cluster, async |node| node.cluster().set_addresses(invalid.clone()).await).await;
+        let reason = result.unwrap_err();
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_node_of_a_cluster_goes_on_showing_its_state() {
+async fn last_node_of_a_cluster_still_serves_its_state() {
     let cluster = cluster(174).await;
     let node = cluster.node(1);
     assert_eq!(node.readiness_to_show(), Ok(()));

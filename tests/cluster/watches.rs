@@ -1,8 +1,10 @@
-//! Subscribers that move from node to node while leaders crash receive every change once and in order.
+//! Tests that subscribers that move between nodes while leaders crash receive every change exactly
+//! once and in order.
 //!
-//! Each subscriber keeps a copy of what it watches, built only from its notifications. A gap or a repetition shows at once: a znode is
-//! created only if it does not exist, deleted only if it exists, and its version grows by one. When a node has the same zxid as a copy, the
-//! test compares the two.
+//! Each subscriber keeps a replica of what it watches, built only from its notifications. A gap or
+//! a duplicate is detected immediately: a znode may only be created if it does not exist, may only
+//! be deleted if it exists, and its version must grow by one. Whenever a node has the same zxid as
+//! a replica, the test compares the two.
 //!
 //! `ROOST_EVENTS` sets the number of changes.
 
@@ -23,13 +25,13 @@ use crate::harness::{Cluster, Setup, in_time, until};
 use crate::load;
 use crate::ops::{create, done, path, request, set};
 
-/// A znode as a copy has it; without data where only its existence is watched.
+/// A znode in a replica: its version, `mzxid` and data, or `None` if only its existence is watched.
 type Copied = Option<(i32, Zxid, Vec<u8>)>;
 
-/// What a subscriber knows.
+/// A subscriber's view of the watched znodes.
 struct Copy {
     filters: Vec<Filter>,
-    /// For each filter, by path.
+    /// For each filter, the znodes that it covers, by path.
     shown: Vec<BTreeMap<String, Copied>>,
     upto: Option<Zxid>,
     events: u64,
@@ -37,7 +39,7 @@ struct Copy {
     compared: u64,
 }
 
-/// Whether a filter concerns an event.
+/// Returns whether `event` matches `filter`.
 fn sees(filter: &Filter, event: &Event) -> bool {
     let is_self = event.path == filter.path;
     let is_child = event.path.parent_str() == Some(filter.path.as_str());
@@ -50,7 +52,7 @@ fn sees(filter: &Filter, event: &Event) -> bool {
     }
 }
 
-/// Whether a filter shows the data of a znode, or only that it exists.
+/// Returns whether `filter` covers the data of the znode at `path`, rather than only its existence.
 fn shows_data(filter: &Filter, path: &str) -> bool {
     match filter.kind {
         WatchKind::Data | WatchKind::Subtree => true,
@@ -59,27 +61,28 @@ fn shows_data(filter: &Filter, path: &str) -> bool {
     }
 }
 
-/// Returns what a filter shows of a state.
+/// Returns the znodes of `tree` that `filter` covers.
 fn expected(tree: &Tree, filter: &Filter) -> BTreeMap<String, Copied> {
-    let at = filter.path.as_str();
-    let Some(own) = tree.get(at) else { return BTreeMap::new() };
+    let root = filter.path.as_str();
+    let Some(root_znode) = tree.get(root) else { return BTreeMap::new() };
     let show = |path: &str, znode: &Znode| {
         let data = || znode.data().map(|data| data.to_vec()).unwrap_or_default();
         let stat = znode.stat();
         let shown = shows_data(filter, path).then(|| (stat.version, stat.mzxid, data()));
         (path.to_owned(), shown)
     };
-    let below: Vec<_> = match filter.kind {
+
+    let descendants: Vec<_> = match filter.kind {
         WatchKind::Data => Vec::new(),
         WatchKind::Subtree => {
-            tree.descendants(at).map(|(path, znode)| show(path.as_str(), znode)).collect()
+            tree.descendants(root).map(|(path, znode)| show(path.as_str(), znode)).collect()
         }
-        WatchKind::Children | WatchKind::ChildrenData => own
+        WatchKind::Children | WatchKind::ChildrenData => root_znode
             .children()
             .map(|path| show(path.as_str(), tree.get(path.as_str()).unwrap()))
             .collect(),
     };
-    below.into_iter().chain([show(at, own)]).collect()
+    descendants.into_iter().chain([show(root, root_znode)]).collect()
 }
 
 impl Copy {
@@ -120,6 +123,7 @@ impl Copy {
         let zxid = message.change.zxid();
         assert!(Some(zxid) > self.upto, "{zxid} after {:?}", self.upto);
         self.upto = Some(zxid);
+
         let mut last = None;
         for (index, event) in message.events() {
             assert!(last < Some(index), "events of {zxid} out of order");
@@ -139,35 +143,38 @@ impl Copy {
             }
             is_wanted = true;
             let stat = &event.stat;
-            let now = shows_data(filter, text).then(|| (stat.version, stat.mzxid, data.clone()));
-            let before = match event.kind {
+            let current =
+                shows_data(filter, text).then(|| (stat.version, stat.mzxid, data.clone()));
+
+            let previous = match event.kind {
                 EventKind::Deleted => shown.remove(text),
-                _ => shown.insert(text.to_owned(), now.clone()),
+                _ => shown.insert(text.to_owned(), current.clone()),
             };
             match event.kind {
-                EventKind::Created => assert_eq!(before, None, "{event:?}"),
-                EventKind::Deleted => assert_eq!(before, Some(now), "{event:?}"),
+                EventKind::Created => assert_eq!(previous, None, "{event:?}"),
+                EventKind::Deleted => assert_eq!(previous, Some(current), "{event:?}"),
                 EventKind::DataChanged => {
-                    let version = before.flatten().map(|(version, ..)| version + 1);
+                    let version = previous.flatten().map(|(version, ..)| version + 1);
                     assert_eq!(version, Some(stat.version), "{event:?}");
                 }
             }
         }
+
         assert!(is_wanted, "{event:?} matches no filter of {:?}", self.filters);
         self.events += 1;
     }
 
-    /// Compares this copy with a state if both have the same zxid.
+    /// Compares this replica with `tree` if both are at the same zxid.
     fn compare(&mut self, tree: &Tree) {
         if self.upto == Some(tree.zxid()) {
             for (filter, shown) in self.filters.iter().zip(&self.shown) {
                 let expected = expected(tree, filter);
                 let wrong = shown.iter().find(|(path, copied)| expected.get(*path) != Some(copied));
                 let missing = expected.keys().find(|path| !shown.contains_key(*path));
-                let at = tree.zxid();
+                let zxid = tree.zxid();
                 assert!(
                     wrong.is_none() && missing.is_none(),
-                    "{filter:?} at {at}: {wrong:?}, {missing:?}"
+                    "{filter:?} at {zxid}: {wrong:?}, {missing:?}"
                 );
             }
             self.compared += 1;
@@ -175,21 +182,22 @@ impl Copy {
     }
 }
 
-/// What the subscribers wait for.
+/// The zxid that the subscribers have to reach.
 #[derive(Default)]
 struct Goal {
-    /// Where to end, once it is known.
+    /// The final zxid, or 0 while it is unknown.
     end: AtomicU64,
 }
 
 impl Goal {
-    fn is_reached(&self, copy: &Copy) -> bool {
+    fn is_reached(&self, replica: &Copy) -> bool {
         let end = self.end.load(Ordering::Relaxed);
-        end > 0 && copy.upto >= Some(Zxid(end))
+        end > 0 && replica.upto >= Some(Zxid(end))
     }
 }
 
-/// Follows some paths, on one node after the other, up to the end. A slow one takes nothing until it is far behind.
+/// Subscribes to `filters` on one node after another until `goal` is reached. A slow subscriber
+/// reads nothing until it is far behind.
 async fn follow(
     cluster: Arc<Cluster>,
     filters: Vec<Filter>,
@@ -198,53 +206,57 @@ async fn follow(
     goal: Arc<Goal>,
 ) -> Copy {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut copy = Copy::new(filters.clone());
-    let mut last = 0;
-    while !goal.is_reached(&copy) {
+    let mut replica = Copy::new(filters.clone());
+    let mut last_node = 0;
+
+    while !goal.is_reached(&replica) {
         let nodes = cluster.reachable();
         let node = nodes[random.random_range(0..nodes.len())].clone();
-        if node.id() == last && nodes.len() > 1 {
+        if node.id() == last_node && nodes.len() > 1 {
             continue;
         }
-        last = node.id();
-        let mut subscription = node.subscribe(filters.clone(), copy.upto, 0).unwrap();
+        last_node = node.id();
+
+        let mut subscription = node.subscribe(filters.clone(), replica.upto, 0).unwrap();
         for _ in 0..random.random_range(5..300) {
-            if is_slow && copy.upto.is_some() {
-                fall_behind(&node, &copy, &goal).await;
+            if is_slow && replica.upto.is_some() {
+                fall_behind(&node, &replica, &goal).await;
             }
             let Some(delivery) = subscription.next(Duration::from_millis(50)).await else { break };
-            copy.take(delivery);
-            copy.compare(&node.local());
-            if goal.is_reached(&copy) {
+            replica.take(delivery);
+            replica.compare(&node.local());
+            if goal.is_reached(&replica) {
                 break;
             }
         }
     }
-    copy
+    replica
 }
 
-async fn fall_behind(node: &Node, copy: &Copy, goal: &Goal) {
-    let upto = copy.upto.map_or(0, |upto| upto.0);
+async fn fall_behind(node: &Node, replica: &Copy, goal: &Goal) {
+    let upto = replica.upto.map_or(0, |upto| upto.0);
     let is_far_behind = || {
         let is_over = goal.end.load(Ordering::Relaxed) > 0;
-        // A node that has stopped, or is cut off, goes no further.
+        // A node that has stopped or is isolated makes no more progress.
         let is_stuck = node.readiness().is_err();
         (is_over || is_stuck || node.local().zxid().0 > upto + 15_000).then_some(())
     };
     until("a slow subscriber is far behind", is_far_behind).await;
 }
 
-/// All kinds of subscriptions, each several times.
+/// Returns the filters of each subscriber and whether it is slow. Every kind of watch appears
+/// several times.
 fn subscriptions() -> Vec<(Vec<Filter>, bool)> {
     use WatchKind::{Children, ChildrenData, Data, Subtree};
     let filter = |text: &str, kind| Filter { path: path(text), kind };
     let mut all = Vec::new();
-    for at in 0..3 {
-        all.push((vec![filter(&format!("/w/{at}/0"), Data)], false));
-        all.push((vec![filter(&format!("/w/{at}"), Children)], false));
-        all.push((vec![filter(&format!("/w/{}", at + 1), ChildrenData)], false));
-        all.push((vec![filter(["/w", "/w/0", "/"][at], Subtree)], false));
+    for index in 0..3 {
+        all.push((vec![filter(&format!("/w/{index}/0"), Data)], false));
+        all.push((vec![filter(&format!("/w/{index}"), Children)], false));
+        all.push((vec![filter(&format!("/w/{}", index + 1), ChildrenData)], false));
+        all.push((vec![filter(["/w", "/w/0", "/"][index], Subtree)], false));
     }
+
     all.push((
         vec![filter("/w/1/1", Data), filter("/w/2", Children), filter("/w/3", Subtree)],
         false,
@@ -255,7 +267,7 @@ fn subscriptions() -> Vec<(Vec<Filter>, bool)> {
     all
 }
 
-/// Collects the digests of all nodes while they change, and checks that no zxid has two.
+/// Samples the digests of all nodes while they change, and checks that they agree at every zxid.
 async fn compare_digests(cluster: Arc<Cluster>, digests: Arc<Mutex<BTreeMap<Zxid, Digest>>>) {
     let mut seen = BTreeSet::new();
     loop {
@@ -271,26 +283,28 @@ async fn compare_digests(cluster: Arc<Cluster>, digests: Arc<Mutex<BTreeMap<Zxid
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subscribers_that_go_from_node_to_node_miss_nothing_while_leaders_fall() {
+async fn subscribers_that_move_between_nodes_miss_nothing_while_leaders_fail() {
     let events = std::env::var("ROOST_EVENTS").map_or(50_000, |text| text.parse().unwrap());
     let seed = 61;
     let cluster = Cluster::start(3, Setup { seed, ..Setup::default() }).await;
     load::prepare(&cluster.node(1)).await;
     let (load, writers) = load::start(&cluster, 1..=3, seed);
+
     let goal = Arc::new(Goal::default());
     let subscriptions = subscriptions();
-    let followers: Vec<_> = (0..)
+    let subscribers: Vec<_> = (0..)
         .zip(subscriptions)
-        .map(|(at, (filters, is_slow))| {
+        .map(|(index, (filters, is_slow))| {
             let goal = goal.clone();
-            tokio::spawn(follow(cluster.clone(), filters, seed + at, is_slow, goal))
+            tokio::spawn(follow(cluster.clone(), filters, seed + index, is_slow, goal))
         })
         .collect();
     let digests = tokio::spawn(compare_digests(cluster.clone(), Arc::default()));
-    for fall in 1..=4 {
-        load.reach(events * fall / 5).await;
+
+    for failure in 1..=4 {
+        load.reach(events * failure / 5).await;
         let leader = cluster.leader().await;
-        match fall % 2 {
+        match failure % 2 {
             1 => {
                 cluster.crash(leader, 1).await;
                 cluster.leader().await;
@@ -303,46 +317,53 @@ async fn subscribers_that_go_from_node_to_node_miss_nothing_while_leaders_fall()
             }
         }
     }
+
     load.reach(events).await;
     load::finish(&load, writers).await;
     let tree = cluster.settled().await;
     goal.end.store(tree.zxid().0, Ordering::Relaxed);
-    let (mut told, mut resets, mut compared) = (0, 0, 0);
-    for follower in followers {
-        let mut copy = in_time("a subscriber knows everything", follower).await.unwrap();
-        let before = copy.compared;
+
+    let (mut received, mut resets, mut compared) = (0, 0, 0);
+    for subscriber in subscribers {
+        let mut replica = in_time("a subscriber knows everything", subscriber).await.unwrap();
+        let before = replica.compared;
         let tree = cluster.settled().await;
-        copy.compare(&tree);
-        assert_eq!(copy.compared, before + 1, "the copy stands at the end");
-        told += copy.events;
-        resets += copy.resets;
-        compared += copy.compared;
+        replica.compare(&tree);
+        assert_eq!(replica.compared, before + 1, "the copy stands at the end");
+        received += replica.events;
+        resets += replica.resets;
+        compared += replica.compared;
     }
+
     digests.abort();
     assert!(digests.await.unwrap_err().is_cancelled(), "two nodes had different states");
     let changed = load.events.load(Ordering::Relaxed);
-    println!("{changed} changes, {told} events received, {resets} resets, {compared} comparisons");
+    println!(
+        "{changed} changes, {received} events received, {resets} resets, {compared} comparisons"
+    );
     assert!(resets > 0, "the slow subscribers were too fast");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_with_the_answer_to_a_write_can_read_it_and_has_its_notification() {
+async fn client_with_the_response_to_a_write_can_read_it_and_has_its_notification() {
     let cluster = Cluster::start(3, Setup { seed: 62, ..Setup::default() }).await;
     done(&cluster.node(1), request(create("/told", b""))).await;
     cluster.settled().await;
+
     for round in 0..60 {
         let node = cluster.node(round % 3 + 1);
         let filters = vec![Filter { path: path("/told"), kind: WatchKind::Data }];
         let mut subscription = node.subscribe(filters, None, 0).unwrap();
         let first = subscription.next(Duration::ZERO).await;
         assert!(matches!(first, Some(Delivery::Snapshot { reset: None, .. })));
+
         let (zxid, _) = done(&node, request(set("/told", b"", None))).await;
         assert!(node.local().zxid() >= zxid, "the answer came before the state");
-        let told = subscription.next(Duration::ZERO).await;
-        let Some(Delivery::Messages { messages, upto, .. }) = told else {
+        let delivery = subscription.next(Duration::ZERO).await;
+        let Some(Delivery::Messages { messages, upto, .. }) = delivery else {
             panic!("round {round}: the answer came before the news");
         };
-        // A follower may have begun before the write of the last round.
+        // On a follower, the subscription may have started before the previous round's write.
         assert_eq!(messages.last().map(|message| message.change.zxid()), Some(zxid));
         assert!(upto >= zxid);
     }
