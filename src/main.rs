@@ -1,5 +1,7 @@
-//! The `roost` program. The commands are modules of the program and not of the library, because the compiler leaves out what a program
-//! never calls: half of what clap generates.
+//! The `roost` binary.
+//!
+//! The commands are modules of the binary rather than the library, because the compiler skips code
+//! that a binary never calls. That is about half of what clap generates.
 
 pub mod cli;
 pub mod mirror;
@@ -12,7 +14,8 @@ pub use roost::*;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How long an idle thread for blocking work stays. When it ends, its freed memory returns to the system.
+/// How long an idle blocking thread is kept alive. When it exits, the memory that it freed is
+/// returned to the OS.
 const BLOCKING_THREADS_IDLE: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
@@ -22,10 +25,11 @@ fn main() -> ExitCode {
         .thread_keep_alive(BLOCKING_THREADS_IDLE)
         .enable_all()
         .build();
+
     match runtime {
         Ok(runtime) => {
             let code = runtime.block_on(cli::execute(args));
-            // A thread that still waits for a line of input must not keep the process.
+            // Do not let a thread that is still blocked on stdin keep the process alive.
             runtime.shutdown_background();
             code
         }

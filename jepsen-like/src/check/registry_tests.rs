@@ -38,7 +38,8 @@ fn listed(second: u64, consumer: Option<u32>, list: &[&str]) -> Noted {
     at(second, Event::Listed { node: 1, consumer, start_us, providers: ids(list) })
 }
 
-/// A provider that works from second 1 on, registered at 2 and renewed every second.
+/// Returns the events of a provider that starts at second 1, registers at second 2, and then renews
+/// every second.
 pub(in crate::check) fn provider(id: &str) -> Vec<Noted> {
     let mut events =
         vec![at(1, Event::Up { provider: id.into() }), asked(2, Asked::Register, id, Answered::Ok)];
@@ -47,7 +48,7 @@ pub(in crate::check) fn provider(id: &str) -> Vec<Noted> {
 }
 
 pub(in crate::check) fn measured(mut events: Vec<Noted>) -> Measures {
-    events.sort_by_key(|noted| noted.at_us);
+    events.sort_by_key(|event| event.at_us);
     measure(&events, &frame())
 }
 
@@ -61,7 +62,7 @@ fn a_provider_that_is_listed_all_the_time_is_neither_ghost_nor_missing() {
 }
 
 #[test]
-fn a_crashed_provider_is_a_ghost_until_the_consumer_lets_it_go() {
+fn a_crashed_provider_is_a_ghost_until_the_consumer_drops_it() {
     let crash = at(5, Event::Down { provider: "a".into(), end: End::Crashed });
     let measures = measured([provider("a"), vec![held(2, &["a"]), crash, held(9, &[])]].concat());
     assert_eq!(measures.ghost_provider_seconds, 4.0);
@@ -77,10 +78,11 @@ fn a_registration_that_was_acknowledged_and_is_in_no_list_is_lost() {
 }
 
 #[test]
-fn one_whose_renewals_are_not_acknowledged_need_not_be_listed() {
+fn a_provider_whose_renewals_fail_need_not_be_listed() {
     let mut events = provider("a");
-    events.retain(|noted| noted.at_us <= 5 * SECOND);
+    events.retain(|event| event.at_us <= 5 * SECOND);
     events.extend((6..20).map(|second| asked(second, Asked::Renew, "a", Answered::Failed)));
+
     let measures = measured([events, vec![held(2, &["a"]), held(8, &[])]].concat());
     assert!(measures.lost.is_empty() && measures.missing_provider_seconds == 0.0, "{measures:?}");
     assert_eq!(measures.writes[&1][7], (0, 1));
@@ -93,28 +95,32 @@ fn a_stale_list_is_as_stale_as_the_oldest_change_that_it_lacks() {
     let good = listed(5, Some(0), &["a", "b"]);
     let stale = listed(8, Some(0), &["a", "b"]);
     let staler = listed(9, Some(0), &["b"]);
+
     let measures = measured([events, vec![good, stale, staler]].concat());
     assert_eq!(measures.reads, 3);
     assert_eq!(measures.staleness_ms.values, vec![2_000.0, 7_000.0]);
 }
 
 #[test]
-fn a_ping_is_no_write_and_keeps_nobody_listed_before_things_are_calm() {
-    // Registered at 2 and then only pinged; the last fault ends at 10, the timeout is 3.
+fn a_ping_is_not_a_write_and_only_counts_as_a_renewal_after_recovery() {
+    // The provider registers at second 2 and then only pings. The last fault ends at second 10, and
+    // the timeout is 3 s.
     let mut events = provider("a");
-    events.retain(|noted| noted.at_us <= 2 * SECOND);
+    events.retain(|event| event.at_us <= 2 * SECOND);
     events.extend((3..=20).map(|second| asked(second, Asked::Ping, "a", Answered::Ok)));
-    let nobody = [events.clone(), vec![held(2, &["a"]), held(8, &[])]].concat();
-    let measures = measured(nobody);
+
+    let unlisted = [events.clone(), vec![held(2, &["a"]), held(8, &[])]].concat();
+    let measures = measured(unlisted);
     assert_eq!(measures.writes[&1].iter().map(|second| second.1).sum::<u32>(), 1);
     assert_eq!(measures.lost, ["a"], "who is heard long after the last fault has to be listed");
-    // From 16 on: a ping of then is a promise.
+
+    // Pings count from second 16, which is two timeouts after the last fault.
     assert_eq!(measures.missing_provider_seconds, 4.0);
     assert!(measured([events, vec![held(17, &["a"])]].concat()).lost.is_empty());
 }
 
 #[test]
-fn who_may_have_been_freed_by_a_late_request_of_its_own_is_not_called_lost() {
+fn a_provider_that_may_have_freed_its_own_id_is_not_lost() {
     let lost_after = |result| {
         let events = [provider("a"), vec![asked(4, Asked::Free, "a", result), held(5, &[])]];
         measured(events.concat()).lost
@@ -124,7 +130,7 @@ fn who_may_have_been_freed_by_a_late_request_of_its_own_is_not_called_lost() {
 }
 
 #[test]
-fn who_registered_a_moment_before_the_end_is_not_called_lost() {
+fn a_provider_that_registered_just_before_the_end_is_not_lost() {
     let registered = |second| {
         let up = at(second, Event::Up { provider: "a".into() });
         let renewals = (second..=20).map(|second| asked(second, Asked::Renew, "a", Answered::Ok));
@@ -136,15 +142,17 @@ fn who_registered_a_moment_before_the_end_is_not_called_lost() {
 }
 
 #[test]
-fn availability_is_by_the_node_that_was_asked_and_by_the_site_that_asked() {
+fn availability_is_counted_by_target_node_and_by_client_site() {
     let mut frame = frame();
     frame.nodes = 2;
     let from = |site, node, result| {
         let (what, start_us, provider) = (Asked::List, 4 * SECOND, String::new());
         at(4, Event::Asked { node, site, what, provider, start_us, result })
     };
+
     let events = [from(1, 1, Answered::Ok), from(1, 2, Answered::Failed), from(2, 2, Answered::Ok)];
     let measures = measure(&events, &frame);
+
     let second = |strips: &BTreeMap<u8, Vec<(u32, u32)>>, number| strips[&number][4];
     assert_eq!((second(&measures.lists, 1), second(&measures.lists, 2)), ((1, 1), (1, 2)));
     assert_eq!(
@@ -154,17 +162,18 @@ fn availability_is_by_the_node_that_was_asked_and_by_the_site_that_asked() {
 }
 
 #[test]
-fn convergence_counts_from_the_last_fault_to_the_last_node_that_had_it_wrong() {
-    let watched = |wrong: &[u64]| {
+fn convergence_counts_from_the_last_fault_until_every_node_is_correct() {
+    let converged_ms = |wrong: &[u64]| {
         let lists = (1..20).map(|second| {
             let list: &[&str] = if wrong.contains(&second) { &[] } else { &["a"] };
             listed(second, None, list)
         });
         measured([provider("a"), lists.collect()].concat()).converged_ms
     };
-    assert_eq!(watched(&[4, 9]), Some(0.0));
-    assert_eq!(watched(&[9, 11, 12]), Some(3_000.0));
-    assert_eq!(watched(&[19]), None);
+
+    assert_eq!(converged_ms(&[4, 9]), Some(0.0));
+    assert_eq!(converged_ms(&[9, 11, 12]), Some(3_000.0));
+    assert_eq!(converged_ms(&[19]), None);
 }
 
 #[test]
@@ -173,6 +182,7 @@ fn failed_calls_are_counted_with_and_without_retries() {
         let start_us = second * SECOND;
         at(second, Event::Called { consumer: 0, start_us, first, any, provider: String::new() })
     };
+
     let measures = measured(vec![call(1, true, true), call(1, false, true), call(2, false, false)]);
     assert_eq!((measures.calls, measures.failed_first, measures.failed_all), (3, 2, 1));
     assert_eq!(measures.calls_by_second[1], (2, 1, 0));

@@ -48,7 +48,7 @@ fn a_read_may_see_either_side_of_a_write_that_it_overlaps() {
 }
 
 #[test]
-fn a_stale_read_is_found_and_named() {
+fn a_stale_read_is_reported_with_its_key_and_process() {
     let history = [create(1, (0, 1), 1), set(2, (2, 3), 2, done()), read(3, (4, 5), Some(1))];
     let Verdict::Violated(lines) = check(&history) else { panic!("not found") };
     assert!(lines[0].contains(KEY) && lines[0].contains("process 3"), "{lines:?}");
@@ -69,8 +69,10 @@ fn a_value_that_was_seen_must_not_disappear_again() {
 fn an_unknown_write_may_take_effect_late_or_never_but_only_once() {
     let start = [create(1, (0, 1), 1), set(2, (2, 3), 2, unknown())];
     let with = |more: &[KvOp]| check(&[&start[..], more].concat());
+
     assert!(with(&[read(3, (4, 5), Some(1)), read(3, (90, 91), Some(2))]).is_ok(), "late");
     assert!(with(&[read(3, (4, 5), Some(1)), read(3, (90, 91), Some(1))]).is_ok(), "never");
+
     let twice = [
         read(3, (4, 5), Some(2)),
         set(3, (6, 7), 3, done()),
@@ -81,8 +83,8 @@ fn an_unknown_write_may_take_effect_late_or_never_but_only_once() {
 }
 
 #[test]
-fn of_two_conditional_writes_on_one_value_one_succeeds() {
-    let two = |second: Outcome<KvAnswer>| {
+fn only_one_of_two_conditional_writes_on_the_same_value_succeeds() {
+    let check_with = |second: Outcome<KvAnswer>| {
         check(&[
             create(1, (0, 1), 1),
             cas(2, (2, 9), 1, 2, done()),
@@ -90,28 +92,31 @@ fn of_two_conditional_writes_on_one_value_one_succeeds() {
             read(1, (10, 11), Some(2)),
         ])
     };
-    assert!(two(Outcome::Ok(KvAnswer::Refused(Refusal::BadVersion))).is_ok());
-    assert!(two(done()).is_violated());
+
+    assert!(check_with(Outcome::Ok(KvAnswer::Refused(Refusal::BadVersion))).is_ok());
+    assert!(check_with(done()).is_violated());
 }
 
 #[test]
-fn a_refusal_is_an_observation() {
-    let refused = |refusal| Outcome::Ok(KvAnswer::Refused(refusal));
-    let exists = [create(1, (0, 1), 1), set(2, (2, 3), 9, refused(Refusal::NoNode))];
+fn a_rejection_is_an_observation() {
+    let rejected = |rejection| Outcome::Ok(KvAnswer::Refused(rejection));
+    let exists = [create(1, (0, 1), 1), set(2, (2, 3), 9, rejected(Refusal::NoNode))];
     assert!(check(&exists).is_violated());
-    let equal = [create(1, (0, 1), 1), cas(2, (2, 3), 1, 2, refused(Refusal::BadVersion))];
+    let equal = [create(1, (0, 1), 1), cas(2, (2, 3), 1, 2, rejected(Refusal::BadVersion))];
     assert!(check(&equal).is_violated());
 }
 
 #[test]
 fn a_search_that_is_too_long_is_unknown_and_never_ok() {
-    // Twelve concurrent writes, and a read afterwards of what nobody wrote: all orders would have to be tried.
+    // Twelve concurrent writes, followed by a read of a value that nobody wrote. The search would
+    // have to try every order.
     let mut steps: Vec<Step> = (0..12)
         .map(|n| {
             step((n, Some(100 + n)), if n == 0 { Action::Create(1) } else { Action::Set(n + 1) })
         })
         .collect();
     steps.push(step((200, Some(201)), Action::Saw(Some(99))));
+
     assert!(matches!(search(&steps, 1_000), Found::BudgetSpent));
     assert!(matches!(search(&steps, BUDGET), Found::Nothing(_)));
 }
@@ -120,20 +125,23 @@ fn step((start_us, end_us): (u64, Option<u64>), action: Action) -> Step {
     Step { start_us, end_us, action, process: 1 }
 }
 
-/// Tries all orders.
+/// A reference implementation that tries every order of the steps not yet in `taken`.
 fn brute_force(steps: &[Step], taken: &mut Vec<usize>, state: Option<u64>) -> bool {
-    let is_left = |at: &usize| !taken.contains(at);
-    if (0..steps.len()).filter(is_left).all(|at| steps[at].end_us.is_none()) {
+    let is_remaining = |index: &usize| !taken.contains(index);
+    if (0..steps.len()).filter(is_remaining).all(|index| steps[index].end_us.is_none()) {
         return true;
     }
-    let horizon = (0..steps.len()).filter(is_left).filter_map(|at| steps[at].end_us).min();
+
+    let horizon =
+        (0..steps.len()).filter(is_remaining).filter_map(|index| steps[index].end_us).min();
     let candidates: Vec<usize> = (0..steps.len())
-        .filter(is_left)
-        .filter(|at| horizon.is_none_or(|end| steps[*at].start_us <= end))
+        .filter(is_remaining)
+        .filter(|index| horizon.is_none_or(|end| steps[*index].start_us <= end))
         .collect();
-    candidates.into_iter().any(|at| {
-        let Some(after) = steps[at].action.step(state) else { return false };
-        taken.push(at);
+
+    candidates.into_iter().any(|index| {
+        let Some(after) = steps[index].action.step(state) else { return false };
+        taken.push(index);
         let found = brute_force(steps, taken, after);
         taken.pop();
         found
@@ -141,7 +149,7 @@ fn brute_force(steps: &[Step], taken: &mut Vec<usize>, state: Option<u64>) -> bo
 }
 
 #[test]
-fn it_agrees_with_trying_all_orders_on_random_histories() {
+fn the_search_agrees_with_brute_force_on_random_histories() {
     let mut random = StdRng::seed_from_u64(11);
     let mut verdicts = [0, 0];
     for round in 0..6_000 {
@@ -165,6 +173,7 @@ fn it_agrees_with_trying_all_orders_on_random_histories() {
                 step((start, known.then_some(end)), action)
             })
             .collect();
+
         let expected = brute_force(&steps, &mut Vec::new(), None);
         let found = matches!(search(&steps, BUDGET), Found::Order);
         assert_eq!(found, expected, "round {round}: {steps:?}");
@@ -176,7 +185,7 @@ fn it_agrees_with_trying_all_orders_on_random_histories() {
 }
 
 #[test]
-fn unknown_writes_that_nobody_saw_do_not_make_a_good_history_hard() {
+fn unobserved_unknown_writes_do_not_slow_down_the_search() {
     let mut steps = vec![step((0, Some(1)), Action::Create(1))];
     for n in 0..40 {
         steps.push(step((2 + n, None), Action::Set(100 + n)));
@@ -184,8 +193,11 @@ fn unknown_writes_that_nobody_saw_do_not_make_a_good_history_hard() {
         steps.push(step((50 + n * 2, Some(52 + n * 2)), Action::SawSome));
     }
     steps.push(step((300, Some(301)), Action::Saw(Some(239))));
+
     assert!(matches!(decide(&steps, 1_000), Found::Order));
-    // The refusal of a conditional write can have no other reason than one of them: then they count.
+
+    // Here only an unobserved write can explain the rejected conditional write, so it must be
+    // included.
     let steps = [
         step((0, Some(1)), Action::Create(1)),
         step((2, None), Action::Set(7)),

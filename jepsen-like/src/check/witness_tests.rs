@@ -24,13 +24,13 @@ fn saw(value: u64, version: i32, czxid: u64, mzxid: u64) -> Option<Seen> {
 }
 
 fn read(times: (u64, u64), key: &str, zxid: u64, seen: Option<Seen>) -> KvOp {
-    let answer = Outcome::Ok(KvAnswer::Read { zxid, seen });
-    op(times, KvCall::Read { key: key.into() }, answer)
+    let response = Outcome::Ok(KvAnswer::Read { zxid, seen });
+    op(times, KvCall::Read { key: key.into() }, response)
 }
 
 fn stale(times: (u64, u64), key: &str, zxid: u64, seen: Option<Seen>) -> KvOp {
-    let answer = Outcome::Ok(KvAnswer::Read { zxid, seen });
-    op(times, KvCall::ReadStale { key: key.into() }, answer)
+    let response = Outcome::Ok(KvAnswer::Read { zxid, seen });
+    op(times, KvCall::ReadStale { key: key.into() }, response)
 }
 
 fn says(history: &[KvOp], text: &str) {
@@ -39,7 +39,7 @@ fn says(history: &[KvOp], text: &str) {
 }
 
 #[test]
-fn a_history_in_its_own_order_is_good() {
+fn a_history_that_matches_its_zxid_order_is_accepted() {
     let history = [
         create((0, 1), "/a", 1, 10),
         create((0, 2), "/b", 2, 11),
@@ -55,11 +55,12 @@ fn a_history_in_its_own_order_is_good() {
 }
 
 #[test]
-fn an_older_state_than_was_answered_before_is_a_violation_even_when_no_value_shows_it() {
-    // Only another key changed in between: no checker of values can see this.
+fn going_back_in_zxid_order_is_a_violation_even_if_the_values_match() {
+    // Only another key changed in between, so a value-based checker cannot detect this.
     let start = [create((0, 1), "/a", 1, 10), create((2, 3), "/b", 2, 11)];
     let read = read((4, 5), "/a", 10, saw(1, 0, 10, 10));
     says(&[&start[..], &[read]].concat(), "had been answered before it began");
+
     let stale = stale((4, 5), "/a", 10, saw(1, 0, 10, 10));
     assert_eq!(check(&[&start[..], &[stale]].concat()), Verdict::Ok);
 }
@@ -76,7 +77,7 @@ fn two_writes_with_one_zxid_are_a_violation() {
 }
 
 #[test]
-fn a_write_that_was_acknowledged_and_is_not_there_is_a_violation() {
+fn a_lost_acknowledged_write_is_a_violation() {
     let history = [
         create((0, 1), "/a", 1, 10),
         set((2, 3), "/a", 2, done(11, 1)),
@@ -86,7 +87,7 @@ fn a_write_that_was_acknowledged_and_is_not_there_is_a_violation() {
 }
 
 #[test]
-fn a_conditional_write_that_met_another_version_is_a_violation() {
+fn a_conditional_write_that_succeeds_on_the_wrong_version_is_a_violation() {
     let cas = KvCall::Cas { key: "/a".into(), version: 0, from: 1, to: 3 };
     let history = [
         create((0, 1), "/a", 1, 10),
@@ -97,16 +98,19 @@ fn a_conditional_write_that_met_another_version_is_a_violation() {
 }
 
 #[test]
-fn an_unknown_write_has_the_place_where_it_was_seen() {
+fn an_unknown_write_is_placed_at_the_zxid_where_it_was_observed() {
     let unknown = || Outcome::Unknown("no answer".into());
     let start = [create((0, 1), "/a", 1, 10), set((2, 3), "/a", 2, unknown())];
     let with = |more: &[KvOp]| check(&[&start[..], more].concat());
+
     assert_eq!(with(&[read((90, 91), "/a", 13, saw(2, 1, 10, 12))]), Verdict::Ok);
     assert_eq!(with(&[read((90, 91), "/a", 13, saw(1, 0, 10, 10))]), Verdict::Ok);
-    // It was overwritten before anybody saw it: the version says that something was there.
+
+    // The write was overwritten before anyone read it, which only shows in the version.
     assert_eq!(with(&[set((4, 5), "/a", 3, done(15, 2))]), Verdict::Ok);
     assert!(with(&[set((4, 5), "/a", 3, done(15, 3))]).is_violated());
-    // Nothing can be in two places.
+
+    // One write cannot appear at two zxids.
     let twice = [
         read((10, 11), "/a", 12, saw(2, 1, 10, 12)),
         set((12, 13), "/a", 3, done(14, 2)),
@@ -122,15 +126,18 @@ fn a_key_can_be_set_after_a_create_with_an_unknown_outcome() {
     };
     let unknown = || created(0, Outcome::Unknown("no answer".into()));
     let set = |version| set((2, 3), "/a", 2, done(12, version));
+
     assert_eq!(check(&[unknown(), set(1)]), Verdict::Ok);
-    // Whoever reads the key later learns when it was created.
+
+    // A later read of the key reveals when it was created.
     let read = |czxid| read((4, 5), "/a", 12, saw(2, 1, czxid, 12));
     assert_eq!(check(&[unknown(), set(1), read(10)]), Verdict::Ok);
     says(&[unknown(), set(1), read(10), read(11)], "saw Some");
     says(&[unknown(), set(2)], "set what was not there");
     says(&[set(1)], "set what was not there");
-    let refused = created(0, Outcome::Ok(KvAnswer::Refused(Refusal::NodeExists)));
-    says(&[refused, set(1)], "set what was not there");
+
+    let rejected = created(0, Outcome::Ok(KvAnswer::Refused(Refusal::NodeExists)));
+    says(&[rejected, set(1)], "set what was not there");
     says(&[set(1), created(4, Outcome::Unknown("no answer".into()))], "set what was not there");
 }
 
@@ -146,10 +153,11 @@ fn half_a_transaction_is_a_violation() {
     let start = [create((0, 1), "/a", 1, 10), create((2, 3), "/b", 2, 11), both];
     let pair = |a, b| {
         let call = KvCall::ReadAll { keys: vec!["/a".into(), "/b".into()] };
-        let answer = KvAnswer::ReadAll { zxid: 12, seen: vec![a, b] };
-        let read = op((6, 7), call, Outcome::Ok(answer));
+        let response = KvAnswer::ReadAll { zxid: 12, seen: vec![a, b] };
+        let read = op((6, 7), call, Outcome::Ok(response));
         check(&[&start[..], &[read]].concat())
     };
+
     assert_eq!(pair(saw(5, 1, 10, 12), saw(6, 1, 11, 12)), Verdict::Ok);
     assert!(pair(saw(5, 1, 10, 12), saw(2, 0, 11, 11)).is_violated());
 }
@@ -167,23 +175,25 @@ fn an_unknown_transaction_that_nobody_saw_leaves_its_trace_in_the_versions() {
             read((8, 9), "/b", 14, saw(6, version, 11, 14)),
         ])
     };
+
     assert_eq!((next(1), next(2)), (Verdict::Ok, Verdict::Ok));
     assert!(next(3).is_violated());
 }
 
 #[test]
-fn a_read_of_an_unknown_transaction_tells_the_version_of_each_key() {
+fn a_read_of_an_unknown_transaction_reveals_the_version_of_each_key() {
     let call = |value| KvCall::SetAll { writes: vec![("/a".into(), value), ("/b".into(), value)] };
     let unknown = || Outcome::Unknown("no answer".into());
     let keys = vec!["/a".into(), "/b".into()];
-    let answer = KvAnswer::ReadAll { zxid: 14, seen: vec![saw(6, 2, 10, 14), saw(6, 2, 11, 14)] };
+    let response = KvAnswer::ReadAll { zxid: 14, seen: vec![saw(6, 2, 10, 14), saw(6, 2, 11, 14)] };
     let history = [
         create((0, 1), "/a", 1, 10),
         create((2, 3), "/b", 2, 11),
-        // Nobody saw this one, but the versions of the next say that it was done.
+        // Nobody observed this write, but the versions after the next one show that it took effect.
         op((4, 5), call(5), unknown()),
         op((6, 7), call(6), unknown()),
-        op((8, 9), KvCall::ReadAll { keys }, Outcome::Ok(answer)),
+        op((8, 9), KvCall::ReadAll { keys }, Outcome::Ok(response)),
     ];
+
     assert_eq!(check(&history), Verdict::Ok);
 }

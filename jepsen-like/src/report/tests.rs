@@ -8,7 +8,7 @@ use crate::run::{Band, RunResult};
 use crate::workload::Workload;
 
 pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResult {
-    let strip = |answers| BTreeMap::from([(1, vec![answers; 10]), (2, vec![(2, 2); 10])]);
+    let strip = |counts| BTreeMap::from([(1, vec![counts; 10]), (2, vec![(2, 2); 10])]);
     let measures = Measures {
         calls: 1_000,
         failed_first,
@@ -24,6 +24,7 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
         notification_ms: Distribution::of(vec![3.0, 20.0, 1_500.0]),
         ..Measures::default()
     };
+
     RunResult {
         target: target.into(),
         workload: Workload::Registry,
@@ -49,6 +50,7 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
 #[test]
 fn the_page_stands_alone_and_has_every_part() {
     let page = html(&[result("roost", 20, &[]), result("ap-described", 60, &["p<1>"])]);
+
     for part in [
         "What it shows",
         "Side by side",
@@ -61,8 +63,9 @@ fn the_page_stands_alone_and_has_every_part() {
     ] {
         assert!(page.contains(part), "{part} is missing");
     }
-    for outside in ["http:", "https:", "<script", "src=", "@import", "p<1>"] {
-        assert!(!page.contains(outside), "{outside} is in it");
+
+    for forbidden in ["http:", "https:", "<script", "src=", "@import", "p<1>"] {
+        assert!(!page.contains(forbidden), "{forbidden} is in it");
     }
     assert_eq!(page.matches("<svg").count(), page.matches("</svg>").count());
 }
@@ -72,54 +75,61 @@ fn the_conclusion_follows_from_the_numbers() {
     let page = html(&[result("roost", 20, &[]), result("ap-described", 60, &["p1"])]);
     assert!(page.contains("least with roost and most with ap-described"), "{page}");
     assert!(page.contains("ap-described lost registrations") && page.contains("lost by roost."));
-    let turned = html(&[result("roost", 60, &[]), result("ap-careful", 20, &[])]);
-    assert!(turned.contains("least with ap-careful and most with roost"));
+
+    let reversed = html(&[result("roost", 60, &[]), result("ap-careful", 20, &[])]);
+    assert!(reversed.contains("least with ap-careful and most with roost"));
+
     let equal = html(&[result("roost", 50, &[]), result("ap-careful", 52, &[])]);
     assert!(equal.contains("about the same with all"));
 }
 
 #[test]
-fn a_run_in_which_too_little_happened_is_said_to_prove_nothing() {
-    let mut void = result("roost", 0, &[]);
-    void.verdicts.insert("enough happened".into(), Verdict::Unknown("nothing".into()));
-    let page = html(&[void]);
+fn a_run_with_too_little_activity_is_reported_as_inconclusive() {
+    let mut inactive = result("roost", 0, &[]);
+    inactive.verdicts.insert("enough happened".into(), Verdict::Unknown("nothing".into()));
+    let page = html(&[inactive]);
     assert!(page.contains("Too little happened in the runs of roost"));
     assert!(html(&[]).contains("There were no runs to compare"));
 }
 
 #[test]
-fn a_run_whose_faults_were_not_seen_to_act_proves_nothing_either() {
-    let mut unseen = result("ap-careful", 0, &[]);
-    unseen.verdicts.insert(ACTED.into(), Verdict::Unknown("`ring` at 3000 ms".into()));
-    let page = html(&[result("roost", 20, &[]), unseen, result("ap-described", 60, &[])]);
+fn a_run_with_ineffective_faults_is_reported_as_inconclusive() {
+    let mut ineffective = result("ap-careful", 0, &[]);
+    ineffective.verdicts.insert(ACTED.into(), Verdict::Unknown("`ring` at 3000 ms".into()));
+    let page = html(&[result("roost", 20, &[]), ineffective, result("ap-described", 60, &[])]);
     assert!(page.contains("In the runs of ap-careful a fault was not seen to act"), "{page}");
     assert!(page.contains("least with roost") && page.contains("ap-careful (faults not seen)"));
+
     let mut register = result("roost", 0, &[]);
-    (register.workload, register.measures) = (Workload::Register, None);
+    register.workload = Workload::Register;
+    register.measures = None;
     register.verdicts.extend([WITNESS, LINEARIZABLE].map(|name| (name.into(), Verdict::Ok)));
-    let of = |register: &RunResult| html(&[result("roost", 20, &[]), register.clone()]);
-    assert!(of(&register).contains("<td>linearizability violations</td><td>0</td>"));
+    let page_with = |register: &RunResult| html(&[result("roost", 20, &[]), register.clone()]);
+    assert!(page_with(&register).contains("<td>linearizability violations</td><td>0</td>"));
+
     register.verdicts.insert(ENOUGH.into(), Verdict::Unknown("nothing".into()));
-    let page = of(&register);
+    let page = page_with(&register);
     assert!(page.contains("<td>linearizability violations</td><td>—</td>"), "{page}");
     assert!(page.contains("Too little happened in the runs of roost (register)"));
 }
 
 #[test]
-fn what_a_node_did_beside_its_lists_is_said_too() {
+fn other_verdicts_of_a_registry_run_are_reported() {
     let mut run = result("roost", 20, &[]);
     run.verdicts.insert("nodes agree".into(), Verdict::Unknown("in time".into()));
     let page = html(std::slice::from_ref(&run));
     assert!(page.contains("Of roost this could not be judged: nodes agree."), "{page}");
+
     run.verdicts.insert("nodes agree".into(), Verdict::of(vec!["they differ".into()]));
     assert!(html(&[run]).contains("roost BROKE this in the registry run: nodes agree."));
 }
 
 #[test]
-fn a_run_in_which_too_little_happened_is_neither_the_best_nor_the_worst() {
-    let mut void = result("ap-careful", 0, &[]);
-    void.verdicts.insert("enough happened".into(), Verdict::Unknown("nothing".into()));
-    let page = html(&[result("roost", 20, &[]), void, result("ap-described", 60, &[])]);
+fn an_inconclusive_run_is_not_ranked() {
+    let mut inactive = result("ap-careful", 0, &[]);
+    inactive.verdicts.insert("enough happened".into(), Verdict::Unknown("nothing".into()));
+
+    let page = html(&[result("roost", 20, &[]), inactive, result("ap-described", 60, &[])]);
     assert!(page.contains("least with roost and most with ap-described"), "{page}");
     assert!(page.contains("<th>ap-careful (too little happened)</th>"));
     let row =
@@ -128,7 +138,7 @@ fn a_run_in_which_too_little_happened_is_neither_the_best_nor_the_worst() {
 }
 
 #[test]
-fn who_never_had_the_truth_again_is_said_so_and_is_the_worst() {
+fn a_system_that_never_converged_ranks_worst() {
     let mut soon = result("roost", 0, &[]);
     soon.measures.as_mut().unwrap().converged_ms = Some(1_500.0);
     let page = html(&[soon, result("ap-described", 0, &[])]);
@@ -137,29 +147,32 @@ fn who_never_had_the_truth_again_is_said_so_and_is_the_worst() {
 }
 
 #[test]
-fn staleness_notification_and_the_two_sides_of_a_partition_are_said_in_words() {
+fn staleness_notification_and_the_two_sides_of_a_partition_are_in_the_conclusions() {
     let mut run = result("roost", 0, &[]);
     run.frame.nodes = 3;
     run.bands[0].fault = "partition n1 c1 | n2 c2 n3 c3".into();
     let measures = run.measures.as_mut().unwrap();
     let strips = |cut_off| BTreeMap::from([(1, vec![cut_off; 10]), (2, vec![(9, 10); 10])]);
-    (measures.site_writes, measures.site_lists) = (strips((0, 5)), strips((4, 5)));
+    measures.site_writes = strips((0, 5));
+    measures.site_lists = strips((4, 5));
+
     let page = html(&[run]);
-    for said in [
+    for expected in [
         "roost 0 % of writes and 80 % of lists against 90 % and 90 %",
         "roost 20.0 %, up to 0.9 s (p99)",
         "roost after 20 ms (p50) and 1500 ms (p99)",
         "cut off: writes",
         "fill-opacity",
     ] {
-        assert!(page.contains(said), "{said} is missing: {page}");
+        assert!(page.contains(expected), "{expected} is missing: {page}");
     }
 }
 
 #[test]
-fn a_broken_promise_is_said_as_such() {
+fn a_violated_guarantee_is_reported() {
     let mut broken = result("roost", 0, &[]);
-    (broken.workload, broken.measures) = (Workload::Register, None);
+    broken.workload = Workload::Register;
+    broken.measures = None;
     broken.verdicts.insert("witness".into(), Verdict::of(vec!["op 4 saw op 3 < op 2".into()]));
     let page = html(&[broken]);
     assert!(page.contains("roost BROKE 1 of its stronger promises"), "{page}");
@@ -167,25 +180,28 @@ fn a_broken_promise_is_said_as_such() {
 }
 
 #[test]
-fn what_was_not_promised_is_shown_and_is_no_broken_promise() {
+fn a_violation_of_an_unguaranteed_property_is_shown_but_does_not_fail_the_run() {
     let registry = result("zookeeper", 0, &[]);
     let mut broken = result("zookeeper", 0, &[]);
-    (broken.workload, broken.measures) = (Workload::Register, None);
+    broken.workload = Workload::Register;
+    broken.measures = None;
     let stale = Verdict::of(vec!["op 4".into(), "op 5".into()]);
     broken.verdicts.insert(WITNESS.into(), stale);
     broken.verdicts.insert(LINEARIZABLE.into(), Verdict::Ok);
     broken.unpromised.insert(WITNESS.into());
+
     let page = html(&[registry, broken.clone()]);
     assert!(!page.contains("BROKE"), "{page}");
     assert!(page.contains("zookeeper does not promise") && page.contains("(not promised)"));
     assert!(page.contains("<tr><td>linearizability violations</td><td>2</td></tr>"), "{page}");
     assert!(broken.is_good());
+
     broken.unpromised.clear();
     assert!(!broken.is_good() && html(&[broken]).contains("zookeeper BROKE 1"));
 }
 
 #[test]
-fn times_from_a_machine_that_was_too_busy_are_not_presented_as_those_of_the_registries() {
+fn timings_from_an_overloaded_machine_get_a_warning() {
     let mut late = result("roost", 20, &[]);
     assert!(!html(std::slice::from_ref(&late)).contains("too busy"));
     late.timer_lag_ms = Distribution::of(vec![1.0, 180.0]);

@@ -1,4 +1,5 @@
-//! Who asks without needing the answer: probers, for the availability of each node, and the observer of the truth.
+//! Clients that only measure: probers, which test each node's availability, and the observer, which
+//! reads each node's actual list.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::history::registry::{Answered, Asked, Event};
 
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 
-/// Writes to and reads from one node only, from its own site.
+/// Periodically writes to and reads from `node`, from its own site and without failing over.
 pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String> {
     let client = world.clients(node)?.client();
     let registration = Registration {
@@ -23,24 +24,30 @@ pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String
         port: node.into(),
         ..Registration::default()
     };
+
     let mut session: Option<Session> = None;
     let mut ticks = interval(PROBE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     while !world.is_over() {
         ticks.tick().await;
+
         let start_us = world.clock.now_us();
-        let (what, write) = match &session {
+        let (kind, write) = match &session {
             None => {
                 let opened = client.open(world.timeout_ms).await;
                 (Asked::Open, opened.map(|opened| session = Some(opened)))
             }
-            Some(mine) => (Asked::Register, client.register(mine, "probe", &registration).await),
+            Some(current) => {
+                (Asked::Register, client.register(current, "probe", &registration).await)
+            }
         };
         let outcome = answered(&write);
-        log.asked((node, node), what, "", start_us, outcome);
+        log.asked((node, node), kind, "", start_us, outcome);
         if outcome == Answered::Refused {
             session = None;
         }
+
         let start_us = world.clock.now_us();
         let read = client.providers(SERVICE).await;
         log.asked((node, node), Asked::List, "", start_us, answered(&read));
@@ -48,11 +55,12 @@ pub(super) async fn probe(world: World, log: Log, node: u8) -> Result<(), String
     Ok(())
 }
 
-/// Opens one subscription after the other at one node only, from its own site, and waits for the first news of each.
+/// Periodically opens a subscription at `node`, from its own site, and waits for its first update.
 pub(super) async fn probe_subscriptions(world: World, log: Log, node: u8) -> Result<(), String> {
     let client = world.clients(node)?.client();
     let mut ticks = interval(PROBE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     while !world.is_over() {
         ticks.tick().await;
         let start_us = world.clock.now_us();
@@ -64,7 +72,7 @@ pub(super) async fn probe_subscriptions(world: World, log: Log, node: u8) -> Res
     Ok(())
 }
 
-/// Reads one node's list past all faults of the network.
+/// Periodically reads one node's list, bypassing all network faults.
 pub(super) async fn observe(
     world: World,
     log: Log,
@@ -72,11 +80,12 @@ pub(super) async fn observe(
 ) -> Result<(), String> {
     let mut ticks = interval(PROBE_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     while !world.is_over() {
         ticks.tick().await;
         let start_us = world.clock.now_us();
-        let Ok(found) = client.providers(SERVICE).await else { continue };
-        let providers: BTreeSet<String> = found.list.into_keys().collect();
+        let Ok(response) = client.providers(SERVICE).await else { continue };
+        let providers: BTreeSet<String> = response.list.into_keys().collect();
         log.note(Event::Listed { node: client.node(), consumer: None, start_us, providers });
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! A provider: a port that sends its id to each client, and a session at the registry.
+//! A provider: a TCP listener that sends its id to each caller, and a session at the registry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,14 +15,15 @@ use crate::client::{Reply, Session, Trouble, answered};
 use crate::history::kv::Refusal;
 use crate::history::registry::{Asked, End, Event};
 
-/// How long one that leaves goes on answering after it has deregistered: for consumers who have not heard.
+/// How long a departing provider keeps serving after it has deregistered, for consumers that have
+/// not noticed yet.
 const DRAIN: Duration = Duration::from_millis(500);
-/// Between attempts to reach a registry that fails.
+/// The delay before retrying a failed registry request.
 const RETRY: Duration = Duration::from_millis(200);
-/// How long a provider that leaves tries to say so, ms.
+/// How long a departing provider keeps trying to deregister.
 const FAREWELL_MS_MAX: u64 = 3_000;
 
-/// What a provider's port does.
+/// How a provider's listener treats connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Answers,
@@ -30,14 +31,15 @@ enum Mode {
     Gone,
 }
 
-/// Runs a provider as planned.
+/// Runs a provider according to `plan`.
 pub(super) async fn live(world: World, log: Log, plan: Plan) -> Result<(), String> {
     world.clock.sleep_until_ms(plan.from_ms).await;
+
     let listener = TcpListener::bind(("127.0.0.1", 0)).await;
     let listener = listener.map_err(|err| format!("a provider has no port: {err}"))?;
     let port = listener.local_addr().map_err(|err| err.to_string())?.port();
-    let (mode, modes) = watch::channel(Mode::Answers);
-    let answering = tokio::spawn(answer(listener, plan.id.clone(), modes));
+    let (mode, mode_rx) = watch::channel(Mode::Answers);
+    let server = tokio::spawn(answer(listener, plan.id.clone(), mode_rx));
     log.note(Event::Up { provider: plan.id.clone() });
 
     let metadata = BTreeMap::from([("site".to_owned(), plan.site.to_string())]);
@@ -51,11 +53,13 @@ pub(super) async fn live(world: World, log: Log, plan: Plan) -> Result<(), Strin
     let clients = world.clients(plan.site)?;
     let (world, site, session) = (&world, plan.site, None);
     let mut member = Member { world, log: &log, site, registration, clients, session };
+
     let end_ms = plan.end.map_or(world.end_ms, |(at_ms, _)| at_ms);
     tokio::select! {
         () = member.keep() => {}
         () = world.clock.sleep_until_ms(end_ms) => {}
     }
+
     if let Some((_, end)) = plan.end {
         if end == End::Left {
             member.leave().await;
@@ -64,47 +68,49 @@ pub(super) async fn live(world: World, log: Log, plan: Plan) -> Result<(), Strin
         log.note(Event::Down { provider: plan.id.clone(), end });
         mode.send_replace(if end == End::Hung { Mode::Hangs } else { Mode::Gone });
         if end != End::Hung {
-            // The system closes the connections of a process that has ended.
+            // When a process exits, the OS closes its connections.
             drop(member);
         }
         world.clock.sleep_until_ms(world.end_ms).await;
     }
+
     mode.send_replace(Mode::Gone);
-    answering.await.map_err(|err| err.to_string())
+    server.await.map_err(|err| err.to_string())
 }
 
-async fn answer(listener: TcpListener, id: String, mut modes: watch::Receiver<Mode>) {
-    let mut held = Vec::new();
+async fn answer(listener: TcpListener, id: String, mut mode_rx: watch::Receiver<Mode>) {
+    let mut hung_connections = Vec::new();
     loop {
-        let mode = *modes.borrow_and_update();
+        let mode = *mode_rx.borrow_and_update();
         if mode == Mode::Gone {
             return;
         }
+
         tokio::select! {
-            _ = modes.changed() => {}
+            _ = mode_rx.changed() => {}
             accepted = listener.accept() => {
                 let Ok((mut stream, _)) = accepted else { continue };
                 match mode {
                     Mode::Answers => {
-                        // A caller that has gone away needs no answer.
+                        // The caller may already have disconnected.
                         let _ = stream.write_all(id.as_bytes()).await;
                     }
-                    // Kept open: the caller must find out by its own patience.
-                    Mode::Hangs | Mode::Gone => held.push(stream),
+                    // Keep the connection open, so that the caller has to time out.
+                    Mode::Hangs | Mode::Gone => hung_connections.push(stream),
                 }
             }
         }
     }
 }
 
-/// A provider as the registry knows it.
+/// The registry-facing side of a provider.
 struct Member<'a> {
     world: &'a World,
     log: &'a Log,
     site: u8,
     registration: Registration,
     clients: Clients,
-    /// While it has one in which it is registered.
+    /// The session in which the provider is currently registered.
     session: Option<Session>,
 }
 
@@ -113,35 +119,36 @@ impl Member<'_> {
         self.registration.id.as_deref().unwrap_or_default()
     }
 
-    /// Notes what came of a request, and goes on to the next node if this one did not answer.
-    fn note<T>(&mut self, what: Asked, start_us: u64, reply: Reply<T>) -> Reply<T> {
+    /// Records the outcome of a request, and switches nodes if the current one did not respond.
+    fn note<T>(&mut self, kind: Asked, start_us: u64, reply: Reply<T>) -> Reply<T> {
         let node = self.clients.client().node();
-        self.log.asked((self.site, node), what, self.id(), start_us, answered(&reply));
+        self.log.asked((self.site, node), kind, self.id(), start_us, answered(&reply));
         self.clients.judge(&reply);
         reply
     }
 
-    /// Registers and renews for ever.
+    /// Registers the provider and keeps renewing its session. Never returns.
     async fn keep(&mut self) {
-        let rhythm = Duration::from_millis(self.world.timeout_ms / 3);
+        let renew_interval = Duration::from_millis(self.world.timeout_ms / 3);
         loop {
-            let done = match self.session.clone() {
+            let succeeded = match self.session.clone() {
                 Some(session) => self.renew(session).await,
                 None => self.register().await,
             };
-            sleep(if done { rhythm } else { RETRY }).await;
+            sleep(if succeeded { renew_interval } else { RETRY }).await;
         }
     }
 
     async fn renew(&mut self, session: Session) -> bool {
         let client = self.clients.client();
-        let what = if client.only_pings(&session).await { Asked::Ping } else { Asked::Renew };
+        let kind = if client.only_pings(&session).await { Asked::Ping } else { Asked::Renew };
+
         let start_us = self.world.clock.now_us();
         let reply = client.renew(&session).await;
-        match self.note(what, start_us, reply) {
+        match self.note(kind, start_us, reply) {
             Ok(_) => true,
-            Err(trouble) => {
-                if trouble == Trouble::Expired {
+            Err(err) => {
+                if err == Trouble::Expired {
                     self.session = None;
                 }
                 false
@@ -153,6 +160,7 @@ impl Member<'_> {
         let start_us = self.world.clock.now_us();
         let opened = self.clients.client().open(self.world.timeout_ms).await;
         let Ok(session) = self.note(Asked::Open, start_us, opened) else { return false };
+
         let start_us = self.world.clock.now_us();
         let client = self.clients.client();
         let registered = client.register(&session, SERVICE, &self.registration).await;
@@ -161,10 +169,10 @@ impl Member<'_> {
                 self.session = Some(session);
                 true
             }
-            Err(trouble) => {
-                if trouble == Trouble::Refused(Refusal::NodeExists) {
-                    // An attempt of its own whose outcome was unknown holds the id. What came of this is not asked
-                    // for here: the next attempt shows it.
+            Err(err) => {
+                if err == Trouble::Refused(Refusal::NodeExists) {
+                    // An earlier attempt with an unknown outcome holds the id, so free it. The next
+                    // attempt will show whether that worked.
                     let start_us = self.world.clock.now_us();
                     let freed = client.deregister(None, SERVICE, self.id()).await;
                     let _ = self.note(Asked::Free, start_us, freed);
@@ -174,7 +182,7 @@ impl Member<'_> {
         }
     }
 
-    /// Deregisters, for a while also when it fails.
+    /// Deregisters the provider, retrying for a limited time.
     async fn leave(&mut self) {
         let Some(session) = self.session.clone() else { return };
         let until_ms = self.world.clock.now_ms() + FAREWELL_MS_MAX;
@@ -182,7 +190,7 @@ impl Member<'_> {
             let start_us = self.world.clock.now_us();
             let client = self.clients.client();
             let reply = match client.deregister(Some(&session), SERVICE, self.id()).await {
-                // Done by an earlier attempt, or by the end of the session.
+                // An earlier attempt or the session's expiry has already removed the provider.
                 Err(Trouble::Refused(Refusal::NoNode) | Trouble::Expired) => Ok(()),
                 other => other,
             };

@@ -1,11 +1,15 @@
-//! The register workload and its two relatives: a few znodes, read and written by clients at all sites.
+//! The register, multi and monotonic workloads, in which clients at every site read and write a few
+//! znodes.
 //!
-//! Keys are of three kinds. *Registers* are created first and then read, set, and set conditionally. *Flickering* keys
-//! are created and deleted. *Groups* are always set together, in one transaction. Values are unique in a run. A part
-//! of the reads is stale; the witness checks that those are old and not wrong. Two clients per site hand their last
-//! zxid along and change nodes: what they see must not go back. The third one only reads, linearizably, and only at the
-//! node of its site, answered or not: it notices what a node says that does not know yet that it leads nobody. What is
-//! asked how often is the [`Mix`].
+//! There are three kinds of keys. *Registers* are created up front, and then read, set and
+//! conditionally set. *Transient* keys are repeatedly created and deleted. The *group* keys are
+//! always set together, in one transaction. Values are unique in a run. Some reads are stale, and
+//! the witness checker verifies that they are merely old rather than wrong.
+//!
+//! Each site has three clients. Two of them pass along their last zxid and switch nodes, so their
+//! view must never go backwards. The third stays with its site's node even if that stops
+//! responding, and in the register workload only reads linearizably. This catches a deposed leader
+//! that still serves reads. The [`Mix`] determines how often each operation is used.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,22 +30,22 @@ const ROOT: &str = "/register";
 const REGISTERS: u64 = 4;
 const FLICKERING: u64 = 2;
 const GROUP: u64 = 3;
-/// Clients at each site; the first two of each are monotonic, the third only reads.
+/// The number of clients per site. The first two are monotonic, and the third stays with its node.
 const CLIENTS: u32 = 3;
 const PAUSE_MS_MAX: u64 = 60;
 
-/// What is asked how often.
+/// The mix of operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mix {
-    /// Everything.
+    /// All operations.
     All,
-    /// Transactions, and reads of all that they write.
+    /// Transactions, and reads of all the keys that they write.
     Multi,
-    /// Stale reads and writes of registers, at another node almost every time.
+    /// Stale reads and writes of registers, switching nodes almost every time.
     Monotonic,
 }
 
-/// What happened, and which processes must be monotonic.
+/// The history of the workload, and the processes whose view must be monotonic.
 #[derive(Clone, Debug)]
 pub struct Recorded {
     /// All requests.
@@ -50,11 +54,12 @@ pub struct Recorded {
     pub monotonic: BTreeSet<u32>,
 }
 
-/// Runs the workload to its end.
+/// Runs the workload until the run ends.
 pub async fn run(world: &World, mix: Mix) -> Result<Recorded, String> {
     let recorder: Recorder<KvCall, KvAnswer> = Recorder::new(world.clock);
     let values = Arc::new(AtomicU64::new(1));
     set_up(world, &recorder, &values).await?;
+
     let mut clients: JoinSet<Result<(), String>> = JoinSet::new();
     let mut monotonic = BTreeSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
@@ -74,6 +79,7 @@ pub async fn run(world: &World, mix: Mix) -> Result<Recorded, String> {
         };
         clients.spawn(client.live());
     }
+
     all_of(clients).await?;
     Ok(Recorded { history: recorder.history(), monotonic })
 }
@@ -86,31 +92,34 @@ fn group() -> Vec<String> {
     (0..GROUP).map(|number| key("g", number)).collect()
 }
 
-/// Creates the keys that are never deleted. No fault is active yet, so what cannot be done after some attempts will not
-/// be.
+/// Creates the keys that are never deleted. No fault is active yet, so a limited number of retries
+/// is enough.
 async fn set_up(
     world: &World,
     recorder: &Recorder<KvCall, KvAnswer>,
     values: &AtomicU64,
 ) -> Result<(), String> {
     let mut clients = world.begin(ROOT).await?;
+
     let value = || values.fetch_add(1, Ordering::Relaxed);
     let keys = (0..REGISTERS).map(|number| key("r", number)).chain(group());
     let creates = keys.map(|key| KvCall::Create { key, value: value() });
     let mut calls: Vec<KvCall> = creates.collect();
-    // From now on, each read of the group finds one value.
-    let together = value();
-    let writes = group().into_iter().map(|key| (key, together)).collect();
+
+    // Give the group a common value, so that every later read of it finds a single value.
+    let group_value = value();
+    let writes = group().into_iter().map(|key| (key, group_value)).collect();
     calls.push(KvCall::SetAll { writes });
+
     for call in calls {
         let attempt = |client: Arc<dyn TargetClient>| {
             let call = call.clone();
             async move {
-                let begun = recorder.begin(0, client.node(), call.clone());
+                let pending = recorder.begin(0, client.node(), call.clone());
                 let reply = client.kv(&call, 0).await;
-                recorder.end(begun, outcome(&call, reply.clone()));
+                recorder.end(pending, outcome(&call, reply.clone()));
                 match reply {
-                    // An attempt without an answer has created the key.
+                    // An earlier attempt that got no response has already created the key.
                     Err(Trouble::Refused(_)) => Ok(()),
                     reply => reply.map(drop),
                 }
@@ -127,7 +136,7 @@ struct KvClient {
     values: Arc<AtomicU64>,
     process: u32,
     clients: Clients,
-    /// The newest zxid that it was answered.
+    /// The highest zxid that the client has seen.
     zxid: u64,
     is_monotonic: bool,
     mix: Mix,
@@ -136,11 +145,12 @@ struct KvClient {
 impl KvClient {
     async fn live(mut self) -> Result<(), String> {
         let mut random = self.world.random(self.process);
-        let wanders = if self.mix == Mix::Monotonic { 0.8 } else { 0.2 };
+        let switch_probability = if self.mix == Mix::Monotonic { 0.8 } else { 0.2 };
+
         while !self.world.is_over() {
             let call = self.next(&mut random);
             self.request(call).await;
-            if self.is_monotonic && random.random_bool(wanders) {
+            if self.is_monotonic && random.random_bool(switch_probability) {
                 self.clients.take(random.random_range(0..usize::from(self.world.nodes)));
             }
             sleep(Duration::from_millis(random.random_range(0..=PAUSE_MS_MAX))).await;
@@ -151,23 +161,25 @@ impl KvClient {
     fn next(&self, random: &mut StdRng) -> KvCall {
         let value = || self.values.fetch_add(1, Ordering::Relaxed);
         let register = key("r", random.random_range(0..REGISTERS));
-        let flickering = key("f", random.random_range(0..FLICKERING));
-        let turn = match self.mix {
+        let transient = key("f", random.random_range(0..FLICKERING));
+
+        let choice = match self.mix {
             Mix::All if !self.is_monotonic => 0,
             Mix::All => random.random_range(0..20),
             Mix::Multi => random.random_range(16..20),
             Mix::Monotonic => random.random_range(3..9),
         };
-        match turn {
+
+        match choice {
             0..=3 => KvCall::Read { key: register },
             4..=6 => KvCall::ReadStale { key: register },
             7..=9 => KvCall::Set { key: register, value: value() },
-            // From what it will read first.
+            // `request` fills in `version` and `from` by reading the key first.
             10..=12 => KvCall::Cas { key: register, version: 0, from: 0, to: value() },
-            13 => KvCall::Create { key: flickering, value: value() },
-            14 => KvCall::Delete { key: flickering },
-            // A list says of which state it is even when nothing is there.
-            15 => KvCall::ReadAll { keys: vec![flickering] },
+            13 => KvCall::Create { key: transient, value: value() },
+            14 => KvCall::Delete { key: transient },
+            // Unlike a single read, a list returns its zxid even if the key does not exist.
+            15 => KvCall::ReadAll { keys: vec![transient] },
             16 | 17 => {
                 let value = value();
                 KvCall::SetAll { writes: group().into_iter().map(|key| (key, value)).collect() }
@@ -176,12 +188,13 @@ impl KvClient {
         }
     }
 
-    /// Sends a request, which for a conditional write is a read and then the write.
+    /// Executes `call`. A conditional write is preceded by a read that gets the current version.
     async fn request(&mut self, call: KvCall) {
         let KvCall::Cas { key, to, .. } = call else {
             self.send(call).await;
             return;
         };
+
         let seen = self.send(KvCall::Read { key: key.clone() }).await;
         if let Some(KvAnswer::Read { seen: Some(seen), .. }) = seen {
             let Seen { version, value: from, .. } = seen;
@@ -191,39 +204,42 @@ impl KvClient {
 
     async fn send(&mut self, call: KvCall) -> Option<KvAnswer> {
         let client = self.clients.client();
-        let begun = self.recorder.begin(self.process, client.node(), call.clone());
+        let pending = self.recorder.begin(self.process, client.node(), call.clone());
         let seen_zxid = if self.is_monotonic { self.zxid } else { 0 };
         let reply = client.kv(&call, seen_zxid).await;
         let outcome = outcome(&call, reply);
+
         if self.is_monotonic && matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_)) {
             self.clients.leave();
         }
-        let answer = match &outcome {
-            Outcome::Ok(answer) => Some(answer.clone()),
+
+        let response = match &outcome {
+            Outcome::Ok(response) => Some(response.clone()),
             _ => None,
         };
         if let Some(
             KvAnswer::Read { zxid, .. }
             | KvAnswer::ReadAll { zxid, .. }
             | KvAnswer::Done { zxid, .. },
-        ) = &answer
+        ) = &response
         {
             self.zxid = self.zxid.max(*zxid);
         }
-        self.recorder.end(begun, outcome);
-        answer
+
+        self.recorder.end(pending, outcome);
+        response
     }
 }
 
-/// Returns what is known of a request: that the state did not allow it is an observation, but of a stale read, which
-/// does not say of which state.
+/// Converts a reply to an outcome. A rejection counts as an observation of the state, except for a
+/// stale read, where it is unknown which state was observed.
 pub(super) fn outcome(call: &KvCall, reply: Result<KvAnswer, Trouble>) -> Outcome<KvAnswer> {
     match reply {
-        Ok(answer) => Outcome::Ok(answer),
+        Ok(response) => Outcome::Ok(response),
         Err(Trouble::Refused(refusal)) if !matches!(call, KvCall::ReadStale { .. }) => {
             observed(refusal)
         }
-        Err(trouble) => trouble.outcome(),
+        Err(err) => err.outcome(),
     }
 }
 

@@ -1,9 +1,12 @@
-//! The registry workload: providers that come and go, consumers that call them.
+//! The registry workload: providers come and go, and consumers call them.
 //!
-//! Each site has some *slots* of providers and some consumers. The provider of a slot registers, renews, and some time
-//! later leaves in order, crashes, or hangs; then the slot's next one comes, under a new id. When and how is drawn from
-//! the seed alone, so every registry gets the same. In every run there are also one prober per node, which registers
-//! and reads at that node alone, and an observer that reads every node's list past all faults of the network.
+//! Each site has several provider *slots* and several consumers. A slot's provider registers, sends
+//! heartbeats, and eventually leaves gracefully, crashes or hangs. The slot's next provider then
+//! starts under a new id. The timing and the manner depend only on the seed, so every registry gets
+//! the same sequence.
+//!
+//! Each node also has a prober, which registers and reads only at that node, and an observer, which
+//! reads the node's list and bypasses all network faults.
 
 use std::sync::Arc;
 
@@ -15,19 +18,19 @@ use super::{World, all_of, consumer, observer, provider};
 use crate::client::TargetClient;
 use crate::history::registry::{Answered, Asked, End, Event, Noted};
 
-/// The service that is provided.
+/// The name of the service that the providers offer.
 pub(super) const SERVICE: &str = "web";
-/// Slots of providers at each site.
+/// The number of provider slots per site.
 const SLOTS: u32 = 3;
-/// Consumers at each site.
+/// The number of consumers per site.
 const CONSUMERS: u32 = 2;
 
-/// Returns how many consumers a run with so many nodes has.
+/// Returns the total number of consumers in a cluster of `nodes` nodes.
 pub fn consumers(nodes: u8) -> u32 {
     u32::from(nodes) * CONSUMERS
 }
 
-/// Collects events; clones share the collection.
+/// Records the workload's events. Clones share the same history.
 #[derive(Clone)]
 pub(super) struct Log {
     world: World,
@@ -37,11 +40,11 @@ pub(super) struct Log {
 impl Log {
     pub(super) fn note(&self, what: Event) {
         let mut events = self.events.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        // Taken under the lock, so that events are in the order of their times.
+        // Read the clock under the lock, so that the events are ordered by time.
         events.push(Noted { at_us: self.world.clock.now_us(), what });
     }
 
-    /// Notes what came of a question from a site to a node.
+    /// Records the outcome of a request from `site` to `node`.
     pub(super) fn asked(
         &self,
         (site, node): (u8, u8),
@@ -55,39 +58,42 @@ impl Log {
     }
 }
 
-/// One provider's life as planned.
+/// The planned lifetime of one provider.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) id: String,
     pub(super) site: u8,
     pub(super) from_ms: u64,
-    /// When and how it ends; `None` with the run.
+    /// When and how the provider stops, or `None` if it runs until the end.
     pub(super) end: Option<(u64, End)>,
 }
 
-/// Returns the lives of all providers. The last fifth of the time sees no comings and goings, so that things can
-/// become right.
+/// Plans the lifetimes of all providers. None starts or stops in the last fifth of the run, so that
+/// the registry can converge.
 fn plans(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan> {
-    let calm_ms = end_ms - (end_ms - begin_ms) / 5;
+    let quiet_from_ms = end_ms - (end_ms - begin_ms) / 5;
     let mut plans = Vec::new();
+
     for slot in 0..u32::from(nodes) * SLOTS {
         let mut random = StdRng::seed_from_u64(seed ^ ((u64::from(slot) + 1) << 32));
         let site = (slot % u32::from(nodes)) as u8 + 1;
         let mut from_ms = begin_ms + u64::from(random.random_range(0..300_u32));
+
         for generation in 0.. {
             let until_ms = from_ms + random.random_range(5_000..=20_000);
-            let how = match random.random_range(0..10) {
+            let reason = match random.random_range(0..10) {
                 0..=4 => End::Left,
                 5..=7 => End::Crashed,
                 _ => End::Hung,
             };
-            let end = (until_ms < calm_ms).then_some((until_ms, how));
+            let end = (until_ms < quiet_from_ms).then_some((until_ms, reason));
             plans.push(Plan { id: format!("p{slot}-{generation}"), site, from_ms, end });
+
             if end.is_none() {
                 break;
             }
             from_ms = until_ms + random.random_range(300..=1_500);
-            if from_ms >= calm_ms {
+            if from_ms >= quiet_from_ms {
                 break;
             }
         }
@@ -95,13 +101,15 @@ fn plans(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan> {
     plans
 }
 
-/// Runs the workload to its end and returns what happened. `observers` lead to the nodes past all faults.
+/// Runs the workload until the run ends, and returns its history. `observers` has a client for each
+/// node that bypasses all network faults.
 pub async fn run(
     world: &World,
     observers: Vec<Arc<dyn TargetClient>>,
 ) -> Result<Vec<Noted>, String> {
     let log = Log { world: world.clone(), events: Arc::default() };
     let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
+
     for plan in plans(world.seed, world.nodes, world.clock.now_ms(), world.end_ms) {
         tasks.spawn(provider::live(world.clone(), log.clone(), plan));
     }
@@ -114,6 +122,7 @@ pub async fn run(
         tasks.spawn(observer::probe_subscriptions(world.clone(), log.clone(), client.node()));
         tasks.spawn(observer::observe(world.clone(), log.clone(), client));
     }
+
     all_of(tasks).await?;
     let events = log.events.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     Ok(events.clone())
@@ -124,7 +133,7 @@ mod tests {
     use super::plans;
 
     #[test]
-    fn providers_come_and_go_by_the_seed_alone_and_not_at_the_end() {
+    fn provider_plans_depend_only_on_the_seed_and_leave_the_end_quiet() {
         let lives = plans(7, 3, 1_000, 61_000);
         assert_eq!(lives, plans(7, 3, 1_000, 61_000));
         assert_ne!(lives, plans(8, 3, 1_000, 61_000));

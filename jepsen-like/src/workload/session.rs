@@ -1,5 +1,6 @@
-//! Sessions: owners open one, hang a znode on it, keep it alive at one node after another, and then close it or fall
-//! silent. An onlooker at another site reads the znode, linearizably, from its creation to its end.
+//! The session workload. Each owner opens a session, creates an ephemeral znode in it, renews it at
+//! various nodes, and finally closes or abandons it. Meanwhile, a reader at another site reads the
+//! znode linearizably until it disappears.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,27 +17,28 @@ use crate::history::Request;
 use crate::history::kv::{KvAnswer, KvCall, Refusal};
 
 const ROOT: &str = "/session";
-/// Owners at each site.
+/// The number of session owners per site.
 const CLIENTS: u32 = 2;
-/// How often an onlooker looks.
+/// How often a reader checks the znode.
 const LOOK_EVERY: Duration = Duration::from_millis(150);
-/// So many owners close their session; the others fall silent.
+/// The fraction of sessions that are closed. The others are abandoned.
 const CLOSED_SHARE: f64 = 0.3;
-/// So many renewals are sent to another node than the last.
+/// The fraction of renewals after which the owner switches nodes.
 const MOVED_SHARE: f64 = 0.3;
 
-/// What happened.
+/// The history of the session workload.
 #[derive(Clone, Debug, Default)]
 pub struct Recorded {
-    /// Each session that had a znode.
+    /// The history of each session that had a znode.
     pub lives: Vec<SessionLife>,
     /// All requests.
     pub requests: Vec<Request>,
 }
 
-/// Runs the workload to its end.
+/// Runs the workload until the run ends.
 pub async fn run(world: &World) -> Result<Recorded, String> {
     world.begin(ROOT).await?;
+
     let recorded: Arc<Mutex<Recorded>> = Arc::default();
     let mut owners: JoinSet<Result<(), String>> = JoinSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
@@ -45,6 +47,7 @@ pub async fn run(world: &World) -> Result<Recorded, String> {
         let random = world.random(process);
         owners.spawn(Owner { world, random, process, recorded }.live());
     }
+
     all_of(owners).await?;
     let recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
     Ok(recorded.clone())
@@ -57,7 +60,7 @@ struct Owner {
     recorded: Arc<Mutex<Recorded>>,
 }
 
-/// What is known of one session so far, shared by its owner and its onlooker.
+/// Records the events of one session. Shared by its owner and its reader.
 #[derive(Clone)]
 struct Notes {
     world: World,
@@ -68,11 +71,11 @@ struct Notes {
 impl Notes {
     fn note(&self, start_us: u64, said: Said) {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        // Taken under the lock, so that events are in the order of their ends.
+        // Read the clock under the lock, so that the events are ordered by their end time.
         events.push(SessionEvent { start_us, end_us: self.world.clock.now_us(), said });
     }
 
-    /// Counts a request that was sent then.
+    /// Counts a request that was sent at `start_us`, and passes its reply through.
     fn count<T>(&self, start_us: u64, reply: Reply<T>) -> Reply<T> {
         let request = Request { start_us, result: answered(&reply) };
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner).requests.push(request);
@@ -83,89 +86,98 @@ impl Notes {
 impl Owner {
     async fn live(mut self) -> Result<(), String> {
         let site = self.world.site(self.process);
-        for life in 0.. {
+        for generation in 0.. {
             if self.world.is_over() {
                 break;
             }
             let clients = self.world.clients(site)?;
-            self.life(clients, &format!("{ROOT}/p{}-{life}", self.process)).await?;
+            self.life(clients, &format!("{ROOT}/p{}-{generation}", self.process)).await?;
         }
         Ok(())
     }
 
-    /// Lives through one session.
+    /// Runs one session from start to end, with its znode at `path`.
     async fn life(&mut self, mut clients: Clients, path: &str) -> Result<(), String> {
         let recorded = Arc::clone(&self.recorded);
-        let notes = Notes { world: self.world.clone(), events: Arc::default(), recorded };
+        let log = Notes { world: self.world.clone(), events: Arc::default(), recorded };
+
         let start_us = self.world.clock.now_us();
-        let Ok(session) = notes.count(start_us, clients.client().open(self.world.timeout_ms).await)
+        let Ok(session) = log.count(start_us, clients.client().open(self.world.timeout_ms).await)
         else {
             sleep(LOOK_EVERY).await;
             return Ok(());
         };
-        notes.note(start_us, Said::Alive);
+        log.note(start_us, Said::Alive);
+
         let start_us = self.world.clock.now_us();
-        if notes.count(start_us, clients.client().hold(&session, path).await).is_err() {
-            // It may have a znode, but nobody knows since when.
+        if log.count(start_us, clients.client().hold(&session, path).await).is_err() {
+            // The znode may exist, but its creation time is unknown, so the session cannot be
+            // checked.
             return Ok(());
         }
+
         let site = self.world.site(self.process + 1);
-        let watching =
-            tokio::spawn(look(notes.clone(), self.world.clients(site)?, path.to_owned()));
-        self.keep(&mut clients, &session, &notes).await;
+        let reader = tokio::spawn(look(log.clone(), self.world.clients(site)?, path.to_owned()));
+        self.keep(&mut clients, &session, &log).await;
         drop(clients);
-        watching.await.map_err(|err| format!("an onlooker failed: {err}"))?;
-        let events = notes.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        reader.await.map_err(|err| format!("an onlooker failed: {err}"))?;
+
+        let events = log.events.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let timeout_us = session.timeout_ms * 1_000;
         let life = SessionLife { session: session.id, timeout_us, events };
         self.recorded.lock().unwrap_or_else(PoisonError::into_inner).lives.push(life);
         Ok(())
     }
 
-    /// Keeps a session for a while and then closes it, or leaves it alone.
-    async fn keep(&mut self, clients: &mut Clients, session: &Session, notes: &Notes) {
+    /// Renews a session for a random time, then either closes or abandons it.
+    async fn keep(&mut self, clients: &mut Clients, session: &Session, log: &Notes) {
         let for_ms = self.random.random_range(1..=3 * session.timeout_ms);
         let until_ms = (self.world.clock.now_ms() + for_ms).min(self.world.end_ms);
-        let rhythm_ms = session.timeout_ms / 4;
+        let renew_interval_ms = session.timeout_ms / 4;
+
         while self.world.clock.now_ms() < until_ms {
             let start_us = self.world.clock.now_us();
             let client = clients.client();
-            // After a timeout, the client uses another node, although the request may still arrive.
+            // After a timeout, the owner switches nodes, although the request may still take
+            // effect.
             let reply = timeout(super::REQUEST_TIMEOUT * 2, client.renew(session)).await;
-            let silent = || Err(Trouble::Unknown("silence".into()));
-            let reply = notes.count(start_us, reply.unwrap_or_else(|_| silent()));
+            let timed_out = || Err(Trouble::Unknown("silence".into()));
+            let reply = log.count(start_us, reply.unwrap_or_else(|_| timed_out()));
             match &reply {
-                Ok(true) => notes.note(start_us, Said::Alive),
-                Err(Trouble::Expired) => return notes.note(start_us, Said::Expired),
-                _ => notes.note(start_us, Said::PerhapsRenewed),
+                Ok(true) => log.note(start_us, Said::Alive),
+                Err(Trouble::Expired) => return log.note(start_us, Said::Expired),
+                _ => log.note(start_us, Said::PerhapsRenewed),
             }
+
             clients.judge(&reply);
             if self.random.random_bool(MOVED_SHARE) {
                 clients.leave();
             }
             let now_ms = self.world.clock.now_ms();
-            self.world.clock.sleep_until_ms(until_ms.min(now_ms + rhythm_ms)).await;
+            self.world.clock.sleep_until_ms(until_ms.min(now_ms + renew_interval_ms)).await;
         }
+
         if self.random.random_bool(CLOSED_SHARE) {
             let start_us = self.world.clock.now_us();
-            // Whatever comes of it, the owner has let go.
-            let _ = notes.count(start_us, clients.client().close(session).await);
-            notes.note(start_us, Said::Closed);
+            // Whatever the outcome, the owner no longer relies on the session.
+            let _ = log.count(start_us, clients.client().close(session).await);
+            log.note(start_us, Said::Closed);
         }
     }
 }
 
-/// Reads a session's znode until it is gone or the run is over.
-async fn look(notes: Notes, mut clients: Clients, path: String) {
+/// Reads a session's znode repeatedly, until it is gone or the run is over.
+async fn look(log: Notes, mut clients: Clients, path: String) {
     let call = KvCall::Read { key: path };
-    while !notes.world.is_over() {
-        let start_us = notes.world.clock.now_us();
-        let reply = notes.count(start_us, clients.client().kv(&call, 0).await);
+    while !log.world.is_over() {
+        let start_us = log.world.clock.now_us();
+        let reply = log.count(start_us, clients.client().kv(&call, 0).await);
         clients.judge(&reply);
+
         match reply {
-            Ok(KvAnswer::Read { seen: Some(_), .. }) => notes.note(start_us, Said::ZnodeThere),
+            Ok(KvAnswer::Read { seen: Some(_), .. }) => log.note(start_us, Said::ZnodeThere),
             Ok(KvAnswer::Read { seen: None, .. }) | Err(Trouble::Refused(Refusal::NoNode)) => {
-                return notes.note(start_us, Said::ZnodeGone);
+                return log.note(start_us, Said::ZnodeGone);
             }
             _ => {}
         }

@@ -1,5 +1,5 @@
-//! Sequential znodes: clients at all sites add values below one parent and delete a part of what they added; when all is
-//! quiet the children are listed.
+//! The set workload. Clients at every site add sequential znodes under one parent, and delete some
+//! of their own. After the run, the children are listed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,35 +18,37 @@ use crate::history::kv::KvCall;
 use crate::history::{Outcome, Recorder};
 
 const ROOT: &str = "/set";
-/// Clients at each site.
+/// The number of clients per site.
 const CLIENTS: u32 = 2;
 const PAUSE_MS_MAX: u64 = 100;
-/// Of what was added so much is deleted again.
+/// The fraction of added elements that are deleted again.
 const DELETED_SHARE: f64 = 0.15;
 
-/// What happened.
+/// The history of the set workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Recorded {
-    /// What was added.
+    /// The add operations.
     pub adds: Vec<AddOp>,
-    /// What was deleted.
+    /// The remove operations.
     pub removes: Vec<RemoveOp>,
-    /// What was there in the end, names and values; `None` when nobody could say.
+    /// The final names and values, or `None` if they could not be read.
     pub found: Option<BTreeMap<String, u64>>,
 }
 
-/// Runs the workload to its end.
+/// Runs the workload until the run ends.
 pub async fn run(world: &World) -> Result<Recorded, String> {
     let adds: Recorder<u64, Added> = Recorder::new(world.clock);
     let removes: Recorder<String, ()> = Recorder::new(world.clock);
     let values = Arc::new(AtomicU64::new(1));
     let mut clients = world.begin(ROOT).await?;
+
     let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
     for number in 0..CLIENTS * u32::from(world.nodes) {
         let (world, adds, removes) = (world.clone(), adds.clone(), removes.clone());
         tasks.spawn(live(world, number + 1, adds, removes, Arc::clone(&values)));
     }
     all_of(tasks).await?;
+
     let found = clients.insist(|client| async move { client.children(ROOT, false).await }).await;
     let found = found.ok().map(|state| {
         let values = state.children.into_iter().map(|(name, data)| (name, number(&data)));
@@ -64,23 +66,26 @@ async fn live(
 ) -> Result<(), String> {
     let mut random = world.random(process);
     let mut clients = world.clients(world.site(process))?;
+
     while !world.is_over() {
         let client = clients.client();
         let value = values.fetch_add(1, Ordering::Relaxed);
-        let begun = adds.begin(process, client.node(), value);
+        let pending = adds.begin(process, client.node(), value);
         let reply = client.add(ROOT, value).await;
         clients.judge(&reply);
         let added = reply.as_ref().ok().map(|added| added.name.clone());
-        adds.end(begun, reply.map_or_else(|trouble| trouble.outcome(), Outcome::Ok));
+        adds.end(pending, reply.map_or_else(|err| err.outcome(), Outcome::Ok));
+
         if let Some(name) = added.filter(|_| random.random_bool(DELETED_SHARE)) {
             let client = clients.client();
             let call = KvCall::Delete { key: format!("{ROOT}/{name}") };
-            let begun = removes.begin(process, client.node(), name);
+            let pending = removes.begin(process, client.node(), name);
             let reply = client.kv(&call, 0).await;
             clients.judge(&reply);
-            let outcome = |trouble: Trouble| trouble.outcome();
-            removes.end(begun, reply.map_or_else(outcome, |_| Outcome::Ok(())));
+            let outcome = |err: Trouble| err.outcome();
+            removes.end(pending, reply.map_or_else(outcome, |_| Outcome::Ok(())));
         }
+
         sleep(Duration::from_millis(random.random_range(0..=PAUSE_MS_MAX))).await;
     }
     Ok(())

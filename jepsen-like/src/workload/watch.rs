@@ -1,5 +1,6 @@
-//! Watches: a writer at each site creates, sets and deletes a few znodes. Subscribers at all sites get the events, and move
-//! from node to node with their position. At the end, the replay of each subscriber must be the tree.
+//! The watch workload. A writer at each site creates, sets and deletes a few znodes. Subscribers at
+//! every site receive the changes, and resume from their last position as they move between nodes.
+//! At the end, replaying each subscriber's stream must yield the final tree.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,35 +24,35 @@ use crate::history::kv::{KvAnswer, KvCall, KvOp};
 const ROOT: &str = "/watch";
 const KEYS: u64 = 5;
 const WRITE_PAUSE_MS_MAX: u64 = 40;
-/// Subscribers at each site.
+/// The number of subscribers per site.
 const SUBSCRIBERS: u32 = 2;
-/// How long a subscriber stays with a node.
+/// How long a subscriber stays with one node.
 const STAY_MS: std::ops::RangeInclusive<u64> = 1_500..=8_000;
 /// How long a subscriber waits after an error before it tries the next node.
 const RETRY: Duration = Duration::from_millis(100);
-/// How long subscribers may take to be where the tree is, when all is quiet: looks, and the time between two.
+/// How many times to check whether the subscribers have converged after the last write.
 const ARRIVAL_LOOKS: u32 = 75;
 const ARRIVAL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What happened.
+/// The history of the watch workload.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Recorded {
-    /// What was written.
+    /// The write operations.
     pub writes: Vec<KvOp>,
     /// The events of each subscriber.
     pub streams: Vec<Vec<Told>>,
-    /// The state at the end. `None` if no node has answered.
+    /// The final state, or `None` if no node responded.
     pub tree: Option<BTreeMap<String, u64>>,
 }
 
 type Stream = Arc<Mutex<Vec<Told>>>;
 
-/// What subscribers received, and the state that this must lead to.
+/// What the subscribers received, and the state that it must add up to.
 #[derive(Clone, Debug, Serialize)]
 pub struct Replay {
     /// The events of each subscriber.
     pub streams: Vec<Vec<Told>>,
-    /// The state at the end. `None` if no node has responded.
+    /// The final state, or `None` if no node responded.
     pub tree: Option<BTreeMap<String, u64>>,
 }
 
@@ -61,11 +62,11 @@ pub(super) struct Participant {
     pub(super) clients: Clients,
     /// The parent of the entries.
     pub(super) root: String,
-    /// What precedes the name of each entry. The znodes of etcd keys start with `=`.
+    /// The prefix of each entry's name. The znodes of etcd keys start with `=`.
     pub(super) name_prefix: &'static str,
 }
 
-/// Runs the workload to its end.
+/// Runs the workload until the run ends.
 pub async fn run(world: &World) -> Result<Recorded, String> {
     world.begin(ROOT).await?;
 
@@ -84,7 +85,7 @@ fn create_participants(world: &World, numbers: Range<u32>) -> Result<Vec<Partici
     Ok(participants)
 }
 
-/// Runs the workload with these clients. The parent of the entries must exist.
+/// Runs the workload with the given writers and subscribers. The parent of the entries must exist.
 pub(super) async fn run_with(
     world: &World,
     writers: Vec<Participant>,
@@ -127,7 +128,8 @@ impl Subscribers {
         Subscribers { streams, _tasks: tasks }
     }
 
-    /// Waits until every subscriber has the state that `reader` finds, or gives up.
+    /// Waits until every subscriber has caught up with the state that `reader` sees, or until the
+    /// attempts run out.
     pub(super) async fn finish(self, mut reader: Participant) -> Replay {
         let mut tree = None;
         let mut streams = Vec::new();
@@ -148,7 +150,7 @@ impl Subscribers {
     }
 }
 
-/// Returns the name of an entry, whichever protocol it was read through.
+/// Normalizes the name of an entry, so that it is the same in every protocol.
 pub(crate) fn common_name(name: &str) -> String {
     name.trim_start_matches('=').to_owned()
 }
@@ -171,6 +173,7 @@ async fn write(
 ) -> Result<(), String> {
     let mut random = world.random(process);
     let Participant { mut clients, root, name_prefix } = writer;
+
     while !world.is_over() {
         let key = format!("{root}/{name_prefix}w{}", random.random_range(0..KEYS));
         let value = values.fetch_add(1, Ordering::Relaxed);
@@ -179,42 +182,46 @@ async fn write(
             3..=7 => KvCall::Set { key, value },
             _ => KvCall::Delete { key },
         };
+
         let client = clients.client();
-        let begun = recorder.begin(process, client.node(), call.clone());
+        let pending = recorder.begin(process, client.node(), call.clone());
         let reply = client.kv(&call, 0).await;
         clients.judge(&reply);
-        recorder.end(begun, outcome(&call, reply));
+        recorder.end(pending, outcome(&call, reply));
         sleep(Duration::from_millis(random.random_range(0..=pause_ms_max))).await;
     }
     Ok(())
 }
 
-/// Listens for ever, at one node after the other.
+/// Subscribes at each node in turn and records all updates in `stream`. Never returns.
 async fn subscribe(world: World, subscriber: Participant, mut random: StdRng, stream: Stream) {
     let Participant { mut clients, root, .. } = subscriber;
     let mut since: Option<u64> = None;
     loop {
         let until_ms = world.clock.now_ms() + random.random_range(STAY_MS);
         let mut subscription = clients.client().watch(&root, since);
-        // When the writers are done there is no more reason to go elsewhere.
+
+        // Once the writers have finished, stay with the current node.
         while world.clock.now_ms() < until_ms || world.is_over() {
-            let stay = Duration::from_millis(until_ms.saturating_sub(world.clock.now_ms()).max(50));
-            let news = match timeout(stay, subscription.next()).await {
-                Ok(Ok(news)) => news,
+            let remaining =
+                Duration::from_millis(until_ms.saturating_sub(world.clock.now_ms()).max(50));
+            let update = match timeout(remaining, subscription.next()).await {
+                Ok(Ok(update)) => update,
                 Ok(Err(_)) => break,
                 Err(_) => continue,
             };
-            since = reached(since, &news);
-            stream.lock().unwrap_or_else(PoisonError::into_inner).push(told(news));
+            since = reached(since, &update);
+            stream.lock().unwrap_or_else(PoisonError::into_inner).push(told(update));
         }
+
         clients.leave();
         sleep(RETRY).await;
     }
 }
 
-/// Returns from where somebody goes on who has been told this.
-fn reached(since: Option<u64>, news: &News) -> Option<u64> {
-    match news {
+/// Returns the zxid to resume from after receiving `update`.
+fn reached(since: Option<u64>, update: &News) -> Option<u64> {
+    match update {
         News::Snapshot(state) => Some(state.zxid),
         News::Change { zxid, .. } | News::Progress(zxid) => Some(*zxid),
         News::CatchUp(_) => since,
@@ -222,8 +229,8 @@ fn reached(since: Option<u64>, news: &News) -> Option<u64> {
     }
 }
 
-fn told(news: News) -> Told {
-    match news {
+fn told(update: News) -> Told {
+    match update {
         News::Snapshot(state) => Told::Snapshot { zxid: state.zxid, values: to_values(state) },
         News::Change { zxid, changes } => {
             let changes = changes.into_iter();

@@ -1,4 +1,4 @@
-//! The client against a small server in this process.
+//! Tests the client against a small in-process Nacos server.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,13 +17,16 @@ use super::message::Message;
 use super::{NacosClient, Registered};
 use crate::client::{News, TargetClient, providers_path};
 
-/// What the server knows, by ports, and what clients have sent.
+/// The state of the fake server.
 #[derive(Default)]
 struct Server {
+    /// The registered instances, by port.
     hosts: BTreeMap<u64, Value>,
+
+    /// The types of all messages that clients have sent.
     sent: Vec<String>,
     streams: Vec<SendStream<Bytes>>,
-    /// Whether it has given up the connection that asks next for a sign of life.
+    /// Whether to respond to the next health check as if its connection were unknown.
     has_forgotten: bool,
 }
 
@@ -35,11 +38,12 @@ impl Server {
     }
 
     fn answer(&mut self, Message { kind, body }: Message) -> Value {
-        let what = body["type"].as_str().unwrap_or(&kind).to_owned();
-        self.sent.push(what.clone());
+        let operation = body["type"].as_str().unwrap_or(&kind).to_owned();
+        self.sent.push(operation.clone());
+
         let instance = &body["instance"];
         let port = instance["port"].as_u64().unwrap_or(0);
-        match what.as_str() {
+        match operation.as_str() {
             "registerInstance" => drop(self.hosts.insert(port, instance.clone())),
             "deregisterInstance" => drop(self.hosts.remove(&port)),
             "HealthCheckRequest" if std::mem::take(&mut self.has_forgotten) => {
@@ -47,14 +51,15 @@ impl Server {
             }
             _ => return json!({ "resultCode": 200, "serviceInfo": self.info() }),
         }
+
         let push = json!({ "requestId": "1", "serviceInfo": self.info() });
         let push = Bytes::from(Message::new("NotifySubscriberRequest", push).encode());
         self.streams.retain_mut(|stream| stream.send_data(push.clone(), false).is_ok());
         json!({ "resultCode": 200 })
     }
 
-    fn count(&self, what: &str) -> usize {
-        self.sent.iter().filter(|sent| *sent == what).count()
+    fn count(&self, operation: &str) -> usize {
+        self.sent.iter().filter(|sent| *sent == operation).count()
     }
 }
 
@@ -80,21 +85,23 @@ async fn serve(socket: TcpStream, server: Shared) {
 async fn answer(request: Request<RecvStream>, mut respond: SendResponse<Bytes>, server: Shared) {
     let is_stream = request.uri().path() == "/BiRequestStream/requestBiStream";
     let mut stream = respond.send_response(Response::new(()), false).unwrap();
+
     if is_stream {
         server.lock().unwrap().streams.push(stream);
-        let (mut body, mut arrived) = (request.into_body(), Vec::new());
-        while receive(&mut body, &mut arrived).await {
-            while let Some(message) = Message::take(&mut arrived).unwrap() {
+        let (mut body, mut buffer) = (request.into_body(), Vec::new());
+        while receive(&mut body, &mut buffer).await {
+            while let Some(message) = Message::take(&mut buffer).unwrap() {
                 server.lock().unwrap().sent.push(message.kind);
             }
         }
         return;
     }
-    let (mut body, mut arrived) = (request.into_body(), Vec::new());
-    while receive(&mut body, &mut arrived).await {}
-    let message = Message::take(&mut arrived).unwrap().unwrap();
-    let answer = Message::new("Response", server.lock().unwrap().answer(message)).encode();
-    stream.send_data(answer.into(), true).unwrap();
+
+    let (mut body, mut buffer) = (request.into_body(), Vec::new());
+    while receive(&mut body, &mut buffer).await {}
+    let message = Message::take(&mut buffer).unwrap().unwrap();
+    let response = Message::new("Response", server.lock().unwrap().answer(message)).encode();
+    stream.send_data(response.into(), true).unwrap();
 }
 
 fn provider(id: &str, port: u16) -> Registration {
@@ -103,30 +110,34 @@ fn provider(id: &str, port: u16) -> Registration {
 }
 
 #[tokio::test]
-async fn instances_are_registered_again_wherever_their_client_goes() {
+async fn instances_are_registered_again_when_their_client_reconnects() {
     let (addr, server) = start().await;
     let registered = Registered::default();
     let [first, second] = [1, 2]
         .map(|node| NacosClient::new(node, &addr, Duration::from_secs(30), registered.clone()));
+
     let session = first.open(3_000).await.unwrap();
     first.register(&session, "web", &provider("a", 9_001)).await.unwrap();
     let list = |ids: &[(&str, u16)]| -> BTreeMap<String, (u16, u8)> {
         ids.iter().map(|(id, port)| ((*id).to_owned(), (*port, 2))).collect()
     };
     assert_eq!(second.providers("web").await.unwrap().list, list(&[("a", 9_001)]));
+
     let mut subscription = second.watch(&providers_path("web"), None);
-    let Ok(News::Snapshot(told)) = subscription.next().await else { panic!("no list") };
-    assert_eq!((told.zxid, told.children.len()), (7, 1));
+    let Ok(News::Snapshot(snapshot)) = subscription.next().await else { panic!("no list") };
+    assert_eq!((snapshot.zxid, snapshot.children.len()), (7, 1));
     first.register(&session, "web", &provider("b", 9_002)).await.unwrap();
-    let Ok(News::Snapshot(told)) = subscription.next().await else { panic!("no push") };
-    assert_eq!(told.children.len(), 2);
+    let Ok(News::Snapshot(snapshot)) = subscription.next().await else { panic!("no push") };
+    assert_eq!(snapshot.children.len(), 2);
 
     let count = || server.lock().unwrap().count("registerInstance");
     assert_eq!((count(), first.renew(&session).await), (2, Ok(true)));
     assert_eq!((count(), second.renew(&session).await), (2, Ok(true)));
     assert_eq!(count(), 4, "at another node");
+
     server.lock().unwrap().has_forgotten = true;
     assert_eq!((second.renew(&session).await, count()), (Ok(true), 6), "on another connection");
+
     second.deregister(Some(&session), "web", "a").await.unwrap();
     assert_eq!(first.providers("web").await.unwrap().list, list(&[("b", 9_002)]));
 }

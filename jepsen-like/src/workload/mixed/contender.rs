@@ -1,11 +1,11 @@
 //! Clients that register an instance and compete for a lock in the same session.
 //!
-//! The value of a lock names its holder by an address, a URL or JSON, as in real applications. The
-//! host is the same as that of the holder's instance, so commands that select instances by address
-//! have every chance to mistake a lock for one.
+//! As in real applications, a lock's value identifies its holder by an address, a URL or JSON. It
+//! has the same host as the holder's instance, so a command that selects instances by address could
+//! easily mistake the lock for one.
 //!
-//! Some holders hang: they keep their connections open but send nothing. At the end of the run all
-//! contenders hang at once, which is the situation that removal protection exists for.
+//! Some holders hang: they keep their connections open but send nothing. At the end of the run, all
+//! contenders hang simultaneously, which is exactly the situation that removal protection is for.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
@@ -30,24 +30,24 @@ use crate::workload::{Clients, all_of};
 pub(super) const SERVICE: &str = "workers";
 
 const CONTENDERS_PER_LOCK: u32 = 3;
-/// A lock that has been granted fewer times has never changed hands.
+/// A lock must be granted at least this many times to have changed hands.
 const GRANTS_MIN: usize = 2;
 /// A session takes its lock several times, so that it outlives a lock that it has released.
 const CLAIMS_PER_SESSION: RangeInclusive<u32> = 1..=4;
 const RETRY_MS: RangeInclusive<u64> = 50..=200;
 const HOLD_MS: RangeInclusive<u64> = 100..=1_200;
-/// The share of sessions that register an instance.
+/// The fraction of sessions that register an instance.
 const INSTANCE_SHARE: f64 = 0.85;
-/// The share of holders that hang.
+/// The fraction of holders that hang.
 const HANG_SHARE: f64 = 0.1;
-/// The share of the hung holders that resume after their timeout.
+/// The fraction of hung holders that resume after their session timeout.
 const RESUME_SHARE: f64 = 0.5;
 const FIRST_PORT: u16 = 1_024;
 
 /// How clients decide who holds a lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recipe {
-    /// Whoever creates the entry `owner`.
+    /// Whichever client creates the entry `owner`.
     Exclusive,
     /// The lowest sequential znode, as in Curator.
     SequentialQueue,
@@ -59,10 +59,12 @@ enum Recipe {
 
 /// A lock, and the clients that compete for it.
 pub(super) struct Lock {
-    /// The directory of its entries in the contenders' protocol. It also serves as its name.
+    /// The directory of the lock's entries, in the contenders' protocol. This is also the lock's
+    /// name.
     pub(super) directory: &'static str,
     recipe: Recipe,
-    /// The contenders take turns in using these layouts, which determine their protocols.
+    /// The layouts that the contenders are assigned round robin. A layout also determines the
+    /// protocol.
     layouts: &'static [Layout],
 }
 
@@ -138,18 +140,18 @@ struct Contender {
     lock: &'static Lock,
     layout: Layout,
     process: u32,
-    /// The last port that was used. It makes values and instances unique.
+    /// The most recently used port number. Incrementing it keeps values and instances unique.
     port: u16,
 }
 
 /// A session, and what its client knows about it.
 struct Lease {
     session: Session,
-    /// When the last request was sent that promised the session a full timeout, in µs.
+    /// When the last request that guaranteed the session a full timeout was sent.
     renewed_us: u64,
-    /// When the last heartbeat was sent, in µs.
+    /// When the last heartbeat was sent.
     heartbeat_us: u64,
-    /// The positions of the session's claims in the history.
+    /// The indices of the session's claims in the history.
     claims: Vec<usize>,
 }
 
@@ -162,7 +164,7 @@ enum Stop {
 }
 
 impl Contender {
-    /// Returns the clients, whose connections must stay open.
+    /// Runs sessions until the run ends. Returns the clients, whose connections must stay open.
     async fn run(mut self) -> Result<Clients, String> {
         while !self.should_stop() {
             let start_us = self.context.now_us();
@@ -175,7 +177,7 @@ impl Contender {
             let mut lease =
                 Lease { session, renewed_us: start_us, heartbeat_us: start_us, claims: Vec::new() };
             if !matches!(self.use_session(&mut lease).await, Err(Stop::Hung)) {
-                // If this fails, the session has to expire.
+                // If closing fails, the session expires on its own.
                 let start_us = self.context.now_us();
                 let reply = self.clients.client().close(&lease.session).await;
                 let _ = self.record(start_us, reply);
@@ -297,7 +299,7 @@ impl Contender {
 
             self.keep_alive(lease).await?;
             if self.clients.client().node() != client.node() {
-                // The node that has the campaign no longer responds.
+                // The client has failed over, so the node that has the campaign is unresponsive.
                 return Err(Stop::Failed);
             }
         }
@@ -319,8 +321,8 @@ impl Contender {
             return Err(Stop::Hung);
         }
 
-        // If the lock is gone by now, the renewal must fail. A ZooKeeper client learns that only
-        // by connecting again, so the renewal goes to another node.
+        // If the lock is gone by now, the renewal must fail. A ZooKeeper client only finds that out
+        // by reconnecting, so send the renewal to another node.
         sleep(Duration::from_millis(2 * lease.session.timeout_ms)).await;
         self.clients.leave();
         self.keep_alive(lease).await
@@ -385,7 +387,7 @@ impl Contender {
         }
     }
 
-    /// Adds a claim to the history before its entry can exist, and returns its position.
+    /// Adds a claim to the history before its entry can exist, and returns its index.
     fn record_claim(&self, lease: &mut Lease, value: &str) -> usize {
         let mut recorded = self.context.recorded();
         let index = recorded.claims.len();

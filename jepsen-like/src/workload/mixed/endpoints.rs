@@ -70,7 +70,7 @@ impl Endpoints {
         Ok(Endpoints { program, work_dir, data_dirs, places, proxies })
     }
 
-    /// Returns clients of all nodes for a site, starting with the site's own node.
+    /// Returns clients from `site` to all nodes, starting with the site's own node.
     pub(super) fn clients(&self, protocol: Protocol, site: u8) -> Result<Clients, String> {
         let nodes = self.places.len() as u8;
 

@@ -1,4 +1,4 @@
-//! Registers instances as several frameworks do.
+//! Registers instances in the formats of several frameworks.
 
 use roost::client::model::Registration;
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! Locks, instances and operators together, against roost with its default settings.
 //!
 //! Registry features such as removal protection, drains and undo must never weaken a lock, a lease
-//! or a watch. This workload gives them the opportunity, through three protocols at once.
+//! or a watch. This workload tries to provoke that, through three protocols simultaneously.
 //!
 //! | module | role |
 //! |---|---|
@@ -47,7 +47,7 @@ use crate::history::Request;
 use contender::{LOCKS, SERVICE};
 use endpoints::Protocol;
 
-/// How long clients may continue after the end of the schedule, in ms.
+/// How long clients may continue after the end of the schedule.
 const OVERTIME_MS_MAX: u64 = 90_000;
 
 /// The history of a run.
@@ -57,7 +57,7 @@ pub struct Recorded {
     pub claims: Vec<Claim>,
     /// The reads of the locks' directories, in order.
     pub sightings: Vec<Sighting>,
-    /// The tests for a quorum, in order.
+    /// The quorum probes, in order.
     pub probes: Vec<Probe>,
     /// The commands that the nemesis ran.
     pub commands: Vec<Command>,
@@ -76,13 +76,13 @@ pub struct Recorded {
     pub requests: Vec<Request>,
 }
 
-/// What all clients of this workload share.
+/// The state that all clients of this workload share.
 #[derive(Clone)]
 struct Context {
     world: World,
     endpoints: Arc<Endpoints>,
     recorded: Arc<Mutex<Recorded>>,
-    /// Set when every action of the nemesis has succeeded. Until then it needs the contenders.
+    /// Set once every nemesis action has succeeded. The contenders must keep running until then.
     is_nemesis_covered: Arc<AtomicBool>,
 }
 
@@ -102,7 +102,7 @@ impl Context {
     }
 }
 
-/// Runs the workload to its end.
+/// Runs the workload until the run ends.
 pub async fn run(world: &World, endpoints: Endpoints) -> Result<Recorded, String> {
     let context = Context {
         world: world.clone(),

@@ -1,7 +1,8 @@
-//! An operator who drains, overrides, deregisters, undoes and restores around the contenders.
+//! An operator that runs drains, overrides, deregistrations, undos and restores against the
+//! contenders.
 //!
-//! None of these commands may affect a lock, whatever its outcome. So the lock checkers need not
-//! know about the commands, and the history lists them only to explain a violation.
+//! None of these commands may affect a lock, whatever their outcome. The lock checkers therefore
+//! need not know about them, and the history lists them only to help explain a violation.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -24,9 +25,9 @@ const BACKUP: &str = "nemesis.backup";
 /// A command that the nemesis ran.
 #[derive(Debug, Serialize)]
 pub struct Command {
-    /// When it started, in µs.
+    /// When the command started.
     pub start_us: u64,
-    /// When it ended, in µs.
+    /// When the command ended.
     pub end_us: u64,
     /// The arguments of `roost`.
     pub line: String,
@@ -46,8 +47,8 @@ enum Action {
 const ACTIONS: [Action; 5] =
     [Action::Drain, Action::Override, Action::Deregister, Action::Undo, Action::Restore];
 
-/// Repeatedly runs all actions in a random order. In overtime, it repeats only those that
-/// have not succeeded.
+/// Repeatedly runs all actions in random order. After the schedule has ended, repeats only those
+/// that have not succeeded yet.
 pub(super) async fn run(context: Context) -> Result<(), String> {
     let mut nemesis = Nemesis { random: context.world.random(200), context, site: 1 };
     let mut missing = BTreeSet::from(ACTIONS);
@@ -80,12 +81,12 @@ pub(super) async fn run(context: Context) -> Result<(), String> {
 struct Nemesis {
     context: Context,
     random: StdRng,
-    /// Where the commands of the current action run.
+    /// The site from which the current action's commands are run.
     site: u8,
 }
 
 impl Nemesis {
-    /// Returns whether the action succeeded.
+    /// Performs `action` and returns whether it succeeded.
     async fn perform(&mut self, action: Action) -> bool {
         let host = self.choose_host();
         let lock = LOCKS[self.random.random_range(0..LOCKS.len())].znode();
@@ -99,7 +100,7 @@ impl Nemesis {
             }
             Action::Deregister => self.run(format!("deregister --ip {host}")).await,
             Action::Undo => {
-                // Usually there is nothing that may be restored among locks, and this fails.
+                // This usually fails, because nothing in a lock's directory may be restored.
                 self.run(format!("undo {lock}")).await;
 
                 // An instance can come back only while its session lasts, so remove one now.
@@ -121,7 +122,8 @@ impl Nemesis {
         }
     }
 
-    /// Chooses the host of a contender, preferring those that were just seen in a lock.
+    /// Chooses a contender's host, preferring the one that was last seen holding a randomly chosen
+    /// lock.
     fn choose_host(&mut self) -> String {
         let mut hosts = contender::hosts();
         hosts.shuffle(&mut self.random);
@@ -129,7 +131,8 @@ impl Nemesis {
         let lock = LOCKS[self.random.random_range(0..LOCKS.len())].directory;
         let recorded = self.context.recorded();
         let sighting = recorded.sightings.iter().rfind(|sighting| sighting.lock == lock);
-        let oldest = sighting.and_then(|it| it.entries.iter().min_by_key(|(_, czxid)| **czxid));
+        let oldest =
+            sighting.and_then(|sighting| sighting.entries.iter().min_by_key(|(_, czxid)| **czxid));
         let Some((value, _)) = oldest else { return hosts.swap_remove(0) };
 
         let mut words = value.split(|c: char| !c.is_ascii_digit() && c != '.');

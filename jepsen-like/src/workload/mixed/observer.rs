@@ -16,12 +16,12 @@ use crate::judge::GRACE_US;
 use crate::target::Place;
 
 const INTERVAL: Duration = Duration::from_millis(150);
-/// The read timeout is long, because a slow read is as good a witness as a fast one.
+/// The read timeout is long, because a slow read is just as valid as a fast one.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the observer continues after all entries have become overdue, in µs.
+/// How long the observer continues after all entries have become overdue.
 const MARGIN_US: u64 = 2_000_000;
 
-/// The tasks of the observer. They stop when it is dropped.
+/// The observer's tasks, which stop when it is dropped.
 pub(super) struct Observer {
     context: Context,
     tasks: JoinSet<()>,
@@ -40,7 +40,8 @@ impl Observer {
         Ok(Observer { context: context.clone(), tasks })
     }
 
-    /// Continues after all contenders have fallen silent, until their entries are gone or overdue.
+    /// Keeps observing after all contenders have stopped sending heartbeats, until their entries
+    /// are gone or overdue.
     pub(super) async fn wait_until_locks_are_free(mut self) {
         let silent_from_us = self.context.now_us();
         let limit_us = silent_from_us + OVERTIME_MS_MAX * 1_000;
@@ -51,10 +52,12 @@ impl Observer {
         self.tasks.shutdown().await;
     }
 
+    /// Returns whether every lock has been seen either free or overdue, so that the liveness
+    /// checker can reach a verdict.
     fn is_decided(&self, silent_from_us: u64) -> bool {
         let recorded = self.context.recorded();
 
-        // The last outage is the open end, so the one before it has ended most recently.
+        // The last outage is open-ended, so the one before it is the most recent to have ended.
         let outages = find_outages(&recorded.probes);
         let stable_from_us = outages.iter().rev().nth(1).map_or(u64::MAX, |outage| outage.1);
         let timeout_us = recorded.claims.iter().map(|claim| claim.timeout_us).max().unwrap_or(0);
@@ -63,7 +66,7 @@ impl Observer {
         let is_overdue = outages.last().is_some_and(|open_end| open_end.0 > overdue_us);
 
         LOCKS.iter().all(|lock| {
-            let last = recorded.sightings.iter().rfind(|it| it.lock == lock.directory);
+            let last = recorded.sightings.iter().rfind(|sighting| sighting.lock == lock.directory);
             last.is_some_and(|last| {
                 let is_free = last.start_us > silent_from_us && last.entries.is_empty();
                 is_free || (is_overdue && last.start_us > overdue_us)
@@ -72,6 +75,7 @@ impl Observer {
     }
 }
 
+/// Records a sighting of `lock` every `INTERVAL`, and switches nodes after a failed read.
 async fn read_lock(context: Context, clients: Vec<Client>, lock: &'static Lock) {
     let znode = lock.znode();
     for client in clients.iter().cycle() {
@@ -105,14 +109,14 @@ async fn read_entries(client: &Client, znode: &str) -> Result<BTreeMap<String, u
     Ok(entries)
 }
 
-/// What one node says about the cluster.
+/// The result of probing one node.
 enum NodeState {
     /// A quorum has confirmed a read in this term.
     Confirmed(u64),
-    /// The node is down, or cut off from the leader.
+    /// The node is down, or partitioned from the leader.
     Unavailable,
-    /// The node runs but does not respond. It cannot hear heartbeats either, so the leader does
-    /// not count this time against sessions.
+    /// The node is running but unresponsive. It cannot receive heartbeats either, so the leader
+    /// does not count this time against sessions.
     Stalled,
 }
 

@@ -1,4 +1,4 @@
-//! Runs the `roost` command as an operator does.
+//! Runs the `roost` command like an operator would.
 
 use std::fmt;
 use std::process::Stdio;
@@ -9,14 +9,14 @@ use tokio::time::timeout;
 
 use super::endpoints::Endpoints;
 
-/// The limit for each of the command's calls, including its retries.
+/// The timeout of each API call that the command makes, including its retries.
 const CALL_TIMEOUT: &str = "3s";
-/// A command that takes longer is killed.
+/// A command that takes longer than this is killed.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
-/// The exit status of `roost` for something that does not exist.
+/// The exit status of `roost` when something is not found.
 const NOT_FOUND: i32 = 4;
 
-/// A command that did not succeed. It may have had an effect nevertheless.
+/// A command that failed. It may still have had an effect.
 #[derive(Debug)]
 pub(super) struct CommandError {
     status: Option<i32>,
@@ -35,14 +35,14 @@ impl fmt::Display for CommandError {
     }
 }
 
-/// Runs `roost` against the node of a site. The arguments in `line` are separated by spaces.
+/// Runs `roost` against the node of `site`. `line` has the arguments, separated by spaces.
 pub(super) async fn run(endpoints: &Endpoints, site: u8, line: &str) -> Result<(), CommandError> {
     let mut command = Command::new(&endpoints.program);
     command.args(["--endpoint", endpoints.http_address(site), "--timeout", CALL_TIMEOUT]);
     command.args(line.split(' '));
 
-    // The user's `ROOST_…` variables belong to another cluster. The command runs as if on the
-    // node's machine, because a backup requires access to the node's data directory.
+    // Clear the environment, because the user's `ROOST_*` variables refer to another cluster. Run
+    // as if on the node's machine, because a backup requires access to the node's data directory.
     command.env_clear().env("ROOST_DATA_DIR", &endpoints.data_dirs[usize::from(site) - 1]);
     command.current_dir(endpoints.work_dir.path());
     command.stdin(Stdio::null()).kill_on_drop(true);

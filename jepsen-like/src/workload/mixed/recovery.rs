@@ -1,6 +1,6 @@
 //! Rounds in which a directory with data and a lock loses entries, and an operator recovers them.
 //!
-//! Each round has a directory of its own and stays at one node. It is abandoned when a request or a
+//! Each round has its own directory and uses a single node. It is abandoned if a request or a
 //! command fails.
 
 use std::collections::BTreeMap;
@@ -46,7 +46,8 @@ const CASES: [(Method, Protocol); 6] = [
 /// Why a round was abandoned.
 type Abandoned = Box<dyn Error + Send + Sync>;
 
-/// Runs the cases in turn. In overtime, it repeats only those that have not been completed.
+/// Runs the cases round robin. After the schedule has ended, repeats only those that have not
+/// completed yet.
 pub(super) async fn run(context: Context) -> Result<(), String> {
     let mut problems = vec![Some("it never started".to_owned()); CASES.len()];
 
@@ -78,7 +79,7 @@ pub(super) async fn run(context: Context) -> Result<(), String> {
     Ok(())
 }
 
-/// Plays the application and the operator of one round.
+/// Acts as both the application and the operator in one round.
 struct Player<'a> {
     context: &'a Context,
     site: u8,
@@ -86,7 +87,7 @@ struct Player<'a> {
     client: Arc<dyn TargetClient>,
     /// The directory in the application's protocol.
     directory: String,
-    /// The same directory as the operator names it.
+    /// The same directory as a znode path, which the operator's commands use.
     znode: String,
     backup: String,
 }
@@ -109,7 +110,7 @@ impl<'a> Player<'a> {
         let session = self.client.open(SESSION_TIMEOUT_MS).await?;
         let result = self.lose_and_recover(method, &session).await;
 
-        // A session that cannot be closed expires, and not every round has a backup.
+        // Ignore errors: an unclosed session expires on its own, and not every round has a backup.
         let _ = self.client.close(&session).await;
         let _ = std::fs::remove_file(self.context.endpoints.work_dir.path().join(&self.backup));
         result
@@ -123,7 +124,7 @@ impl<'a> Player<'a> {
         let Player { client, directory, znode, backup, .. } = self;
         let written = self.write_data().await?;
 
-        // Earlier holders have advanced the counter beyond the number of entries.
+        // Simulate earlier holders, which advance the counter beyond the number of entries.
         for _ in 0..written.len() + 1 {
             let earlier = self.take_lock(session).await?;
             client.release(session, &earlier).await?;
@@ -141,7 +142,7 @@ impl<'a> Player<'a> {
                 // Lock recipes treat a missing entry as a successful release.
                 match client.release(session, &lock).await {
                     Ok(_) | Err(Trouble::Refused(Refusal::NoNode)) => {}
-                    Err(trouble) => return Err(trouble.into()),
+                    Err(err) => return Err(err.into()),
                 }
                 format!("undo {znode}")
             }
@@ -161,8 +162,8 @@ impl<'a> Player<'a> {
             found.insert(name, String::from_utf8_lossy(&data).into_owned());
         }
 
-        // A command may fail because it left the lock out. Missing data counts against it only if
-        // it reported success.
+        // A command may fail because it skipped the lock. Missing data only counts as a violation
+        // if the command reported success.
         if written.keys().any(|name| !found.contains_key(name)) {
             result?;
         }

@@ -1,8 +1,8 @@
 //! Rounds in which an operator and one instance take turns, while consumers read the service
-//! through every protocol that shows it.
+//! through every protocol that exposes it.
 //!
-//! Each round has a service of its own and stays at one node. It is abandoned when a write has an
-//! unknown outcome, because nothing definite could be said about later reads.
+//! Each round has its own service and uses a single node. It is abandoned if a write has an unknown
+//! outcome, because later reads could then not be checked.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use super::{Context, operator};
 use crate::check::steering::{Round, STALE_READS_MAX, Step, View};
 use crate::client::{Session, TargetClient};
 
-/// How many rounds run at the same time.
+/// The number of rounds that run concurrently.
 pub(super) const LANES: usize = 3;
 
 /// Sessions in rounds send no heartbeats, so this also limits the length of a round.
 const SESSION_TIMEOUT_MS: u64 = 40_000;
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 const READ_INTERVAL: Duration = Duration::from_millis(200);
-/// The deadline of a drain that is meant to pass during its round.
+/// The deadline of a drain that is meant to expire during its round.
 const SHORT_DEADLINE_MS: u64 = 1_500;
-/// How long consumers keep reading to see whether the leader changes something later.
+/// How long consumers keep reading to catch a late change by the leader.
 const AFTERMATH_MS: u64 = 1_000;
 
-/// One line of a script.
+/// One step of a script.
 #[derive(Clone, Copy, Debug)]
 enum Action {
     /// Writes the registration again, in the same session.
     Register,
-    /// The same, with the instance's own status set to out of service.
+    /// Like `Register`, but with the instance's own status set to out of service.
     RegisterOutOfService,
     /// Registers the same path in a new session.
     Restart,
@@ -46,7 +46,7 @@ enum Action {
     RemoveOverride,
     DeregisterByService,
     Undo,
-    /// Reads every view once, and then again until this many ms have passed.
+    /// Reads every view at least once, and repeats for this many milliseconds.
     ReadFor(u64),
     /// Reads every view until it shows that the instance gets traffic, or that it gets none.
     ReadUntil {
@@ -59,7 +59,7 @@ const READ_PAST_DEADLINE: Action = Action::ReadFor(SHORT_DEADLINE_MS + AFTERMATH
 const AWAIT_TRAFFIC: Action = Action::ReadUntil { has_traffic: true };
 const AWAIT_NO_TRAFFIC: Action = Action::ReadUntil { has_traffic: false };
 
-/// What happens after an instance has registered.
+/// The actions that a round performs after its instance has registered.
 struct Script {
     name: &'static str,
     layouts: &'static [Layout],
@@ -122,10 +122,12 @@ static SCRIPTS: [Script; 7] = [
 /// Why a round was abandoned.
 type Abandoned = Box<dyn Error + Send + Sync>;
 
-/// Runs this lane's share of the scripts in turn. In overtime, it repeats only those that have not
-/// been completed.
+/// Runs this lane's share of the scripts round robin. After the schedule has ended, repeats only
+/// those that have not completed yet.
 pub(super) async fn run(context: Context, lane: usize) -> Result<(), String> {
-    let all = SCRIPTS.iter().flat_map(|script| script.layouts.iter().map(move |it| (script, *it)));
+    let all = SCRIPTS
+        .iter()
+        .flat_map(|script| script.layouts.iter().map(move |layout| (script, *layout)));
     let cases: Vec<(&Script, Layout)> = all.skip(lane).step_by(LANES).collect();
     let mut problems = vec![Some("it never started".to_owned()); cases.len()];
 
@@ -163,7 +165,7 @@ async fn run_round(
     let mut player = Player::new(context, layout, number)?;
     let result = player.play(script.actions).await;
 
-    // A session that cannot be closed expires.
+    // If closing fails, the session expires on its own.
     for session in &player.sessions {
         let _ = player.client.close(session).await;
     }
@@ -175,18 +177,18 @@ async fn run_round(
     })
 }
 
-/// Plays the instance, the operator and the consumers of one round.
+/// Acts as the instance, the operator and the consumers in one round.
 struct Player<'a> {
     context: &'a Context,
     site: u8,
     instance: Instance,
-    /// Speaks the protocol of the instance.
+    /// The client for the instance's own protocol.
     client: Arc<dyn TargetClient>,
     http: Client,
     etcd: Arc<dyn TargetClient>,
     /// The open sessions. The last one is in use.
     sessions: Vec<Session>,
-    /// The earliest time at which the session in use can expire, in µs.
+    /// The earliest time at which the current session can expire.
     expiry_us: u64,
     steps: Vec<Step>,
 }
@@ -227,7 +229,8 @@ impl<'a> Player<'a> {
         for action in actions {
             self.perform(*action).await?;
 
-            // The history already shows a command that did not act. The next one would fail.
+            // If the deregistration had no effect, the history already shows that, and the next
+            // command would fail.
             let is_deregistration = matches!(action, Action::DeregisterByService);
             if is_deregistration && self.read(View::Http).await? {
                 break;
@@ -270,10 +273,10 @@ impl<'a> Player<'a> {
             Action::Undo => (format!("undo {parent}"), Step::Undone),
         };
 
-        let names_service = line.contains("--service");
+        let selects_service = line.contains("--service");
         match operator::run(&self.context.endpoints, self.site, &line).await {
             Ok(()) => self.steps.push(step),
-            Err(err) if names_service && err.is_not_found() => {
+            Err(err) if selects_service && err.is_not_found() => {
                 self.steps.push(Step::NotFound(err.to_string()));
             }
             Err(err) => return Err(err.to_string().into()),
@@ -282,8 +285,8 @@ impl<'a> Player<'a> {
     }
 
     async fn restart(&mut self) -> Result<(), Abandoned> {
-        // An etcd client can put a key that still belongs to its predecessor. In the other
-        // protocols, the old session has to end first.
+        // An etcd client can overwrite a key that still belongs to its predecessor. In the other
+        // protocols, the old session must be closed first.
         if self.instance.layout.protocol() != Protocol::Etcd
             && let Some(old) = self.sessions.pop()
         {
@@ -329,7 +332,8 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// Gives up after as many reads as the checker needs to report the view.
+    /// Reads each view until it matches `has_traffic`. Gives up once the checker has enough stale
+    /// reads to report a violation.
     async fn read_until(&mut self, has_traffic: bool) -> Result<(), Abandoned> {
         for view in self.views() {
             let mut stale_reads = 0;
@@ -344,14 +348,17 @@ impl<'a> Player<'a> {
         Ok(())
     }
 
-    /// Records and returns whether a view gives the instance traffic.
+    /// Reads `view`, then records and returns whether the instance gets traffic in it.
     async fn read(&mut self, view: View) -> Result<bool, Abandoned> {
         let service = &self.instance.service;
         let directory = self.instance.directory();
 
         let has_traffic = match view {
             View::Http => match self.http.service_with(service, ReadOptions::Linearizable).await {
-                Ok(found) => found.providers.iter().any(|it| it.status == "up" && it.weight > 0),
+                Ok(response) => response
+                    .providers
+                    .iter()
+                    .any(|provider| provider.status == "up" && provider.weight > 0),
                 Err(err) if err.is("no_node") => false,
                 Err(err) => return Err(err.to_string().into()),
             },

@@ -5,7 +5,7 @@ use super::contender::SERVICE;
 use super::endpoints::Protocol;
 use crate::workload::watch::{self, Participant, Subscribers};
 
-/// The watched keys as etcd clients name them, and as znodes.
+/// The parent of the watched keys, as an etcd key and as a znode path.
 const KEY_ROOT: &str = "watch";
 pub(super) const ZNODE_ROOT: &str = "/etcd/watch";
 
@@ -47,7 +47,7 @@ fn create_participants(
     Ok(participants)
 }
 
-/// etcd watchers of the contenders' service, whose instances the nemesis hides and shows. One
+/// etcd watchers of the contenders' service, whose instances the nemesis hides and restores. One
 /// watcher sees the instances of all protocols, and the other only those of etcd clients.
 pub(super) struct ServiceWatchers(Vec<(Participant, Subscribers)>);
 
