@@ -1,13 +1,17 @@
-//! The audit: who changed what, and which requests were denied.
+//! The audit log: who changed what, and which requests were denied.
 //!
-//! - Every committed transaction that changes something below `/roost` (policies, tombstones, effects, drains), and every
-//!   [intervention](super::change), gets a line on every node, also if it was refused. So does what a client does with registrations that
-//!   may be its own, because somebody else can have its login. The line is written while the transaction is applied, so it does not depend on
-//!   the protocol, and all nodes have the same lines with the same zxids.
-//! - A request that a policy denied before it reached the log gets a line, with the rule, on the node that denied it.
+//! - Every node writes a line for each committed transaction that changes something under `/roost`
+//!   (policies, tombstones, effects, drains) and for each [intervention](super::change), even if
+//!   the tree rejected it. A client's changes to registrations that may be its own are logged too,
+//!   because someone else could have its credentials. Lines are produced while the transaction is
+//!   applied, so they do not depend on the protocol, and all nodes have the same lines with the
+//!   same zxids.
+//! - A request that a policy denies before it reaches the log gets a line, naming the rule, on the
+//!   node that denied it.
 //!
-//! The latest lines are kept in memory. If a file is configured, all lines go there ([`audit_file`](super::audit_file)). Apply
-//! never waits for either: lines that do not fit are dropped and counted.
+//! The most recent lines are kept in memory. If a file is configured, all lines are written to it
+//! as well ([`audit_file`](super::audit_file)). The applier never waits for either: lines that do
+//! not fit are dropped and counted.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -28,95 +32,108 @@ use crate::policy::{self, Denial};
 use crate::traffic::is_note;
 use crate::types::{AclId, ClusterId, Data, Event, EventKind, NodeId, Op, Zxid};
 
-/// The op of a line that stands for a whole state.
+/// The `op` of the line that marks a snapshot install.
 pub(super) const RESTORE: &str = "restore";
 
-/// One line of the audit.
+/// One line of the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AuditLine {
-    /// Its number on this node since the start, from 1.
+    /// The line's sequence number on this node, counting from 1 since the node started.
     #[serde(skip)]
     pub seq: u64,
-    /// The cluster, in JSON as 32 hex digits. Zxids belong to it, and a file can outlive it.
+    /// The cluster id, serialized as 32 hex digits. Zxids are only meaningful within one cluster,
+    /// and a file can outlive its cluster.
     #[serde(serialize_with = "as_hex")]
     pub cluster: ClusterId,
-    /// The transaction. For a denial, the state at which it was checked.
+    /// The zxid of the transaction. For a denial, the zxid of the state that the request was
+    /// checked against.
     pub zxid: u64,
-    /// The time, ms since 1970: by the leader's clock for a transaction, by this node's for a denial.
+    /// The time in milliseconds since the Unix epoch: the leader's for a transaction, and this
+    /// node's for a denial.
     pub at_ms: u64,
     /// The node that the client was connected to.
     pub node: NodeId,
-    /// The client's proved identities, without secrets. Empty, or `super` alone, for actions of the leader.
+    /// The client's authenticated identities, without secrets. Empty, or just `super`, for the
+    /// leader's own actions.
     pub who: Vec<String>,
     /// The client's session, `0x…`, if it had one.
     pub session: Option<String>,
-    /// The action: `create`, `set`, `set_acl`, `delete`, `expire`, `deregister`; `register`, `update` or `leave` (of a program, which acts on
-    /// registrations that may be its own); `write` or `subscribe` (of a denial),
-    /// `disconnect` or `override` (observed by a policy), or `restore`: this node has installed the state at that zxid, and
-    /// earlier lines can be missing here.
+    /// The action, which is one of:
+    ///
+    /// - `create`, `set`, `set_acl`, `delete`, `expire` or `deregister`,
+    /// - `register`, `update` or `leave`, for a provider acting on registrations that may be its
+    ///   own,
+    /// - `write` or `subscribe`, for a denial,
+    /// - `disconnect` or `override`, for what a policy in `observe` mode would have done,
+    /// - `restore`, when this node installed a snapshot at this zxid. Earlier lines may be missing
+    ///   on this node.
     pub op: &'static str,
     /// The path of the znode.
     pub path: String,
-    /// The person, as given with the request, or else in the data of the znode.
+    /// The person responsible, taken from the request or else from the znode's data.
     pub set_by: Option<String>,
-    /// The reason, as given with the request, or else in the data of the znode.
+    /// The reason, taken from the request or else from the znode's data.
     pub reason: Option<String>,
-    /// The policy, user, token or permission that was set or removed, without who, why and secrets.
+    /// The policy, user, token or grant that was set or removed, without its author, reason and
+    /// secrets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<serde_json::Map<String, serde_json::Value>>,
-    /// `ok`, the code of a refusal, `denied`, or `observed` if a policy would have denied it.
+    /// `ok`, the error code of a rejected transaction, `denied`, or `observed` if a policy would
+    /// have denied the request.
     pub result: &'static str,
-    /// The rule of a denial: the policy, and after a slash the rule's id.
+    /// For a denial, the policy's name, followed by a slash and the rule's id.
     pub rule: Option<String>,
-    /// Why it was denied.
+    /// For a denial, the explanation.
     pub why: Option<String>,
-    /// How many changes of the same transaction have no lines of their own, because there are too many.
+    /// How many further changes of the same transaction were omitted because there were too many.
     #[serde(skip_serializing_if = "is_zero")]
     pub more: u64,
 }
 
-/// Serde needs a function that takes a reference.
+/// Takes a reference because Serde's `skip_serializing_if` requires it.
 fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
 impl AuditLine {
-    /// Returns whether it says what a program has done with registrations that may be its own.
+    /// Returns whether the line records a provider acting on registrations that may be its own.
     pub fn is_of_program(&self) -> bool {
         ["register", "update", "leave"].contains(&self.op)
     }
 
+    /// Estimates the memory that the line's variable-length fields use.
     pub(super) fn bytes(&self) -> usize {
-        let texts = [&self.reason, &self.why, &self.set_by].into_iter().flatten();
+        let strings = [&self.reason, &self.why, &self.set_by].into_iter().flatten();
         let policy =
             self.policy.iter().flatten().map(|(name, value)| name.len() + value.to_string().len());
-        self.path.len() + texts.chain(&self.who).map(String::len).chain(policy).sum::<usize>()
+        self.path.len() + strings.chain(&self.who).map(String::len).chain(policy).sum::<usize>()
     }
 }
 
-fn as_hex<S: Serializer>(cluster: &ClusterId, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_str(&format_args!("{cluster:032x}"))
+fn as_hex<S: Serializer>(cluster: &ClusterId, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&format_args!("{cluster:032x}"))
 }
 
-/// What a line is about. The lines of each kind have their own limits.
+/// The category of an audit line. Each category has its own limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LineKind {
-    /// A change of policies, users or drains.
+    /// A change to policies, users or drains.
     Done,
-    /// A note of the registry itself.
+    /// A record that the registry itself wrote.
     Note,
-    /// A change of what belongs to another client.
+    /// A change to something that another client owns.
     Intervention,
-    /// A deletion of what belongs to nobody.
+    /// The deletion of a znode that no session owns.
     Loss,
-    /// What a program has done with registrations that may be its own.
+    /// A provider acting on registrations that may be its own.
     Program,
-    /// A refusal or a denial.
+    /// A request that the tree rejected or a policy denied.
     Denied,
 }
 
 pub(super) const LINE_KINDS: usize = LineKind::Denied as usize + 1;
 
+/// A fixed-window rate limiter that counts lines per second.
 #[derive(Default)]
 pub(super) struct Second {
     second: u64,
@@ -124,7 +141,7 @@ pub(super) struct Second {
 }
 
 impl Second {
-    /// Counts a line. Returns whether there are not too many.
+    /// Counts a line, and returns whether the current second is still within `max`.
     pub(super) fn takes(&mut self, now_ms: u64, max: usize) -> bool {
         if self.second != now_ms / 1_000 {
             *self = Second { second: now_ms / 1_000, count: 0 };
@@ -134,74 +151,63 @@ impl Second {
     }
 }
 
-/// Returns what a transaction did to the registry's own znodes and to what belongs to other clients, and if it is wanted, what a program did
-/// with its own instances.
-pub(super) fn lines(change: &AppliedChange<'_>, with_programs: bool) -> Vec<(LineKind, AuditLine)> {
+/// Returns the audit lines for a transaction: what it did to system znodes and to other clients'
+/// znodes and, if `include_providers` is set, what a provider did to its own instances.
+pub(super) fn lines(
+    change: &AppliedChange<'_>,
+    include_providers: bool,
+) -> Vec<(LineKind, AuditLine)> {
     let AppliedChange { txn, applied, .. } = change;
-    let line = |op: &'static str, path: &str, data: Option<&[u8]>| {
-        let Author { by: set_by, reason } = match reason_of(&txn.authority) {
-            Some(reason) => {
-                Author { by: Some(called(&txn.authority)), reason: Some(reason.to_owned()) }
-            }
-            None => noted_by(data),
-        };
-        AuditLine {
-            zxid: applied.zxid.0,
-            at_ms: change.tree.wall_ms(),
-            node: txn.origin.node,
-            session: (!txn.session.is_none()).then(|| txn.session.to_string()),
-            who: names(&txn.authority),
-            set_by,
-            reason,
-            policy: data.and_then(|data| terms(path, data)),
-            op,
-            path: path.to_owned(),
-            result: "ok",
-            ..AuditLine::default()
-        }
-    };
+    let line = |op: &'static str, path: &str, data: Option<&[u8]>| txn_line(change, op, path, data);
+
     if let Err(failure) = &applied.result {
         let attempts = txn.op.parts().iter().filter_map(attempt);
-        let refused = attempts.map(|(op, path, data)| AuditLine {
+        let rejected = attempts.map(|(op, path, data)| AuditLine {
             result: failure.code.name(),
             ..line(op, &path, data.as_deref())
         });
-        return refused.map(|line| (LineKind::Denied, line)).collect();
+        return rejected.map(|line| (LineKind::Denied, line)).collect();
     }
+
+    // Sort the events by category. Changes to system znodes get a line each.
     let mut lines = Vec::new();
     let mut interventions = Vec::new();
     let mut losses = Vec::new();
     let mut registrations = Vec::new();
-    let of_own = |op, path: &str, data| {
+    let system_line = |op, path: &str, data| {
         let kind = if is_note(path) { LineKind::Note } else { LineKind::Done };
         (kind, line(op, path, data))
     };
+
     for event in &applied.events {
         let path = event.path.as_str();
         if is_token_extension(event, &txn.authority) {
             // These recur every few minutes for each etcd client, and would displace other lines.
         } else if is_own(path) {
             let deletion = if matches!(txn.op, Op::Reap { .. }) { "expire" } else { "delete" };
-            lines.push(of_own(action(event, deletion), path, event.data.as_deref()));
+            lines.push(system_line(action(event, deletion), path, event.data.as_deref()));
         } else if path.starts_with("/roost/") {
-            // Nobody causes a change of health, and there can be many.
+            // Health records are not anyone's doing, and there can be many of them.
         } else if change.intervenes(event) {
             interventions.push(event);
         } else if change.is_loss(event) && event.stat.ephemeral_owner.is_none() {
             losses.push(event);
-        } else if with_programs && change.is_of_program(event) {
+        } else if include_providers && change.is_of_program(event) {
             registrations.push(event);
         }
     }
+
     for op in txn.op.parts() {
-        // This causes no event.
+        // Setting an ACL produces no event.
         if let Op::SetAcl { path, .. } = op
             && is_own(path.as_str())
         {
-            lines.push(of_own("set_acl", path.as_str(), None));
+            lines.push(system_line("set_acl", path.as_str(), None));
         }
     }
-    // The leader removes an instance on behalf of the person who has drained it.
+
+    // When the leader removes a drained instance, attribute that to the person who started the
+    // drain.
     let author = match change.is_of_client || interventions.is_empty() {
         true => Author::default(),
         false => change.author(),
@@ -218,7 +224,9 @@ pub(super) fn lines(change: &AppliedChange<'_>, with_programs: bool) -> Vec<(Lin
         };
         lines.push((LineKind::Intervention, line));
     }
-    // Of these, one line stands for the whole transaction. What is above the others is deleted last.
+
+    // For these categories, one line summarizes the whole transaction. It names the last event,
+    // because a subtree's root is deleted last.
     for (kind, events) in [(LineKind::Loss, losses), (LineKind::Program, registrations)] {
         let Some((last, others)) = events.split_last() else { continue };
         let action = match last.kind {
@@ -233,6 +241,38 @@ pub(super) fn lines(change: &AppliedChange<'_>, with_programs: bool) -> Vec<(Lin
     lines
 }
 
+/// Builds the line for one successful action of a transaction. `data` is the znode's new contents.
+fn txn_line(
+    change: &AppliedChange<'_>,
+    op: &'static str,
+    path: &str,
+    data: Option<&[u8]>,
+) -> AuditLine {
+    let AppliedChange { txn, applied, .. } = change;
+    let Author { by: set_by, reason } = match reason_of(&txn.authority) {
+        Some(reason) => {
+            Author { by: Some(called(&txn.authority)), reason: Some(reason.to_owned()) }
+        }
+        None => noted_by(data),
+    };
+
+    AuditLine {
+        zxid: applied.zxid.0,
+        at_ms: change.tree.wall_ms(),
+        node: txn.origin.node,
+        session: (!txn.session.is_none()).then(|| txn.session.to_string()),
+        who: names(&txn.authority),
+        set_by,
+        reason,
+        policy: data.and_then(|data| terms(path, data)),
+        op,
+        path: path.to_owned(),
+        result: "ok",
+        ..AuditLine::default()
+    }
+}
+
+/// Returns the audit log's name for `event`, using `deletion` if it is one.
 fn action(event: &Event, deletion: &'static str) -> &'static str {
     match event.kind {
         EventKind::Created => "create",
@@ -242,7 +282,8 @@ fn action(event: &Event, deletion: &'static str) -> &'static str {
 }
 
 impl Journal {
-    /// Records that a policy has denied a request, or would have. Beyond [`AUDIT_DENIALS_PER_S_MAX`], denials are dropped.
+    /// Records that a policy denied a request, or would have. Denials beyond
+    /// [`AUDIT_DENIALS_PER_S_MAX`] are dropped.
     pub(crate) fn denied(
         &self,
         (zxid, wall_ms): (Zxid, u64),
@@ -250,11 +291,12 @@ impl Journal {
         (op, path): Did<'_>,
         denial: &Denial,
     ) {
-        let mut kept = self.kept.lock();
-        if !kept.denials.takes(wall_ms, AUDIT_DENIALS_PER_S_MAX) {
+        let mut records = self.kept.lock();
+        if !records.denials.takes(wall_ms, AUDIT_DENIALS_PER_S_MAX) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         let line = AuditLine {
             who: names(authority),
             session: (!session.is_none()).then(|| session.to_string()),
@@ -263,9 +305,10 @@ impl Journal {
             why: Some(denial.why.clone()),
             ..self.own_line(zxid, wall_ms, op, path)
         };
-        self.add_line(&mut kept, LineKind::Denied, line);
+        self.add_line(&mut records, LineKind::Denied, line);
     }
 
+    /// Builds a line for something that happened on this node rather than in a transaction.
     pub(super) fn own_line(
         &self,
         zxid: Zxid,
@@ -278,18 +321,20 @@ impl Journal {
     }
 
     fn lines_after(&self, seq: u64, limit: usize) -> Vec<Arc<AuditLine>> {
-        let kept = self.kept.lock();
-        let all = kept.lines.iter().flat_map(|ring| {
+        let records = self.kept.lock();
+        let candidates = records.lines.iter().flat_map(|ring| {
             let from = ring.all.partition_point(|(.., line)| line.seq <= seq);
             ring.all.range(from..).take(limit).map(|(.., line)| line.clone())
         });
-        let mut lines: Vec<_> = all.collect();
+
+        let mut lines: Vec<_> = candidates.collect();
         lines.sort_unstable_by_key(|line| line.seq);
         lines.truncate(limit);
         lines
     }
 
-    /// Returns the number of audit lines since the start, and how many were dropped before they reached the file.
+    /// Returns the number of audit lines since the node started, and the number that were dropped
+    /// before reaching the file.
     pub(crate) fn line_counts(&self) -> (u64, u64) {
         let unwritten = self.file.as_ref().map_or(0, Writer::unwritten);
         (self.kept.lock().seq, self.dropped.load(Ordering::Relaxed) + unwritten)
@@ -297,13 +342,15 @@ impl Journal {
 }
 
 impl NodeAccess<'_> {
-    /// Returns the lines in memory after this number, oldest first, at most `limit`.
+    /// Returns up to `limit` in-memory lines with a sequence number greater than `seq`, oldest
+    /// first.
     pub fn audit_after(self, seq: u64, limit: usize) -> Vec<Arc<AuditLine>> {
         self.node.inner.applier.journal.lines_after(seq, limit)
     }
 }
 
-/// Returns what a refused op would have done to the registry's own znodes, or that it would have deregistered an instance.
+/// Returns the action, path and data of a rejected op, if it targeted a system znode or tried to
+/// deregister an instance.
 fn attempt(op: &Op) -> Option<(&'static str, String, Option<Data>)> {
     let (op, path, data) = match op {
         Op::Create { parent, name, data, .. } => ("create", format!("{parent}/{name}"), data),
@@ -318,7 +365,11 @@ fn attempt(op: &Op) -> Option<(&'static str, String, Option<Data>)> {
         }
         _ => return None,
     };
-    is_own(&path).then(|| (op, path, data.clone()))
+
+    if !is_own(&path) {
+        return None;
+    }
+    Some((op, path, data.clone()))
 }
 
 /// Returns whether the registry itself has extended a token that is in use.
@@ -328,16 +379,19 @@ fn is_token_extension(event: &Event, authority: &[AclId]) -> bool {
         && authority == [on_behalf()]
 }
 
-/// What may be told of users, tokens, permissions and logins. Their other fields are secrets.
+/// The fields of users, tokens, grants and authentication settings that may be logged. All others
+/// are secret.
 const TOLD_OF_ACCESS: [&str; 7] =
     ["may", "pattern", "to", "groups", "user", "expires_at_ms", "required"];
 
-/// Returns what a policy or a record of access says, without who has set it, when and why. `None` for other znodes.
+/// Returns the loggable fields of a policy or an access record, without its author, time and
+/// reason. Returns `None` for other znodes.
 fn terms(path: &str, data: &[u8]) -> Option<serde_json::Map<String, serde_json::Value>> {
     let is_access = access::at(path).is_some();
     if !is_access && policy::at(path).is_none() || data.len() > POLICY_BYTES_MAX {
         return None;
     }
+
     let mut terms: serde_json::Map<_, _> = serde_json::from_slice(data).ok()?;
     terms.retain(|name, _| {
         let name = name.as_str();
@@ -350,17 +404,18 @@ fn terms(path: &str, data: &[u8]) -> Option<serde_json::Map<String, serde_json::
     Some(terms)
 }
 
-/// Returns the identities of a client for people, without passwords and their hashes.
+/// Formats a client's identities for display, without passwords or their hashes.
 pub(crate) fn names(authority: &[AclId]) -> Vec<String> {
     let name = |AclId { scheme, id }: &AclId| match (scheme.as_str(), id.as_str()) {
         (scheme, "") => scheme.to_owned(),
         ("digest", id) => format!("digest:{}", id.split(':').next().unwrap_or_default()),
         (scheme, id) => format!("{scheme}:{id}"),
     };
-    // A reason is not a proved identity, and neither is the authority for effects of a drain.
-    let is_proved =
+
+    // Neither a reason nor the authority for a drain's effects is an authenticated identity.
+    let is_identity =
         |id: &&AclId| reason_of(std::slice::from_ref(*id)).is_none() && **id != on_behalf();
-    authority.iter().filter(is_proved).take(AUDIT_WHO_MAX).map(name).collect()
+    authority.iter().filter(is_identity).take(AUDIT_WHO_MAX).map(name).collect()
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! The audit file: one JSON object per line, rotated at a maximum size.
+//! The audit file, which holds one JSON object per line and is rotated by size.
 //!
-//! A thread of its own writes it from a bounded queue, so neither apply nor a client waits for the disk. If the process is
-//! killed, the lines in the queue are missing from the file, but their transactions are in the log: after a restart the node
-//! applies what follows its snapshot, and writes the lines that the file lacks.
+//! A dedicated thread writes it from a bounded queue, so neither the applier nor any client waits
+//! for the disk. If the process is killed, the queued lines are lost, but their transactions are
+//! still in the Raft log. After a restart, the node replays the log from its snapshot and writes
+//! the lines that the file lacks.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
@@ -19,17 +20,18 @@ use super::audit::{AuditLine, RESTORE};
 use crate::limits::AUDIT_QUEUE_MAX;
 use crate::types::ClusterId;
 
-/// Number of bytes at the end of a file in which its last line is searched.
+/// How many bytes at the end of a file are searched for its last transaction.
 const TAIL_BYTES: u64 = 256 << 10;
 
 /// The settings of the audit file.
 #[derive(Clone, Debug)]
 pub struct AuditFile {
-    /// The file. Older ones are beside it with a number after their name; `.1` is the latest.
+    /// The path of the current file. Rotated files have a numeric suffix, with `.1` being the
+    /// newest.
     pub path: PathBuf,
-    /// The size at which the file is rotated, bytes.
+    /// The size in bytes at which the file is rotated.
     pub bytes_max: u64,
-    /// The number of older files.
+    /// The number of rotated files to keep.
     pub kept: u32,
 }
 
@@ -46,25 +48,29 @@ struct OpenAuditFile {
     writing: JoinHandle<()>,
 }
 
+/// The handle to the thread that writes the audit file.
 pub(crate) struct Writer {
     open: Mutex<Option<OpenAuditFile>>,
+
+    /// The number of lines lost to write errors.
     unwritten: Arc<AtomicU64>,
 }
 
 impl Writer {
     pub(crate) fn start(file: AuditFile) -> Result<Writer, String> {
-        let failed = |why: io::Error| format!("audit.path: {}: {why}", file.path.display());
+        let describe_error = |err: io::Error| format!("audit.path: {}: {err}", file.path.display());
         let unwritten = Arc::new(AtomicU64::new(0));
-        let mut out = Out::open(file.clone(), unwritten.clone()).map_err(failed)?;
+        let mut file_writer = Out::open(file.clone(), unwritten.clone()).map_err(describe_error)?;
+
         let (queue, lines) = sync_channel(AUDIT_QUEUE_MAX);
         let writing = std::thread::Builder::new()
             .name("audit".into())
-            .spawn(move || out.run(&lines))
-            .map_err(failed)?;
+            .spawn(move || file_writer.run(&lines))
+            .map_err(describe_error)?;
         Ok(Writer { open: Mutex::new(Some(OpenAuditFile { queue, writing })), unwritten })
     }
 
-    /// Queues a line. Returns false if the queue is full or closed.
+    /// Queues a line. Returns `false` if the queue is full or closed.
     pub(crate) fn push(&self, line: Arc<AuditLine>) -> bool {
         self.open.lock().as_ref().is_some_and(|open| open.queue.try_send(line).is_ok())
     }
@@ -73,58 +79,76 @@ impl Writer {
         self.unwritten.load(Ordering::Relaxed)
     }
 
+    /// Closes the queue, and blocks until the thread has written the remaining lines.
     pub(crate) fn close(&self) {
         let open = self.open.lock().take();
         if let Some(OpenAuditFile { queue, writing }) = open {
             drop(queue);
-            // An error is a panic of the thread, which was already printed.
+            // An error means that the thread panicked, which has already been printed.
             let _ = writing.join();
         }
     }
 }
 
+/// The state of the writer thread.
 struct Out {
     file: AuditFile,
     to: BufWriter<File>,
     bytes: u64,
     known: LastTxn,
-    /// The number of lines in the buffer.
+    /// The number of lines written since the last flush.
     waiting: u64,
     is_failing: bool,
     unwritten: Arc<AtomicU64>,
 }
 
-/// The last transaction in the file when it was opened.
+/// The last transaction that the file contained when it was opened. Used to skip lines while the
+/// log is replayed.
 #[derive(Clone, Copy, Default)]
 struct LastTxn {
-    /// Its cluster; 0 for none. Another cluster has its own zxids.
+    /// The transaction's cluster, or 0 if there is none. Zxids from different clusters are not
+    /// comparable.
     cluster: ClusterId,
     zxid: u64,
+
+    /// How many of the transaction's lines the file contains.
     lines: usize,
 }
 
 impl Out {
     fn open(file: AuditFile, unwritten: Arc<AtomicU64>) -> io::Result<Out> {
-        let mut to = OpenOptions::new().create(true).read(true).append(true).open(&file.path)?;
-        let (mut bytes, tail) = (to.metadata()?.len(), tail(&mut to)?);
+        let mut writer =
+            OpenOptions::new().create(true).read(true).append(true).open(&file.path)?;
+        let (mut bytes, tail) = (writer.metadata()?.len(), tail(&mut writer)?);
         if !tail.is_empty() && !tail.ends_with(b"\n") {
-            // The end of a line was lost in a power failure.
-            to.write_all(b"\n")?;
+            // Terminate a line that a power failure cut short.
+            writer.write_all(b"\n")?;
             bytes += 1;
         }
-        let known = match LastTxn::read(&tail) {
-            Some(known) => known,
-            // It was rotated a moment before.
+
+        let last_txn = match LastTxn::read(&tail) {
+            Some(last_txn) => last_txn,
+            // The file was rotated just before the restart, so look in the previous one.
             None => File::open(numbered(&file.path, 1))
-                .and_then(|mut before| self::tail(&mut before))
+                .and_then(|mut previous| self::tail(&mut previous))
                 .ok()
                 .and_then(|tail| LastTxn::read(&tail))
                 .unwrap_or_default(),
         };
-        let to = BufWriter::new(to);
-        Ok(Out { file, to, bytes, known, waiting: 0, is_failing: false, unwritten })
+
+        let writer = BufWriter::new(writer);
+        Ok(Out {
+            file,
+            to: writer,
+            bytes,
+            known: last_txn,
+            waiting: 0,
+            is_failing: false,
+            unwritten,
+        })
     }
 
+    /// Writes lines until the queue closes, flushing whenever it is empty.
     fn run(&mut self, lines: &Receiver<Arc<AuditLine>>) {
         loop {
             let next = match lines.try_recv() {
@@ -135,20 +159,23 @@ impl Out {
                 other => other.ok(),
             };
             let Some(line) = next else { return self.settle(Ok(())) };
+
             self.waiting += 1;
-            if let Err(why) = self.write(&line) {
-                self.settle(Err(why));
+            if let Err(err) = self.write(&line) {
+                self.settle(Err(err));
             }
         }
     }
 
-    /// Passes the buffer to the system, and counts lines that could not be written.
-    fn settle(&mut self, so_far: io::Result<()>) {
-        let waiting = std::mem::take(&mut self.waiting);
-        let written = so_far.and_then(|()| self.to.flush());
+    /// Flushes the buffer to the operating system. If that or `write_result` failed, counts the
+    /// buffered lines as lost.
+    fn settle(&mut self, write_result: io::Result<()>) {
+        let buffered = std::mem::take(&mut self.waiting);
+        let written = write_result.and_then(|()| self.to.flush());
         let was_failing = std::mem::replace(&mut self.is_failing, written.is_err());
+
         if let Err(why) = written {
-            self.unwritten.fetch_add(waiting, Ordering::Relaxed);
+            self.unwritten.fetch_add(buffered, Ordering::Relaxed);
             if !was_failing {
                 tracing::error!(path = %self.file.path.display(), %why, "cannot write the audit file: check the disk space and permissions");
             }
@@ -159,30 +186,36 @@ impl Out {
         if self.known.has(line) {
             return Ok(());
         }
-        let mut text = serde_json::to_vec(line)?;
-        text.push(b'\n');
-        if self.bytes > 0 && self.bytes + text.len() as u64 > self.file.bytes_max {
+
+        let mut json = serde_json::to_vec(line)?;
+        json.push(b'\n');
+        if self.bytes > 0 && self.bytes + json.len() as u64 > self.file.bytes_max {
             self.put_aside()?;
         }
-        self.bytes += text.len() as u64;
-        self.to.write_all(&text)
+
+        self.bytes += json.len() as u64;
+        self.to.write_all(&json)
     }
 
+    /// Shifts the rotated files up by one, and starts a new file.
     fn put_aside(&mut self) -> io::Result<()> {
         self.to.flush()?;
+
         let path = self.file.path.clone();
         for number in (1..=self.file.kept).rev() {
-            let before = if number == 1 { path.clone() } else { numbered(&path, number - 1) };
-            if before.exists() {
-                std::fs::rename(before, numbered(&path, number))?;
+            let previous = if number == 1 { path.clone() } else { numbered(&path, number - 1) };
+            if previous.exists() {
+                std::fs::rename(previous, numbered(&path, number))?;
             }
         }
-        let before = self.to.get_ref().metadata()?;
+
+        let previous = self.to.get_ref().metadata()?;
         let next = File::create(&path)?;
-        // Keeps the group, which may have permission to read the audit.
-        if fchown(&next, None, Some(before.gid())).is_ok() {
-            next.set_permissions(before.permissions())?;
+        // Preserve the group, which may have been granted read access to the audit log.
+        if fchown(&next, None, Some(previous.gid())).is_ok() {
+            next.set_permissions(previous.permissions())?;
         }
+
         self.to = BufWriter::new(next);
         self.bytes = 0;
         Ok(())
@@ -204,16 +237,18 @@ fn tail(file: &mut File) -> io::Result<Vec<u8>> {
 }
 
 impl LastTxn {
+    /// Finds the last transaction in `tail`, the end of an audit file.
     fn read(tail: &[u8]) -> Option<LastTxn> {
         let lines = tail.split(|byte| *byte == b'\n');
         let parsed =
             lines.filter_map(|line| serde_json::from_slice::<serde_json::Value>(line).ok());
-        let of_txns = parsed.filter(|line| line["rule"].is_null() && line["op"] != RESTORE);
-        let places = of_txns.filter_map(|line| {
+        let txn_lines = parsed.filter(|line| line["rule"].is_null() && line["op"] != RESTORE);
+        let positions = txn_lines.filter_map(|line| {
             let cluster = ClusterId::from_str_radix(line["cluster"].as_str()?, 16).ok()?;
             Some((cluster, line["zxid"].as_u64()?))
         });
-        places.fold(None, |known, (cluster, zxid)| match known {
+
+        positions.fold(None, |previous, (cluster, zxid)| match previous {
             Some(last) if (last.cluster, last.zxid) == (cluster, zxid) => {
                 Some(LastTxn { lines: last.lines + 1, ..last })
             }
@@ -221,9 +256,10 @@ impl LastTxn {
         })
     }
 
-    /// Returns whether a line is already in the file. After a start, the log is applied again in the same order.
+    /// Returns whether the file already contains `line`. This relies on the log being replayed in
+    /// the same order after a restart.
     fn has(&mut self, line: &AuditLine) -> bool {
-        // A new node begins with an empty state.
+        // A new node starts from an empty state, which is not worth a line.
         if line.op == RESTORE && line.zxid == 0 {
             return true;
         }
@@ -233,8 +269,10 @@ impl LastTxn {
         if line.zxid < self.zxid || line.op == RESTORE {
             return true;
         }
-        let is_there = self.lines > 0;
+
+        // The file may hold only some of its last transaction's lines.
+        let is_written = self.lines > 0;
         self.lines = self.lines.saturating_sub(1);
-        is_there
+        is_written
     }
 }

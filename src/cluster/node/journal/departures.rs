@@ -1,4 +1,5 @@
-//! The instances that are no longer registered, with the way they ended. Overviews and `roost doctor` name them until they return.
+//! Instances that are no longer registered, and how each of them left. Overviews and `roost doctor`
+//! list them until they return.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -14,51 +15,56 @@ use crate::traffic::{RETIRED, Remark};
 use crate::tree::Tree;
 use crate::types::{AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath};
 
-/// How long a missing instance is reported, ms.
+/// How long a missing instance is reported, in milliseconds.
 const LATELY_MS: u64 = 3_600_000;
-/// How long it is reported if its list is empty, ms. Otherwise a service without instances would look healthy after an hour.
+/// How long a missing instance is reported while its list is empty, in milliseconds. Otherwise a
+/// service without any instances would look healthy after an hour.
 pub(super) const LATELY_IF_EMPTY_MS: u64 = 24 * LATELY_MS;
 /// The maximum number of services that [`NodeMonitoring::lost_providers`] returns.
 const SERVICES_MAX: usize = 2_000;
-/// For how many services without instances a node asks who follows them, and how often.
+/// The maximum number of empty services that are checked for subscribers in one round.
 const MISSED_MAX: usize = 200;
+
+/// The minimum interval between those rounds.
 const MISSED_EVERY: Duration = Duration::from_secs(5);
-/// The pause is at least so many times as long as asking took.
+/// The minimum pause after a round, as a multiple of the round's duration.
 const REST: u32 = 20;
 
 /// An instance that is no longer registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Departure {
-    /// The transaction that ended it.
+    /// The transaction that removed the instance.
     pub zxid: u64,
-    /// When it ended, or fell silent before, by the leader's clock, ms since 1970.
+    /// When the instance left or, if it expired, became unresponsive. This is the leader's time in
+    /// milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The path of its registration.
+    /// The path of the registration.
     pub path: ZnodePath,
-    /// How it ended: [`Happened::Left`], [`Happened::Expired`] or [`Happened::Removed`].
+    /// How the instance left: [`Happened::Left`], [`Happened::Expired`] or [`Happened::Removed`].
     pub what: Happened,
-    /// Its session, or [`SessionId::NONE`].
+    /// The session that owned the instance, or [`SessionId::NONE`].
     pub session: SessionId,
-    /// The data of its registration.
+    /// The data of the registration.
     pub data: Option<Data>,
-    /// The access control list of its registration.
+    /// The ACL of the registration.
     pub acl: AclList,
-    /// Who ended it, for people. `None` if it fell silent.
+    /// The display name of whoever removed the instance. `None` if it expired.
     pub by: Option<String>,
-    /// Why, for people: as the person has said, or as the registry has found out.
+    /// A human-readable reason, either given by that person or determined by the registry.
     pub reason: Option<String>,
-    /// Whether it expired because its program had ended, and not only because it was silent.
+    /// Whether the instance expired because its process had exited, rather than just for missing
+    /// heartbeats.
     pub has_died: bool,
-    /// Whether clients still follow its service, although the last instance has deregistered.
+    /// Whether clients still subscribe to the service although its last instance has deregistered.
     pub is_missed: bool,
 }
 
 impl Departure {
     pub(super) fn bytes(&self) -> usize {
-        let texts = [&self.by, &self.reason].into_iter().flatten();
+        let strings = [&self.by, &self.reason].into_iter().flatten();
         self.path.as_str().len()
             + self.data.as_ref().map_or(0, |data| data.len())
-            + texts.map(String::len).sum::<usize>()
+            + strings.map(String::len).sum::<usize>()
     }
 
     /// Returns whether the instance is still reported as missing.
@@ -68,45 +74,51 @@ impl Departure {
             let list = tree.services().list(self.path.parent_str().unwrap_or_default());
             list.is_some_and(|list| list.entries == 0)
         };
+
         tree.get(self.path.as_str()).is_none()
             && !self.is_given_up(tree)
             && (age_ms <= LATELY_MS || age_ms <= LATELY_IF_EMPTY_MS && is_list_empty())
     }
 
-    /// Returns whether somebody has retired its service since.
+    /// Returns whether an operator has retired the service since this departure.
     fn is_given_up(&self, tree: &Tree) -> bool {
-        if tree.get(RETIRED).is_none_or(|all| all.num_children() == 0) {
+        if tree.get(RETIRED).is_none_or(|parent| parent.num_children() == 0) {
             return false;
         }
+
         let list = tree.layouts().list_at(self.path.parent_str().unwrap_or_default());
-        let note = list.and_then(|it| Remark::on_service(it.namespace, &it.service).ok());
-        let note = note.and_then(|note| tree.get(note.as_str()));
-        note.is_some_and(|note| note.stat().mtime_ms >= self.at_ms)
+        let record = list
+            .and_then(|list_info| Remark::on_service(list_info.namespace, &list_info.service).ok());
+        let record = record.and_then(|record| tree.get(record.as_str()));
+        record.is_some_and(|record| record.stat().mtime_ms >= self.at_ms)
     }
 }
 
-/// Returns the instances whose registrations a transaction has deleted. `why` says what was known of an expired session, and `author` who has
-/// removed the others. Cost: O(events).
+/// Builds the departures for the instances that a transaction deleted. `silence` is the cause if a
+/// session expired, and `author` is whoever removed the other instances. Cost: O(events).
 pub(super) fn ended(
     at: Moment,
-    why: Option<Silence>,
+    silence: Option<Silence>,
     author: &Author,
     events: &[Event],
-    ended: &[(&Event, What)],
+    removed: &[(&Event, What)],
 ) -> Vec<Departure> {
-    // The notes about silent instances are deleted with them.
-    let silent = events.iter().filter_map(|event| {
+    // An unhealthy instance's health record is deleted along with it, and tells when and how it
+    // failed.
+    let unhealthy = events.iter().filter_map(|event| {
         let instance = noted_at(event.path.as_str())?;
         let finding = Finding::read(event.data.as_deref()?)?;
-        let is_over = event.kind == EventKind::Deleted && !finding.health().is_healthy();
+        let was_unhealthy = event.kind == EventKind::Deleted && !finding.health().is_healthy();
         let is_refused = finding.absence == Some(Absence::Refused);
-        is_over.then_some((instance, (event.stat.mtime_ms, is_refused)))
+        was_unhealthy.then_some((instance, (event.stat.mtime_ms, is_refused)))
     });
-    let silent: HashMap<ZnodePath, (u64, bool)> = silent.collect();
-    let is_closed = matches!(why, Some(Silence::Refused | Silence::Disconnected));
+    let unhealthy: HashMap<ZnodePath, (u64, bool)> = unhealthy.collect();
+
+    let is_closed = matches!(silence, Some(Silence::Refused | Silence::Disconnected));
     let departure = |(event, what): &(&Event, What)| {
         let (Author { by, reason }, what) = (cause(*what, author), what.0);
-        let (since_ms, is_refused) = silent.get(&event.path).copied().unwrap_or((at.at_ms, false));
+        let (since_ms, is_refused) =
+            unhealthy.get(&event.path).copied().unwrap_or((at.at_ms, false));
         Departure {
             zxid: at.zxid,
             at_ms: if what == Happened::Expired { since_ms } else { at.at_ms },
@@ -121,119 +133,136 @@ pub(super) fn ended(
             is_missed: false,
         }
     };
-    ended.iter().map(departure).collect()
+    removed.iter().map(departure).collect()
 }
 
-/// Returns the instances that are missing, of all departures, the latest first. Only the last end of an instance counts.
-fn missing(mut all: Vec<Arc<Departure>>, tree: &Tree, now_ms: u64) -> Vec<Arc<Departure>> {
+/// Filters `departures`, given newest first, down to the instances that are still missing. Only the
+/// latest departure of each instance counts.
+fn missing(mut departures: Vec<Arc<Departure>>, tree: &Tree, now_ms: u64) -> Vec<Arc<Departure>> {
     let mut seen = HashSet::new();
-    all.retain(|one| seen.insert(one.path.clone()) && one.is_missing(tree, now_ms));
-    all
+    departures.retain(|departure| {
+        seen.insert(departure.path.clone()) && departure.is_missing(tree, now_ms)
+    });
+    departures
 }
 
-/// The name of a service without providers that the client cannot see. It has to learn that there is one.
+/// The placeholder name for services without providers that the client may not see. The client
+/// still needs to learn that such a service exists.
 pub const HIDDEN_WITHOUT: &str = "a service that this user may not see";
-/// The name of all others that it cannot see.
+/// The placeholder name for all other services that the client may not see.
 const HIDDEN: &str = "other services that this user may not see";
 
-/// A service whose providers expired lately.
+/// A service whose providers have expired recently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Losing {
-    /// Its name, with its namespace if it has one.
+    /// The service's name, including its namespace if it has one.
     pub service: String,
-    /// Providers that have not returned.
+    /// The number of expired providers that have not returned.
     pub lost: u64,
-    /// Remaining providers.
+    /// The number of remaining providers.
     pub left: u64,
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns the instances that ended within the last hour and have not returned, the latest first. Those of services without any
-    /// instance are included for a day. Cost: O(departures within a day).
+    /// Returns the instances that left within the last hour and have not returned, newest first.
+    /// For a service that has no instances left, the window is a day. Cost: O(departures within a
+    /// day).
     pub fn departures(self) -> Vec<Arc<Departure>> {
         let now_ms = self.node.wall_ms();
         let journal = &self.node.inner.applier.journal;
-        let all = journal.kept.lock().departures.latest_first().cloned().collect();
-        // The tree is read last, because an instance may return meanwhile.
-        let mut all = missing(all, &self.node.local(), now_ms);
+        let departures = journal.kept.lock().departures.latest_first().cloned().collect();
+        // Read the tree last, because an instance may return in the meantime.
+        let mut departures = missing(departures, &self.node.local(), now_ms);
+
         let missed = self.node.inner.monitoring.missed.lock();
-        for one in all.iter_mut().filter(|one| one.what == Happened::Left && !missed.is_empty()) {
-            if one.path.parent().is_some_and(|list| missed.contains(&list)) {
-                *one = Arc::new(Departure { is_missed: true, ..Departure::clone(one) });
+        for departure in departures
+            .iter_mut()
+            .filter(|departure| departure.what == Happened::Left && !missed.is_empty())
+        {
+            if departure.path.parent().is_some_and(|list| missed.contains(&list)) {
+                *departure = Arc::new(Departure { is_missed: true, ..Departure::clone(departure) });
             }
         }
-        all
+        departures
     }
 
-    /// Returns how many providers have expired and are missing, by the path of their service's list.
+    /// Returns how many providers have expired and are still missing, keyed by the path of their
+    /// service's list.
     pub fn lost_providers(self) -> BTreeMap<String, Lost> {
         by_list(&self.departures())
     }
 
-    /// Returns the services with providers that have expired and are missing. The services that a client cannot see are one item
-    /// without a name.
+    /// Returns the services whose providers have expired and are still missing. Services that
+    /// `authority` may not see are merged under placeholder names.
     pub fn losing_services(self, authority: &[AclId]) -> Vec<Losing> {
         let tree = self.node.local();
         let lost = self.lost_providers();
-        let one = |(path, lost): (String, Lost)| Losing {
+        let to_loss = |(path, lost): (String, Lost)| Losing {
             service: service_at(&tree, &path),
             lost: lost.providers,
             left: tree.providers(&path, tree.cluster_ms()).0,
         };
-        let is_shown =
+
+        let is_visible =
             |path: &str| ZnodePath::parse(path).is_ok_and(|path| tree.is_found(&path, authority));
-        let (shown, hidden): (Vec<_>, Vec<_>) =
-            lost.into_iter().partition(|(path, _)| is_shown(path));
-        let mut all: Vec<Losing> = shown.into_iter().map(one).collect();
-        let (without, others): (Vec<Losing>, Vec<Losing>) =
-            hidden.into_iter().map(one).partition(|service| service.left == 0);
-        for (name, some) in [(HIDDEN_WITHOUT, without), (HIDDEN, others)] {
-            if !some.is_empty() {
-                let (lost, left) = (some.iter().map(|it| it.lost), some.iter().map(|it| it.left));
-                let service = name.to_owned();
-                all.push(Losing { service, lost: lost.sum(), left: left.sum() });
+        let (visible, hidden): (Vec<_>, Vec<_>) =
+            lost.into_iter().partition(|(path, _)| is_visible(path));
+        let mut losses: Vec<Losing> = visible.into_iter().map(to_loss).collect();
+
+        let (empty, others): (Vec<Losing>, Vec<Losing>) =
+            hidden.into_iter().map(to_loss).partition(|service| service.left == 0);
+        for (name, services) in [(HIDDEN_WITHOUT, empty), (HIDDEN, others)] {
+            if !services.is_empty() {
+                losses.push(Losing {
+                    service: name.to_owned(),
+                    lost: services.iter().map(|service| service.lost).sum(),
+                    left: services.iter().map(|service| service.left).sum(),
+                });
             }
         }
-        all
+        losses
     }
 }
 
-/// Asks all members again and again who follows services whose last instances have deregistered. Never returns.
+/// Periodically asks all members whether services whose last instance has deregistered still have
+/// subscribers. Never returns.
 pub(crate) async fn look_for_missed(node: Node) {
     let clock = node.inner.applier.clock.clone();
     loop {
-        let (begun_us, mut missed) = (clock.now_micros(), BTreeSet::new());
+        let (started_us, mut missed) = (clock.now_micros(), BTreeSet::new());
         for list in deserted(&node).into_iter().take(MISSED_MAX) {
             if !node.watching().followers(&list).await.all.is_empty() {
                 missed.insert(list);
             }
         }
         *node.inner.monitoring.missed.lock() = missed;
-        let took = Duration::from_micros(clock.now_micros().saturating_sub(begun_us));
+
+        let took = Duration::from_micros(clock.now_micros().saturating_sub(started_us));
         tokio::time::sleep(MISSED_EVERY.max(took * REST)).await;
     }
 }
 
-/// Returns the lists whose last instances have deregistered.
+/// Returns the lists whose last instance has deregistered.
 fn deserted(node: &Node) -> BTreeSet<ZnodePath> {
-    let (all, tree) = (node.monitoring().departures(), node.local());
-    let left = all.iter().filter(|one| one.what == Happened::Left);
-    let lists = left.filter_map(|one| one.path.parent());
+    let (departures, tree) = (node.monitoring().departures(), node.local());
+    let deregistered = departures.iter().filter(|departure| departure.what == Happened::Left);
+    let lists = deregistered.filter_map(|departure| departure.path.parent());
     let is_empty =
         |list: &ZnodePath| tree.services().list(list.as_str()).is_none_or(|list| list.entries == 0);
     lists.filter(is_empty).collect()
 }
 
-/// Counts the expired ones.
+/// Counts the expired instances among `departures`, per list.
 fn by_list(departures: &[Arc<Departure>]) -> BTreeMap<String, Lost> {
     let mut lists: BTreeMap<String, Lost> = BTreeMap::new();
-    for Departure { path, at_ms, .. } in
-        departures.iter().map(Arc::as_ref).filter(|one| one.what == Happened::Expired)
-    {
+    let expired =
+        departures.iter().map(Arc::as_ref).filter(|departure| departure.what == Happened::Expired);
+    for Departure { path, at_ms, .. } in expired {
         let list = path.parent_str().unwrap_or_default();
         if lists.len() >= SERVICES_MAX && !lists.contains_key(list) {
             continue;
         }
+
         let lost = lists.entry(list.to_owned()).or_default();
         lost.providers += 1;
         lost.last_ms = lost.last_ms.max(*at_ms);
@@ -263,42 +292,48 @@ mod tests {
         }
     }
 
-    /// Returns what is missing after these departures.
+    /// Returns the instances that are still missing after `departures`.
     fn missing_of(
-        all: &[(u64, &str, Happened, Option<Silence>)],
+        departures: &[(u64, &str, Happened, Option<Silence>)],
         tree: &Tree,
         now_ms: u64,
     ) -> Vec<Arc<Departure>> {
-        let one = |(at_ms, at, what, why): &(u64, &str, Happened, Option<Silence>)| {
+        let build = |(at_ms, at, what, silence): &(u64, &str, Happened, Option<Silence>)| {
             let event = deleted(at);
             let at = Moment { zxid: 1, at_ms: *at_ms };
-            ended(at, *why, &Author::default(), &[], &[(&event, (*what, None))])
+            ended(at, *silence, &Author::default(), &[], &[(&event, (*what, None))])
         };
-        missing(all.iter().rev().flat_map(one).map(Arc::new).collect(), tree, now_ms)
+        missing(departures.iter().rev().flat_map(build).map(Arc::new).collect(), tree, now_ms)
     }
 
     #[test]
     fn an_instance_that_returned_and_deregistered_is_not_lost() {
-        let all = [
+        let departures = [
             (1, "/services/web/providers/a", Happened::Expired, None),
             (2, "/services/web/providers/b", Happened::Expired, None),
             (3, "/services/web/providers/a", Happened::Left, None),
         ];
-        let missing = missing_of(&all, &Tree::new(), 4);
-        let ended: Vec<_> = missing.iter().map(|one| (one.path.name(), one.what)).collect();
-        assert_eq!(ended, [("a", Happened::Left), ("b", Happened::Expired)]);
+
+        let missing = missing_of(&departures, &Tree::new(), 4);
+        let outcomes: Vec<_> =
+            missing.iter().map(|departure| (departure.path.name(), departure.what)).collect();
+        assert_eq!(outcomes, [("a", Happened::Left), ("b", Happened::Expired)]);
         assert_eq!(by_list(&missing)["/services/web/providers"].providers, 1);
     }
 
     #[test]
-    fn a_program_that_ended_has_died_and_a_silent_one_may_run() {
-        let all = [
+    fn only_a_provider_that_exited_counts_as_dead() {
+        let departures = [
             (1, "/services/web/providers/a", Happened::Expired, Some(Silence::Refused)),
             (1, "/services/web/providers/b", Happened::Expired, Some(Silence::Silent)),
             (1, "/services/web/providers/c", Happened::Expired, Some(Silence::Disconnected)),
         ];
-        let missing = missing_of(&all, &Tree::new(), 2);
-        let died = missing.iter().filter(|one| one.has_died).map(|one| one.path.name());
+
+        let missing = missing_of(&departures, &Tree::new(), 2);
+        let died = missing
+            .iter()
+            .filter(|departure| departure.has_died)
+            .map(|departure| departure.path.name());
         assert_eq!(died.collect::<Vec<_>>(), ["c", "a"]);
     }
 
@@ -307,11 +342,12 @@ mod tests {
         let (mut tree, session) = with_session();
         put(&mut tree, session, "/services/web/providers/a", r#"{"host":"a","port":1}"#);
         put(&mut tree, SessionId::NONE, "/services/db/providers", "");
-        let all = ["/services/web/providers/b", "/services/db/providers/b"];
-        let all = all.map(|gone| (1, gone, Happened::Expired, None));
+        let departures = ["/services/web/providers/b", "/services/db/providers/b"];
+        let departures = departures.map(|gone| (1, gone, Happened::Expired, None));
+
         let missing = |now_ms| {
-            let missing = missing_of(&all, &tree, now_ms);
-            missing.iter().map(|one| one.path.to_string()).collect::<Vec<_>>()
+            let missing = missing_of(&departures, &tree, now_ms);
+            missing.iter().map(|departure| departure.path.to_string()).collect::<Vec<_>>()
         };
         assert_eq!(missing(LATELY_MS).len(), 2);
         assert_eq!(missing(2 * LATELY_MS), ["/services/db/providers/b"]);

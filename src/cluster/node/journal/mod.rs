@@ -1,17 +1,18 @@
-//! The journal: what was applied lately, by whom and why. The audit, the history of services, the instances that are missing, and the
-//! deletions that can be undone are four questions to it.
+//! The journal: what was applied recently, by whom and why. It backs the audit log, the service
+//! history, the list of missing instances, and the deletions that can be undone.
 //!
 //! | file | task |
 //! |---|---|
 //! | `change` | examines a transaction while it is applied |
 //! | `audit`, `audit_file` | who changed what, and which requests were denied |
-//! | `history`, `totals` | the changes of services within the last hour, and their numbers within the last week |
-//! | `departures` | the instances that are no longer registered |
-//! | `deletions` | what clients have deleted within the last hours, so that it can be restored |
+//! | `history`, `totals` | the changes to services in the last hour, and their counts for the last week |
+//! | `departures` | instances that are no longer registered |
+//! | `deletions` | what clients have deleted in the last few hours, so that it can be restored |
 //! | `missed_writes` | writes to missing znodes, which show that a deleted lock was released |
 //!
-//! Applying an entry must not wait, and most transactions concern none of the questions. Of the others, the journal keeps only what the
-//! answers need. Each kind of record has its own limits, so that many of one kind push out nothing of another.
+//! Applying an entry must not block, and most transactions are of no interest to the journal. Of
+//! the rest, it keeps only what its queries need. Each kind of record has its own limits, so that a
+//! flood of one kind cannot evict another.
 
 pub(super) mod audit;
 pub(super) mod audit_file;
@@ -46,7 +47,8 @@ use history::Happening;
 use missed_writes::MissedWrite;
 use totals::Totals;
 
-/// The place of a transaction: its zxid, and its time by the leader's clock, ms since 1970.
+/// The position of a transaction: its zxid, and the leader's wall-clock time in milliseconds since
+/// the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Moment {
     zxid: u64,
@@ -59,22 +61,31 @@ impl Moment {
     }
 }
 
-/// The latest records of one kind, the oldest first, limited in number, size and age.
+/// The most recent records of one kind, oldest first, bounded by count, size and age.
 struct Ring<T> {
+    /// Each record with its position and its size in bytes.
     all: VecDeque<(Moment, usize, Arc<T>)>,
     bytes: usize,
-    /// The maximum number of records, of their bytes, and their maximum age, ms.
-    max: (usize, usize, u64),
-    /// From when on no record is missing.
+    count_max: usize,
+    bytes_max: usize,
+    age_ms_max: u64,
+    /// The position from which the ring is complete.
     since: Option<Moment>,
-    /// The latest one that was removed.
+    /// The most recently evicted record.
     forgotten: Option<Arc<T>>,
 }
 
 impl<T> Ring<T> {
-    fn new(count: usize, bytes: usize, age_ms: u64) -> Ring<T> {
-        let max = (count, bytes, age_ms);
-        Ring { all: VecDeque::new(), bytes: 0, max, since: None, forgotten: None }
+    fn new(count_max: usize, bytes_max: usize, age_ms_max: u64) -> Ring<T> {
+        Ring {
+            all: VecDeque::new(),
+            bytes: 0,
+            count_max,
+            bytes_max,
+            age_ms_max,
+            since: None,
+            forgotten: None,
+        }
     }
 
     fn push(&mut self, at: Moment, bytes: usize, record: Arc<T>) {
@@ -87,16 +98,16 @@ impl<T> Ring<T> {
         self.all.insert(index, record);
     }
 
-    /// Removes what is too old or does not fit.
+    /// Evicts the oldest records until the ring is within all of its limits.
     fn forget(&mut self, now_ms: u64) {
-        let (count_max, bytes_max, age_ms_max) = self.max;
         while let Some((at, bytes)) = self.all.front().map(|(at, bytes, _)| (*at, *bytes))
-            && (self.all.len() > count_max
-                || self.bytes > bytes_max
-                || at.at_ms.saturating_add(age_ms_max) < now_ms)
+            && (self.all.len() > self.count_max
+                || self.bytes > self.bytes_max
+                || at.at_ms.saturating_add(self.age_ms_max) < now_ms)
         {
             self.bytes -= bytes;
-            // After a snapshot was installed, older records say nothing about completeness.
+            // Evicting a record from before a snapshot install must not move the start of the
+            // complete range backwards.
             if self.since.is_none_or(|since| since.zxid <= at.zxid) {
                 self.since = Some(at.after());
             }
@@ -110,11 +121,14 @@ impl<T> Ring<T> {
 }
 
 struct Records {
-    /// Separate, so that nothing pushes out the changes of policies and users: not the registry's own notes after the loss of many
-    /// instances, nor their removal, nor a client that repeats a denied request.
+    /// One ring per kind of audit line, so that changes to policies and users are never evicted by
+    /// the registry's own records after a mass failure, by their removal, or by a client that keeps
+    /// repeating a denied request.
     lines: [Ring<AuditLine>; LINE_KINDS],
-    /// The number of lines since the start.
+    /// The number of audit lines since the node started.
     seq: u64,
+
+    /// Per-second rate limits for the noisy kinds of audit lines.
     denials: Second,
     losses: Second,
     programs: Second,
@@ -126,13 +140,16 @@ struct Records {
 }
 
 pub(crate) struct Journal {
-    /// The node, and its cluster once it has one.
+    /// The ids of the node and, once it has one, its cluster.
     identity: NodeIdentity,
     file: Option<Writer>,
-    /// Audit lines that are missing in the file.
+    /// The number of audit lines that never reached the file.
     dropped: AtomicU64,
-    /// The latest second with as many lines about programs as it may have. Then nobody need make more of them.
+    /// The latest second in which the rate limit for provider lines was reached. No more such lines
+    /// need to be built during that second.
     full_second: AtomicU64,
+
+    /// Marks the rings as complete from the first applied transaction on.
     begun: Once,
     kept: Mutex<Records>,
 }
@@ -145,7 +162,7 @@ impl Journal {
     }
 
     pub(crate) fn new(identity: NodeIdentity, file: Option<Writer>) -> Journal {
-        let kept = Records {
+        let records = Records {
             lines: [(); LINE_KINDS].map(|()| Ring::new(AUDIT_LINES_MAX, AUDIT_BYTES_MAX, u64::MAX)),
             seq: 0,
             denials: Second::default(),
@@ -161,12 +178,22 @@ impl Journal {
             deletions: Ring::new(usize::MAX, DELETED_BYTES_MAX, deletions::KEPT_MS),
             missed_writes: Ring::new(usize::MAX, MISSED_WRITES_BYTES_MAX, deletions::KEPT_MS),
         };
+
         let (dropped, full_second) = (AtomicU64::new(0), AtomicU64::new(u64::MAX));
-        Journal { identity, file, dropped, full_second, begun: Once::new(), kept: Mutex::new(kept) }
+        Journal {
+            identity,
+            file,
+            dropped,
+            full_second,
+            begun: Once::new(),
+            kept: Mutex::new(records),
+        }
     }
 
-    /// Notes what a transaction did. `before` returns an earlier state, which contains the znodes that it has deleted. Cost: O(events),
-    /// without a lock if nobody will ask for it.
+    /// Records what a transaction did. `before` returns an earlier tree that still contains the
+    /// znodes that the transaction deleted.
+    ///
+    /// Cost: O(events). Takes no lock if there is nothing to record.
     pub(crate) fn note(&self, change: &AppliedChange<'_>, before: impl FnOnce() -> Arc<Tree>) {
         let at = change.at();
         self.begun.call_once(|| self.begin(at));
@@ -174,69 +201,79 @@ impl Journal {
             self.kept.lock().missed_writes.push(at, write.bytes(), Arc::new(write));
         }
 
-        let is_full = self.full_second.load(Ordering::Relaxed) == at.at_ms / 1_000;
-        let lines = audit::lines(change, !is_full);
+        let is_rate_limited = self.full_second.load(Ordering::Relaxed) == at.at_ms / 1_000;
+        let lines = audit::lines(change, !is_rate_limited);
         let (happenings, departures) = history::changes(change);
         let deletions = deletions::lost(change, before);
         if lines.is_empty() && happenings.is_empty() && deletions.is_none() {
             return;
         }
-        let mut kept = self.kept.lock();
+
+        let mut records = self.kept.lock();
         for (kind, line) in lines {
-            self.add_line(&mut kept, kind, line);
+            self.add_line(&mut records, kind, line);
         }
         for happening in happenings {
-            kept.totals.add(&happening);
-            kept.history.push(at, 0, Arc::new(happening));
+            records.totals.add(&happening);
+            records.history.push(at, 0, Arc::new(happening));
         }
         for departure in departures {
-            kept.departures.push(at, departure.bytes(), Arc::new(departure));
+            records.departures.push(at, departure.bytes(), Arc::new(departure));
         }
         if let Some(deletions) = deletions {
-            kept.deletions.push(at, deletions.bytes, Arc::new(deletions));
+            records.deletions.push(at, deletions.bytes, Arc::new(deletions));
         }
     }
 
     fn begin(&self, at: Moment) {
-        let mut kept = self.kept.lock();
-        kept.totals.since_ms = kept.history.since.get_or_insert(at).at_ms;
-        kept.deletions.since.get_or_insert(at);
-        kept.missed_writes.since.get_or_insert(at);
+        let mut records = self.kept.lock();
+        records.totals.since_ms = records.history.since.get_or_insert(at).at_ms;
+        records.deletions.since.get_or_insert(at);
+        records.missed_writes.since.get_or_insert(at);
     }
 
-    /// Notes that this node has installed a whole state, and does not know the transactions before.
+    /// Records that this node has installed a snapshot, and so has not seen the transactions that
+    /// led up to it.
     pub(crate) fn restored(&self, zxid: Zxid, at_ms: u64) {
         let line = self.own_line(zxid, at_ms, audit::RESTORE, "/");
-        let mut kept = self.kept.lock();
-        self.add_line(&mut kept, LineKind::Done, line);
-        kept.history.since = Some(Moment { zxid: zxid.0, at_ms }.after());
-        kept.deletions.since = kept.history.since;
-        kept.missed_writes.since = kept.history.since;
-        kept.totals.since_ms = at_ms;
+        let mut records = self.kept.lock();
+        self.add_line(&mut records, LineKind::Done, line);
+
+        records.history.since = Some(Moment { zxid: zxid.0, at_ms }.after());
+        records.deletions.since = records.history.since;
+        records.missed_writes.since = records.history.since;
+        records.totals.since_ms = at_ms;
     }
 
-    fn add_line(&self, kept: &mut Records, kind: LineKind, mut line: AuditLine) {
-        let has_room = match kind {
-            LineKind::Loss => kept.losses.takes(line.at_ms, AUDIT_DELETIONS_PER_S_MAX),
-            LineKind::Program => kept.programs.takes(line.at_ms, AUDIT_PROGRAMS_PER_S_MAX),
+    /// Numbers an audit line and appends it to its ring and to the file, unless its kind is over
+    /// the rate limit.
+    fn add_line(&self, records: &mut Records, kind: LineKind, mut line: AuditLine) {
+        let is_within_limit = match kind {
+            LineKind::Loss => records.losses.takes(line.at_ms, AUDIT_DELETIONS_PER_S_MAX),
+            LineKind::Program => records.programs.takes(line.at_ms, AUDIT_PROGRAMS_PER_S_MAX),
             _ => true,
         };
-        if !has_room {
+        if !is_within_limit {
             if kind == LineKind::Program {
                 self.full_second.store(line.at_ms / 1_000, Ordering::Relaxed);
             }
             return;
         }
-        kept.seq += 1;
-        (line.seq, line.cluster) = (kept.seq, self.identity.cluster());
+
+        records.seq += 1;
+        line.seq = records.seq;
+        line.cluster = self.identity.cluster();
+
         let (at, line) = (Moment { zxid: line.zxid, at_ms: line.at_ms }, Arc::new(line));
-        kept.lines[kind as usize].push(at, line.bytes(), line.clone());
-        if self.file.as_ref().is_some_and(|file| !file.push(line)) {
+        records.lines[kind as usize].push(at, line.bytes(), line.clone());
+        if let Some(file) = &self.file
+            && !file.push(line)
+        {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Returns when all audit lines are in the file. Later ones are not written. Blocks.
+    /// Blocks until all queued audit lines are in the file. Later lines are not written.
     pub(crate) fn close(&self) {
         if let Some(file) = &self.file {
             file.close();

@@ -1,5 +1,5 @@
-//! How many instances came and went, by minute and service, within the last week. They outlast the single changes, of which there can be very
-//! many within an hour.
+//! Per-minute counts of the instances that came and went in each service, for the last week. They
+//! outlive the individual history entries, of which a single hour can produce very many.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -11,33 +11,34 @@ use crate::types::ZnodePath;
 
 const KEPT_MS: u64 = 7 * 86_400_000;
 const MINUTE_MS: u64 = 60_000;
-/// The number of entries that are copied without a pause.
+/// The maximum number of entries that are copied per acquisition of the journal's lock.
 const COPIED_AT_ONCE_MAX: usize = 1_000;
 
-/// What happened to the instances of a list within a minute.
+/// What happened to the instances of one list within one minute.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MinuteTotals {
-    /// Their numbers, in the order of [`Happened::ALL`].
+    /// The number of instances per kind of change, in the order of [`Happened::ALL`].
     counts: [u32; Happened::ALL.len()],
-    /// The number of instances in the list afterwards.
+    /// The number of instances in the list after the last change.
     pub left: u32,
 }
 
 impl MinuteTotals {
-    /// Yields what happened, with the number of instances.
+    /// Yields each kind of change that occurred, with the number of affected instances.
     pub fn counts(&self) -> impl Iterator<Item = (Happened, u64)> {
-        let all = Happened::ALL.into_iter().zip(self.counts.map(u64::from));
-        all.filter(|(_, count)| *count > 0)
+        let counts = Happened::ALL.into_iter().zip(self.counts.map(u64::from));
+        counts.filter(|(_, count)| *count > 0)
     }
 }
 
-/// By the beginning of the minute, ms since 1970, and the list.
+/// Totals keyed by the start of the minute (in milliseconds since the Unix epoch) and the path of
+/// the list.
 pub type TotalsByMinute = BTreeMap<(u64, ZnodePath), MinuteTotals>;
 
 #[derive(Default)]
 pub(super) struct Totals {
     all: TotalsByMinute,
-    /// From when on they are complete, ms since 1970.
+    /// The time from which the totals are complete, in milliseconds since the Unix epoch.
     pub(super) since_ms: u64,
 }
 
@@ -48,6 +49,8 @@ impl Totals {
         let total = &mut totals.counts[*what as usize];
         *total = total.saturating_add(u32::try_from(*count).unwrap_or(u32::MAX));
         totals.left = u32::try_from(*left).unwrap_or(u32::MAX);
+
+        // Evict the oldest minutes until the size and age limits are met.
         loop {
             let is_full = self.all.len() > TOTALS_KEPT_MAX;
             let Some(first) = self.all.first_entry() else { return };
@@ -61,21 +64,24 @@ impl Totals {
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns what happened since this time, and from when on this is complete, ms since 1970.
+    /// Returns the totals since `from_ms`, and the time from which they are complete. Times are in
+    /// milliseconds since the Unix epoch.
     pub fn totals(self, from_ms: u64) -> (TotalsByMinute, u64) {
-        let mut found = TotalsByMinute::new();
+        let mut copied = TotalsByMinute::new();
         let mut after = Included((from_ms - from_ms % MINUTE_MS, ZnodePath::root()));
+
         loop {
-            // Entries of the log cannot be applied meanwhile.
-            let kept = self.node.inner.applier.journal.kept.lock();
-            let piece = kept.totals.all.range((after, Unbounded)).take(COPIED_AT_ONCE_MAX);
-            let before = found.len();
-            found.extend(piece.map(|(key, totals)| (key.clone(), *totals)));
-            match found.last_key_value() {
-                Some((last, _)) if found.len() - before == COPIED_AT_ONCE_MAX => {
+            // Copy in chunks, because no log entry can be applied while the lock is held.
+            let records = self.node.inner.applier.journal.kept.lock();
+            let chunk = records.totals.all.range((after, Unbounded)).take(COPIED_AT_ONCE_MAX);
+            let previous_len = copied.len();
+            copied.extend(chunk.map(|(key, totals)| (key.clone(), *totals)));
+
+            match copied.last_key_value() {
+                Some((last, _)) if copied.len() - previous_len == COPIED_AT_ONCE_MAX => {
                     after = Excluded(last.clone());
                 }
-                _ => return (found, kept.totals.since_ms),
+                _ => return (copied, records.totals.since_ms),
             }
         }
     }
@@ -87,7 +93,7 @@ mod tests {
     use crate::node::testing::path;
 
     #[test]
-    fn totals_stay_for_a_week_and_say_what_they_do_not_know() {
+    fn totals_are_kept_for_a_week_and_track_their_completeness() {
         let happening = |at_ms, what, count, left| Happening {
             zxid: 1,
             at_ms,
@@ -100,17 +106,20 @@ mod tests {
             reason: None,
         };
         let mut totals = Totals { since_ms: 5, ..Totals::default() };
+
         totals.add(&happening(MINUTE_MS, Happened::Expired, 2, 3));
         totals.add(&happening(MINUTE_MS + 7, Happened::Expired, 3, 0));
         totals.add(&happening(KEPT_MS + MINUTE_MS, Happened::Registered, 5, 5));
+
         let all: Vec<_> = totals
             .all
             .iter()
-            .map(|((at_ms, _), it)| (*at_ms, it.counts().collect::<Vec<_>>(), it.left))
+            .map(|((at_ms, _), minute)| (*at_ms, minute.counts().collect::<Vec<_>>(), minute.left))
             .collect();
         let (lost, back) = ((Happened::Expired, 5), (Happened::Registered, 5));
         let minutes = [(MINUTE_MS, vec![lost], 0), (KEPT_MS + MINUTE_MS, vec![back], 5)];
         assert_eq!((all, totals.since_ms), (minutes.to_vec(), 5));
+
         totals.add(&happening(KEPT_MS + 3 * MINUTE_MS, Happened::Registered, 1, 6));
         assert_eq!((totals.all.len(), totals.since_ms), (2, 2 * MINUTE_MS));
     }

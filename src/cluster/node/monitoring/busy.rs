@@ -1,5 +1,5 @@
-//! Finds clients that repeat the same reading request in a tight loop. It looks only at some of the requests, so that the others cost
-//! nearly nothing.
+//! Detects clients that repeat the same read in a tight loop. Requests are sampled, so that most of
+//! them cost almost nothing.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,16 +9,20 @@ use parking_lot::Mutex;
 use crate::checkup::Busy;
 use crate::node::NodeMonitoring;
 
-/// One request of so many is counted, on average.
+/// On average, one in this many requests is counted.
 const SAMPLE: u64 = 16;
-/// The number of counters. A request that makes up more than one in so many cannot be missed.
+/// The number of counters. A request that makes up more than `1 / COUNTERS` of the samples is
+/// guaranteed to be tracked.
 const COUNTERS: usize = 64;
-/// The time over which requests are counted, ms.
+/// The length of a counting window, in milliseconds.
 const WINDOW_MS: u64 = 60_000;
-/// A client is reported if it repeats a request at least so many times per second.
+/// The rate, per second, at which a repeated request gets its client reported.
 const BUSY_PER_S: u64 = 100;
+
+/// The length to which the description of a request is truncated.
 const SHOWN_CHARS: usize = 200;
 
+/// A client's address and the description of its request.
 type Key = (String, String);
 
 #[derive(Default)]
@@ -31,18 +35,20 @@ pub(crate) struct Requests {
 struct Window {
     since_ms: u64,
     counts: HashMap<Key, u64>,
-    /// What the previous window has shown.
+    /// The busy clients of the previous window.
     busy: Vec<Busy>,
 }
 
 impl Window {
+    /// Starts a new window if the current one has ended.
     fn roll(&mut self, now_ms: u64) {
-        let took_ms = now_ms.saturating_sub(self.since_ms);
-        if took_ms < WINDOW_MS {
+        let elapsed_ms = now_ms.saturating_sub(self.since_ms);
+        if elapsed_ms < WINDOW_MS {
             return;
         }
+
         let busy = self.counts.drain().filter_map(|((address, request), count)| {
-            let per_s = count * SAMPLE * 1_000 / took_ms;
+            let per_s = count * SAMPLE * 1_000 / elapsed_ms;
             (per_s >= BUSY_PER_S).then_some(Busy { address, request, per_s })
         });
         self.busy = busy.collect();
@@ -50,7 +56,8 @@ impl Window {
         self.since_ms = now_ms;
     }
 
-    /// Counts a request as Misra and Gries do: without a free counter, each loses one.
+    /// Counts a request with the Misra-Gries algorithm: if no counter is free, all counters are
+    /// decremented.
     fn count(&mut self, key: Key) {
         if let Some(count) = self.counts.get_mut(&key) {
             *count += 1;
@@ -68,10 +75,12 @@ impl Window {
 impl Requests {
     fn note(&self, now_ms: impl FnOnce() -> u64, address: &str, request: impl FnOnce() -> String) {
         let number = self.count.fetch_add(1, Ordering::Relaxed);
-        // This spreads the samples evenly, whatever the order of the clients is (Fibonacci hashing).
+        // Fibonacci hashing spreads the samples evenly, regardless of the order in which clients
+        // send requests.
         if number.wrapping_mul(0x9E37_79B9_7F4A_7C15) >= u64::MAX / SAMPLE {
             return;
         }
+
         let request: String = request().chars().take(SHOWN_CHARS).collect();
         let mut window = self.window.lock();
         window.roll(now_ms());
@@ -86,12 +95,14 @@ impl Requests {
 }
 
 impl NodeMonitoring<'_> {
-    /// Notes that a client reads something. `request` names it, for people.
+    /// Records a read by the client at `address`. `request` produces a human-readable description,
+    /// and is called only if the read is sampled.
     pub fn note_request(self, address: &str, request: impl FnOnce() -> String) {
         self.node.inner.monitoring.requests.note(|| self.node.now_ms(), address, request);
     }
 
-    /// Returns the clients that have repeated a request very often within the last minute, the busiest first.
+    /// Returns the clients that repeated a request at a high rate during the last minute, busiest
+    /// first.
     pub(crate) fn busy_clients(self) -> Vec<Busy> {
         self.node.inner.monitoring.requests.latest(self.node.now_ms())
     }
@@ -104,7 +115,7 @@ mod tests {
     #[test]
     fn a_client_in_a_tight_loop_is_found_among_thousands_of_others() {
         let requests = Requests::default();
-        // 500 requests per second of one client, and as many of others.
+        // One client sends 500 requests per second, and all others together send as many.
         for n in 0..60_000u64 {
             let now_ms = WINDOW_MS + n;
             let (address, request) = match n % 2 {
@@ -113,6 +124,7 @@ mod tests {
             };
             requests.note(|| now_ms, &address, || request);
         }
+
         let found = requests.latest(2 * WINDOW_MS);
         let [busy] = &found[..] else { panic!("{found:?}") };
         assert_eq!((&*busy.address, &*busy.request), ("10.0.0.5", "GET /v1/services/web"));

@@ -1,12 +1,12 @@
-//! What operators see of a node.
+//! Metrics and diagnostics for operators.
 //!
 //! | file | task |
 //! |---|---|
-//! | `busy` | clients that repeat a request in a tight loop |
-//! | `gauges` | values for `/metrics` |
-//! | `samples` | some metrics of the last hour |
-//! | `vitals` | whether the node's tasks run, its process gets CPU time, and its files are still where they were |
-//! | `checkup` | asks all members about themselves and examines the cluster |
+//! | `busy` | detects clients that repeat a request in a tight loop |
+//! | `gauges` | the values for `/metrics` |
+//! | `samples` | the last hour of selected metrics |
+//! | `vitals` | checks that the node's tasks are running, its process gets CPU time, and its files are still in place |
+//! | `checkup` | collects facts from all members and examines the cluster |
 
 pub(crate) mod busy;
 pub(crate) mod checkup;
@@ -26,14 +26,16 @@ use crate::types::ZnodePath;
 #[derive(Default)]
 pub(super) struct MonitoringState {
     requests: busy::Requests,
-    /// The number of problems that the leader has found lately, and that have no metric of their own, by kind.
+    /// The number of problems of each kind that the leader's last checkup found, excluding those
+    /// that have their own metric.
     problems: Mutex<BTreeMap<&'static str, u64>>,
     samples: Mutex<VecDeque<samples::Sample>>,
-    /// The lists of services that clients follow although the last instance has deregistered.
+    /// The lists of services that still have subscribers although their last instance has
+    /// deregistered.
     pub(super) missed: Mutex<BTreeSet<ZnodePath>>,
     pub(super) vitals: vitals::Vitals,
     surroundings: checkup::Surroundings,
-    /// How long the start took.
+    /// How long the node took to start, in milliseconds.
     start_ms: u64,
 }
 

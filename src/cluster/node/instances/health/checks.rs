@@ -57,7 +57,7 @@ pub(super) fn probed<'a>(
         let checks = checks.into_iter().filter(|check| check.probe.is_some());
         // Clients of other protocols can write arbitrary metadata, so enforce the limits here too.
         checks.take(CONSUL_CHECKS_MAX).map(move |check| {
-            let config = config(&check, registration, reach)?;
+            let config = asking(&check, registration, reach)?;
             Some(((path.clone(), Some(check.id)), config))
         })
     })

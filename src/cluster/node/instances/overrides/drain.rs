@@ -1,13 +1,20 @@
-//! Draining: an instance is marked as draining, all its consumers are informed, and it is removed at a deadline.
+//! Draining: marks an instance as draining, notifies all of its consumers, and removes it at a
+//! deadline.
 //!
-//! One transaction records the drain ([`Drain`](crate::traffic::Drain)) and shows it in the instance's data, as an override
-//! would. So every client that reads the instance from then on sees it without weight, through every protocol. Each node
-//! remembers which of its clients had to be informed, and answers how many are left ([`NodeInstances::drain_progress`]). A stream is
-//! informed when it has taken the change, a ZooKeeper connection when it has taken its notices. The record has a TTL. When that
-//! is over, the leader removes the registration together with it, also if the leader has changed in between.
+//! A single transaction records the drain ([`Drain`](crate::traffic::Drain)) and reflects it in the
+//! instance's data, as an override would. From then on, every client sees the instance with weight
+//! 0, through every protocol.
 //!
-//! Some clients register again as soon as their registration is removed. The record therefore outlives
-//! the deadline as an *overdue* drain, and such a client stays drained until its session or lease ends.
+//! Each node tracks which of its clients must be notified, and reports how many are still
+//! outstanding ([`NodeInstances::drain_progress`]). A stream counts as notified once it has taken
+//! the change, and a ZooKeeper connection once it has taken its notifications.
+//!
+//! The record has a TTL. When it expires, the leader removes the registration, even if leadership
+//! has changed in the meantime.
+//!
+//! Some clients register again as soon as their registration is removed. The record therefore
+//! outlives the deadline as an *overdue* drain, and such a client stays drained until its session
+//! or lease ends.
 
 use std::time::Duration;
 
@@ -26,7 +33,7 @@ use crate::types::{
     AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, ZnodePath, Zxid,
 };
 
-/// How often a drain is planned again if others change the same znodes at the same time.
+/// The maximum number of attempts to plan a drain while other clients are changing the same znodes.
 const ATTEMPTS_MAX: usize = 6;
 /// How long after the deadline a new registration by the same session continues the drain, in ms.
 ///
@@ -38,47 +45,56 @@ const ASK_PATIENCE: Duration = Duration::from_secs(1);
 /// A request to drain an instance.
 #[derive(Clone, Debug)]
 pub struct Leaving {
-    /// The registration.
+    /// The path of the instance.
     pub path: ZnodePath,
     /// The client's session. A client may always drain its own instances.
     pub session: SessionId,
-    /// The client's proved identities.
+    /// The client's authenticated identities.
     pub authority: Vec<AclId>,
-    /// Time until the registration is removed, ms by the cluster clock.
+    /// The time until the registration is removed, in milliseconds on the cluster clock.
     pub deadline_ms: u64,
-    /// The name of the person, for others.
+    /// The name of the person who requested the drain, shown to other operators.
     pub set_by: String,
-    /// The reason, for others.
+    /// The reason for the drain, shown to other operators.
     pub reason: String,
 }
 
-/// A drain in progress.
+/// Identifies a drain in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Draining {
-    /// The registration.
+    /// The path of the instance.
     pub path: ZnodePath,
-    /// The incarnation of the instance: the zxid of its registration.
+    /// The creation zxid of the instance, which distinguishes it from later registrations at the
+    /// same path.
     pub czxid: Zxid,
-    /// The transaction that announced it.
+    /// The transaction that started the drain.
     pub zxid: Zxid,
 }
 
 /// How many consumers have been notified of a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainProgress {
-    /// Notified subscribers and connections.
+    /// The number of subscribers and connections that have been notified.
     pub notified: u64,
-    /// Connected consumers that have not been notified yet.
+    /// The number of connected consumers that have not been notified yet.
     pub lagging: u64,
-    /// Nodes without an answer: they do not respond, are behind, or have installed a snapshot since.
+    /// The nodes whose progress is unknown, because they do not respond, are behind, or have
+    /// installed a snapshot since the drain started.
     pub unknown: Vec<NodeId>,
 }
 
 impl NodeInstances<'_> {
-    /// Announces that an instance leaves. Returns when that is committed and applied on this node. Repeating it sets another
-    /// deadline. Errors: the code `NoNode` without such a znode, `BadArguments` if it is not an instance, `NoAuth` for an
-    /// instance of another session if its parent does not permit the deletion, `Unimplemented` if consumers could not see the
-    /// drain before the instance is removed, and the errors of [`Node::submit`](crate::node::Node::submit).
+    /// Starts draining an instance, and waits until that is committed and applied on this node.
+    /// Repeating the request sets a new deadline.
+    ///
+    /// The outer result fails like [`Node::submit`](crate::node::Node::submit). The inner one fails
+    /// with:
+    ///
+    /// - `NoNode` if the znode does not exist,
+    /// - `BadArguments` if it is not an instance,
+    /// - `NoAuth` if the instance belongs to another session and the client may not drain it,
+    /// - `Unimplemented` if consumers would have no way to see the drain before the instance is
+    ///   removed.
     pub async fn drain(self, leaving: &Leaving) -> Result<Result<Draining, Code>, Error> {
         for _ in 0..ATTEMPTS_MAX {
             let tree = self.node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
@@ -86,13 +102,14 @@ impl NodeInstances<'_> {
                 Ok(planned) => planned,
                 Err(code) => return Ok(Err(code)),
             };
+
             let mut authority = leaving.authority.clone();
             authority.push(on_behalf());
             let request = Request::new(leaving.session, authority, op);
-            let answer = self.node.submit(request).await?;
-            match answer.result {
-                Ok(_) => return Ok(Ok(Draining { zxid: answer.zxid, ..draining })),
-                // The znodes have changed since it was planned.
+            let response = self.node.submit(request).await?;
+            match response.result {
+                Ok(_) => return Ok(Ok(Draining { zxid: response.zxid, ..draining })),
+                // The znodes changed after planning, so plan again.
                 Err(failure)
                     if matches!(
                         failure.code,
@@ -101,37 +118,40 @@ impl NodeInstances<'_> {
                 Err(failure) => return Ok(Err(failure.code)),
             }
         }
+
         let what = "the number of attempts, because other clients keep changing this instance,";
         Err(Error::Busy { what, retry_after_ms: 50 })
     }
 
-    /// Returns the drain of a registration in this node's state, if there is one.
+    /// Returns the drain of the instance at `path` in the local state, if there is one.
     pub fn draining(self, path: &ZnodePath) -> Option<Draining> {
         let tree = self.node.local();
-        let (note, drain) = drain_of(&tree, path)?;
-        let zxid = tree.get(note.as_str())?.stat().czxid;
-        Some(Draining { path: Drain::target_of(&note)?, czxid: Zxid(drain.czxid), zxid })
+        let (record, drain) = drain_of(&tree, path)?;
+        let zxid = tree.get(record.as_str())?.stat().czxid;
+        Some(Draining { path: Drain::target_of(&record)?, czxid: Zxid(drain.czxid), zxid })
     }
 
-    /// Asks every member how many consumers have been notified. Cost: a call to each.
+    /// Asks every member how many of its consumers have been notified. Costs one call per member.
     pub async fn drain_progress(self, draining: &Draining) -> DrainProgress {
-        let own = Some(self.progress_here(draining));
-        let all = self.node.ask_members(CallKind::DrainProgress, draining, ASK_PATIENCE, own).await;
-        let mut sum = DrainProgress::default();
-        for (id, progress) in all {
+        let local = Some(self.progress_here(draining));
+        let responses =
+            self.node.ask_members(CallKind::DrainProgress, draining, ASK_PATIENCE, local).await;
+
+        let mut total = DrainProgress::default();
+        for (id, progress) in responses {
             match progress.flatten() {
                 Some((notified, lagging)) => {
-                    sum.notified += notified;
-                    sum.lagging += lagging;
+                    total.notified += notified;
+                    total.lagging += lagging;
                 }
-                None => sum.unknown.push(id),
+                None => total.unknown.push(id),
             }
         }
-        sum
+        total
     }
 
-    /// Returns how many consumers on this node are notified of a drain and how many are not. `None` if this node has not applied
-    /// it or does not know its consumers.
+    /// Returns how many of this node's consumers have been notified of a drain and how many have
+    /// not. Returns `None` if this node has not applied the drain or is not tracking it.
     pub(crate) fn progress_here(self, draining: &Draining) -> Option<(u64, u64)> {
         let mut subscribers = self.node.inner.applier.subscribers.lock();
         let subscribers = &mut *subscribers;
@@ -140,48 +160,61 @@ impl NodeInstances<'_> {
     }
 }
 
-/// Returns whether a client may drain instances of others at a path. If logins are not required, the access control list of the parent
-/// decides, as for a deletion.
+/// Returns whether a client may drain another client's instance at `path`. If authentication is not
+/// required, the parent's ACL decides, as it would for a deletion.
 pub fn may_drain(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
     let parent = path.parent_str().and_then(|parent| tree.get(parent));
-    let may_delete = || parent.is_some_and(|it| permits(it.acl(), authority, Perms::DELETE));
+    let may_delete = || parent.is_some_and(|znode| permits(znode.acl(), authority, Perms::DELETE));
     tree.may(authority, path.as_str(), Right::Steer)
         && (tree.access().are_logins_required() || may_delete())
 }
 
-/// Returns the drain of the registration at a path, and its note. A Dubbo provider may have moved to this path since the drain began. Cost
-/// then: O(drains).
+/// Returns the drain of the instance at `path`, along with the path of its record.
+///
+/// A Dubbo provider may have moved to `path` after its drain started. Finding that drain costs
+/// O(drains).
 pub fn drain_of(tree: &Tree, path: &ZnodePath) -> Option<(ZnodePath, Drain)> {
-    let read = |note: ZnodePath| {
-        let drain = Drain::read(tree.get(note.as_str())?.data()?)?;
-        Some((note, drain))
+    let read = |record: ZnodePath| {
+        let drain = Drain::read(tree.get(record.as_str())?.data()?)?;
+        Some((record, drain))
     };
-    if let Some((note, drain)) = Drain::note_of(path).ok().and_then(read) {
+
+    if let Some((record, drain)) = Drain::note_of(path).ok().and_then(read) {
         // An overdue drain is invisible unless the instance has registered again.
-        let is_over = drain.is_overdue && !is_registered(tree, path, &drain);
-        return (!is_over).then_some((note, drain));
+        if drain.is_overdue && !is_registered(tree, path, &drain) {
+            return None;
+        }
+        return Some((record, drain));
     }
+
     if !is_same_provider(path, path) {
-        // Instances of other frameworks keep their names.
+        // Only Dubbo providers change their path.
         return None;
     }
+
     let owner = tree.get(path.as_str())?.ephemeral_owner()?.to_string();
-    let is_here = |(note, drain): &(ZnodePath, Drain)| {
-        let began_at = Drain::target_of(note).filter(|_| drain.session == owner);
-        let found = began_at.map(|began_at| effects::whereabouts(tree, &began_at, drain));
-        matches!(found, Some(Whereabouts::At(at, _)) if at == *path)
+    let is_here = |(record, drain): &(ZnodePath, Drain)| {
+        let original_path = Drain::target_of(record).filter(|_| drain.session == owner);
+        let found =
+            original_path.map(|original_path| effects::whereabouts(tree, &original_path, drain));
+        matches!(found, Some(Whereabouts::At(current_path, _)) if current_path == *path)
     };
-    let mut notes = tree.get(DRAINS)?.children().cloned().filter_map(read);
-    notes.find(is_here)
+    let mut records = tree.get(DRAINS)?.children().cloned().filter_map(read);
+    records.find(is_here)
 }
 
+/// Validates a drain request, and returns the multi that starts the drain. The caller fills in the
+/// zxid of the returned handle.
 fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), Code> {
     let path = &leaving.path;
-    let is_missing = match tree.may(&leaving.authority, path.as_str(), Right::Steer) {
+
+    // Do not reveal whether the znode exists to a client without permission.
+    let missing_code = match tree.may(&leaving.authority, path.as_str(), Right::Steer) {
         true => Code::NoNode,
         false => Code::NoAuth,
     };
-    let znode = tree.get(path.as_str()).ok_or(is_missing)?;
+    let znode = tree.get(path.as_str()).ok_or(missing_code)?;
+
     let is_own = !leaving.session.is_none()
         && matches!(znode.lifetime(), Lifetime::Ephemeral(owner) if owner == leaving.session);
     if path.is_root() {
@@ -193,8 +226,9 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
     if tree.named_claim(path, znode).is_none() {
         return Err(Code::BadArguments);
     }
+
     let czxid = znode.stat().czxid;
-    let note = Drain::note_of(path).map_err(|_| Code::BadArguments)?;
+    let record = Drain::note_of(path).map_err(|_| Code::BadArguments)?;
     let drain = Drain {
         czxid: czxid.0,
         session: znode.ephemeral_owner().map_or(String::new(), |owner| owner.to_string()),
@@ -203,29 +237,32 @@ fn plan(tree: &Tree, leaving: &Leaving, wall_ms: u64) -> Result<(Draining, Op), 
         expires_at_ms: wall_ms.saturating_add(leaving.deadline_ms),
         is_overdue: false,
     };
+
     let mut ops = vec![Op::Check { path: path.clone(), version: Some(znode.stat().version) }];
     let (data, mode) = (Data::new(&drain.to_data()), CreateMode::Ttl(leaving.deadline_ms));
-    // The deadline of an earlier drain no longer counts.
-    let earlier = drain_of(tree, path).map(|(earlier, _)| earlier).filter(|it| *it != note);
+    // Replace an earlier drain that was recorded under another path, since its deadline no longer
+    // applies.
+    let earlier = drain_of(tree, path).map(|(earlier, _)| earlier).filter(|other| *other != record);
     ops.extend(earlier.map(|path| Op::Delete { path, version: None }));
-    ops.extend(tree.replace_ops(&note, data, mode));
+    ops.extend(tree.replace_ops(&record, data, mode));
     ops.extend(effects::of_drain(tree, path, &drain).ok_or(Code::Unimplemented)?);
+
     let draining = Draining { path: path.clone(), czxid, zxid: Zxid(0) };
     Ok((draining, Op::Multi(effects::each_once(ops))))
 }
 
-/// Returns whether the instance of a drain that began at `path` is registered.
+/// Returns whether the instance of a drain that started at `path` is still registered.
 fn is_registered(tree: &Tree, path: &ZnodePath, drain: &Drain) -> bool {
     matches!(effects::whereabouts(tree, path, drain), Whereabouts::At(..))
 }
 
-/// Returns the target and the content of a drain's note.
-fn read_note(tree: &Tree, note: &ZnodePath) -> Option<(ZnodePath, Drain)> {
-    Some((Drain::target_of(note)?, Drain::read(tree.get(note.as_str())?.data()?)?))
+/// Returns the target and the contents of a drain record.
+fn read_note(tree: &Tree, record: &ZnodePath) -> Option<(ZnodePath, Drain)> {
+    Some((Drain::target_of(record)?, Drain::read(tree.get(record.as_str())?.data()?)?))
 }
 
-/// Separates the due znodes into the notes of drains, each with the op that handles its deadline,
-/// and the others.
+/// Splits the `due` znodes into drain records and the rest. Returns the ops that handle the drains'
+/// deadlines, and the remaining paths.
 pub(crate) fn ends(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Vec<ZnodePath>) {
     let mut ops = Vec::new();
     let mut others = Vec::new();
@@ -239,10 +276,11 @@ pub(crate) fn ends(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Vec<ZnodePath>
     (ops, others)
 }
 
-/// Returns the op for a drain whose note is due.
-fn at_deadline(tree: &Tree, note: &ZnodePath, target: &ZnodePath, drain: Drain) -> Op {
-    // Someone may set another deadline before this is applied. That note has the same version.
-    let mut ops = vec![Op::CheckDue { path: note.clone() }];
+/// Returns the op for a drain whose record is due.
+fn at_deadline(tree: &Tree, record: &ZnodePath, target: &ZnodePath, drain: Drain) -> Op {
+    // A client may set a new deadline before this op is applied. The new record would have the same
+    // version, so check that it is still due instead.
+    let mut ops = vec![Op::CheckDue { path: record.clone() }];
 
     let mut next_mode = None;
     if let Whereabouts::At(path, znode) = effects::whereabouts(tree, target, &drain)
@@ -258,15 +296,15 @@ fn at_deadline(tree: &Tree, note: &ZnodePath, target: &ZnodePath, drain: Drain) 
     match next_mode {
         Some(mode) => {
             let overdue = Drain { is_overdue: true, ..drain };
-            ops.extend(tree.replace_ops(note, Data::new(&overdue.to_data()), mode));
+            ops.extend(tree.replace_ops(record, Data::new(&overdue.to_data()), mode));
         }
-        None => ops.push(Op::Delete { path: note.clone(), version: None }),
+        None => ops.push(Op::Delete { path: record.clone(), version: None }),
     }
     Op::Multi(ops)
 }
 
-/// Returns how long the note of a drain outlives the deadline that has just passed, or `None` if the
-/// drain ends now. The instance is still registered, at `path`.
+/// Returns how long a drain's record outlives the deadline that has just passed, or `None` if the
+/// drain ends now. The instance is still registered at `path`.
 fn overdue_lifetime(
     tree: &Tree,
     path: &ZnodePath,
@@ -290,14 +328,14 @@ fn overdue_lifetime(
     (is_zookeeper_client && !is_dubbo).then_some(CreateMode::Ttl(REREGISTRATION_WINDOW_MS))
 }
 
-/// Yields the ops that delete overdue drains which are no longer needed. Their notes have no TTL.
+/// Yields the ops that delete overdue drains that are no longer needed. Their records have no TTL.
 pub(super) fn finished(tree: &Tree) -> impl Iterator<Item = Op> {
-    let notes = tree.get(DRAINS).into_iter().flat_map(|all| all.children());
+    let records = tree.get(DRAINS).into_iter().flat_map(|parent| parent.children());
 
-    notes.filter_map(|note| {
+    records.filter_map(|record| {
         let znode =
-            tree.get(note.as_str()).filter(|znode| znode.lifetime() == Lifetime::Persistent)?;
-        let (target, drain) = read_note(tree, note).filter(|(_, drain)| drain.is_overdue)?;
+            tree.get(record.as_str()).filter(|znode| znode.lifetime() == Lifetime::Persistent)?;
+        let (target, drain) = read_note(tree, record).filter(|(_, drain)| drain.is_overdue)?;
 
         let is_needed = if target.key().is_some() {
             drain.session.parse().is_ok_and(|lease| tree.session(lease).is_some())
@@ -305,9 +343,12 @@ pub(super) fn finished(tree: &Tree) -> impl Iterator<Item = Op> {
             is_registered(tree, &target, &drain)
         };
 
-        // With the zxid, this cannot delete a drain that someone starts in the meantime.
-        (!is_needed)
-            .then(|| Op::Deregister { candidates: vec![(note.clone(), znode.stat().czxid)] })
+        if is_needed {
+            return None;
+        }
+
+        // Matching on the zxid ensures that this cannot delete a drain that starts in the meantime.
+        Some(Op::Deregister { candidates: vec![(record.clone(), znode.stat().czxid)] })
     })
 }
 
@@ -344,22 +385,26 @@ mod tests {
     }
 
     #[test]
-    fn what_was_to_end_a_drain_at_its_first_deadline_does_not_end_it_before_another_one() {
+    fn op_for_a_superseded_deadline_does_not_end_the_drain() {
         let mut tree = Tree::new();
-        for (at, data) in [("/s", ""), ("/s/a", INSTANCE)] {
-            apply(&mut tree, 0, create(at, data)).unwrap();
+        for (znode, data) in [("/s", ""), ("/s/a", INSTANCE)] {
+            apply(&mut tree, 0, create(znode, data)).unwrap();
         }
+
         let (_, op) = plan(&tree, &leaving(1_000), 0).unwrap();
         apply(&mut tree, 0, op).unwrap();
-        let (ended, others) = ends(&tree, tree.reapable(1_001, 0, 9));
-        assert_eq!((ended.len(), others.len()), (1, 0));
+        let (deadline_ops, others) = ends(&tree, tree.reapable(1_001, 0, 9));
+        assert_eq!((deadline_ops.len(), others.len()), (1, 0));
+
+        // Extend the drain before the op for its first deadline is applied.
         let (_, op) = plan(&tree, &leaving(5_000), 0).unwrap();
         apply(&mut tree, 1_001, op).unwrap();
-        let failure = apply(&mut tree, 1_002, ended[0].clone()).unwrap_err();
+        let failure = apply(&mut tree, 1_002, deadline_ops[0].clone()).unwrap_err();
         assert_eq!((failure.code, failure.multi_index), (Code::BadVersion, Some(0)));
         assert!(tree.get("/s/a").is_some() && tree.reapable(6_001, 0, 9).is_empty());
-        let (ended, _) = ends(&tree, tree.reapable(6_002, 0, 9));
-        apply(&mut tree, 6_002, ended[0].clone()).unwrap();
+
+        let (deadline_ops, _) = ends(&tree, tree.reapable(6_002, 0, 9));
+        apply(&mut tree, 6_002, deadline_ops[0].clone()).unwrap();
         assert!(tree.get("/s/a").is_none());
         assert_eq!(tree.get(DRAINS).unwrap().num_children(), 0);
     }
@@ -370,10 +415,14 @@ mod tests {
         let txn = Txn { owner: Some(CONNECTION), ..Txn::new(session, Vec::new(), Op::Multi(ops)) };
 
         let outcome = tree.apply(TxnTime::default(), &txn);
-        assert!(matches!(&outcome, Outcome::Applied(it) if it.result.is_ok()), "{outcome:?}");
+        assert!(
+            matches!(&outcome, Outcome::Applied(applied) if applied.result.is_ok()),
+            "{outcome:?}"
+        );
     }
 
-    /// Drains an instance of this session, and returns the tree after the deadline.
+    /// Opens a session with `open`, registers and drains an instance, and returns the tree after
+    /// the deadline.
     fn overdue(open: Op, instance: &ZnodePath, data: &str) -> (Tree, SessionId) {
         let mut tree = Tree::new().with_all_features();
         let Ok(Reply::Session { session, .. }) = apply(&mut tree, 0, open) else { panic!() };
@@ -421,13 +470,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn after_a_snapshot_a_node_does_not_know_which_clients_it_has_to_notify() {
+    async fn drain_progress_is_unknown_after_a_snapshot_install() {
         let node = Node::in_memory().await;
-        for (at, data) in [("/s", ""), ("/s/a", INSTANCE)] {
-            node.done(SessionId::NONE, create(at, data)).await;
+        for (znode, data) in [("/s", ""), ("/s/a", INSTANCE)] {
+            node.done(SessionId::NONE, create(znode, data)).await;
         }
+
         let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
         assert_eq!(node.instances().drain_progress(&draining).await, DrainProgress::default());
+
         let index = node.inner.applier.progress().borrow_and_update().index;
         node.inner.applier.restored(index, &node.local());
         assert_eq!(node.instances().drain_progress(&draining).await.unknown, [1]);

@@ -1,3 +1,5 @@
+//! Finds the instances that overrides select, in order of precedence.
+
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,22 +11,27 @@ use crate::registry::Claim;
 use crate::tree::{Tree, Znode};
 use crate::types::ZnodePath;
 
+/// An instance, and one override that selects it.
 pub(super) struct Selected<'a> {
     pub(super) path: &'a ZnodePath,
     pub(super) znode: &'a Znode,
     pub(super) claimed: Arc<Claim>,
     pub(super) overrides: &'a Overrides,
-    /// The override's name, and when it was set.
+    /// The override's name, and the zxid at which it was set.
     pub(super) by: (&'a str, u64),
 }
 
-/// The overrides in one mode, lowest precedence first.
+/// The overrides in one mode, indexed for matching against instances.
 struct Candidates<'a> {
+    /// All of them, in increasing order of precedence. The maps hold indexes into this list.
     all: Vec<(&'a str, &'a Policy, &'a Overrides)>,
-    /// The overrides of one instance, by its name or its address. There can be as many as instances, and each looks only at its own.
+    /// The overrides that target a single instance, keyed by its name or address. There can be as
+    /// many of them as there are instances, so each instance looks up only its own.
     single: HashMap<Cow<'a, str>, Vec<usize>>,
-    /// The positions of the others.
+    /// The remaining overrides, by name.
     others: HashMap<&'a str, usize>,
+
+    /// The policies without the single-instance overrides, for matching by pattern.
     index: Policies,
 }
 
@@ -32,82 +39,89 @@ impl<'a> Candidates<'a> {
     fn new(tree: &'a Tree, mode: Mode) -> Candidates<'a> {
         let (all, mut index) = (overrides(tree, mode), tree.policies().clone());
         let (mut single, mut others) = (HashMap::<_, Vec<usize>>::new(), HashMap::new());
-        for (at, (name, _, overrides)) in all.iter().enumerate() {
+
+        for (rank, (name, _, overrides)) in all.iter().enumerate() {
             let instance = match &overrides.target {
                 Target::Instance(id) => Cow::from(id),
                 Target::Address(host, Some(port)) => format!("{host}:{port}").into(),
                 _ => {
-                    others.insert(*name, at);
+                    others.insert(*name, rank);
                     continue;
                 }
             };
-            single.entry(instance).or_default().push(at);
+            single.entry(instance).or_default().push(rank);
             index.remove(Kind::Overrides, name);
         }
         Candidates { all, single, others, index }
     }
 
-    /// Returns whether an override may select a znode at this path.
+    /// Returns whether any override might select the znode at `path`.
     fn concern(&self, path: &str) -> bool {
         !self.single.is_empty() || self.index.matching(Kind::Overrides, path).next().is_some()
     }
 
-    /// Returns the positions of the overrides that may select the instance at a path.
+    /// Returns the indexes of the overrides that might select the instance at `path`.
     fn of(&self, path: &str, claimed: &Claim) -> BTreeSet<usize> {
         let name = path.rsplit('/').next().unwrap_or(path);
         let address =
             |(host, port): &(String, Option<u16>)| Some(format!("{host}:{}", (*port)?).into());
         let names = claimed.addresses.iter().filter_map(address).chain([Cow::from(name)]);
+
         let single = names.filter_map(|name| self.single.get(&*name)).flatten().copied();
         let others = self.index.matching(Kind::Overrides, path);
         single.chain(others.filter_map(|(name, _)| self.others.get(&**name).copied())).collect()
     }
 }
 
-/// Returns the instances that overrides in this mode select, lowest precedence first. Each znode is read once.
+/// Returns the instances that the overrides in `mode` select, in increasing order of precedence.
+/// Each znode is read only once.
 pub(super) fn selected(tree: &Tree, mode: Mode) -> Vec<Selected<'_>> {
     let candidates = Candidates::new(tree, mode);
     let tops = tops(candidates.all.iter().map(|(_, policy, _)| &policy.pattern));
-    let below = tops.into_iter().flat_map(|top| tree.subtree(top)).take(OVERRIDDEN_SEEN_MAX);
+    let znodes = tops.into_iter().flat_map(|top| tree.subtree(top)).take(OVERRIDDEN_SEEN_MAX);
+
     let mut found = Vec::new();
-    for (path, znode) in below {
+    for (path, znode) in znodes {
         if !candidates.concern(path.as_str()) {
             continue;
         }
         let Some(claimed) = claimed(tree, path, znode) else { continue };
         let is_confirmed = tree.is_instance(path, znode);
 
-        for at in candidates.of(path.as_str(), &claimed) {
-            let (name, policy, overrides) = candidates.all[at];
+        for rank in candidates.of(path.as_str(), &claimed) {
+            let (name, policy, overrides) = candidates.all[rank];
             if policy.pattern.matches(path.as_str())
                 && (is_confirmed || policy.pattern.names_folder())
                 && overrides.target.selects(path.as_str(), &claimed)
             {
                 let (claimed, by) = (claimed.clone(), (name, set_at(tree, name)));
-                found.push((at, Selected { path, znode, claimed, overrides, by }));
+                found.push((rank, Selected { path, znode, claimed, overrides, by }));
             }
         }
     }
-    // The sort is stable: the instances of one override stay sorted by path.
+
+    // The sort is stable, so the instances of each override stay ordered by path.
     found.sort_by_key(|(rank, _)| *rank);
-    found.into_iter().map(|(_, one)| one).collect()
+    found.into_iter().map(|(_, selection)| selection).collect()
 }
 
 impl NodeInstances<'_> {
-    /// Returns the registrations that an override selects, as far as the client may see them.
+    /// Returns the instances that the override `policy` selects, limited to those for which
+    /// `is_visible` holds.
     pub fn overridden(
         self,
         policy: &Policy,
-        is_seen: impl Fn(&Tree, &str) -> bool,
+        is_visible: impl Fn(&Tree, &str) -> bool,
     ) -> Vec<ZnodePath> {
         let Terms::Overrides(overrides) = &policy.terms else { return Vec::new() };
         let tree = self.node.local();
-        let below = tree.subtree(&policy.pattern.prefix).take(OVERRIDDEN_SEEN_MAX);
-        let selected = below.filter(|(path, znode)| {
+
+        let znodes = tree.subtree(&policy.pattern.prefix).take(OVERRIDDEN_SEEN_MAX);
+        let selected = znodes.filter(|(path, znode)| {
             let claimed = || tree.selected_claim(path, znode, &policy.pattern);
             policy.pattern.matches(path.as_str())
-                && is_seen(&tree, path.as_str())
-                && claimed().is_some_and(|it| overrides.target.selects(path.as_str(), &it))
+                && is_visible(&tree, path.as_str())
+                && claimed().is_some_and(|claim| overrides.target.selects(path.as_str(), &claim))
         });
         selected.map(|(path, _)| path.clone()).collect()
     }
@@ -118,7 +132,7 @@ pub(super) fn claimed(tree: &Tree, path: &ZnodePath, znode: &Znode) -> Option<Ar
     tree.named_claim(path, znode).map(Arc::new)
 }
 
-/// Returns the overrides in this mode, lowest precedence first.
+/// Returns the overrides in `mode`, in increasing order of precedence.
 pub(super) fn overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrides)> {
     let overrides = tree.policies().iter().filter_map(|(_, (name, policy))| match &policy.terms {
         Terms::Overrides(overrides) if policy.mode == mode => Some((&**name, policy, overrides)),
@@ -129,8 +143,9 @@ pub(super) fn overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrid
     overrides
 }
 
+/// Returns the zxid at which the override `name` was last set.
 pub(super) fn set_at(tree: &Tree, name: &str) -> u64 {
-    tree.get(&path_of(Kind::Overrides, name)).map_or(0, |it| it.stat().mzxid.0)
+    tree.get(&path_of(Kind::Overrides, name)).map_or(0, |znode| znode.stat().mzxid.0)
 }
 
 #[cfg(test)]
@@ -142,7 +157,7 @@ mod tests {
     use crate::types::SessionId;
 
     #[test]
-    fn an_override_of_one_instance_is_compared_with_no_other() {
+    fn single_instance_override_is_matched_against_only_that_instance() {
         const INSTANCES: usize = 1_000;
         let (mut tree, session) = with_session();
         for n in 1..=INSTANCES {
@@ -157,6 +172,7 @@ mod tests {
                 &policy.to_string(),
             );
         }
+
         let candidates = Candidates::new(&tree, Mode::Enforce);
         let list = tree.get("/services/web/providers").unwrap();
         let compared = list.children().map(|path| {
@@ -164,8 +180,9 @@ mod tests {
             candidates.of(path.as_str(), &claimed).len()
         });
         assert_eq!(compared.sum::<usize>(), INSTANCES);
+
         let selected = selected(&tree, Mode::Enforce);
         assert_eq!(selected.len(), INSTANCES);
-        assert!(selected.iter().all(|one| one.path.name() == one.by.0));
+        assert!(selected.iter().all(|selection| selection.path.name() == selection.by.0));
     }
 }
