@@ -1,4 +1,5 @@
-//! A deregistration removes all instances or none, even if nodes crash meanwhile, and blocks them for the given time.
+//! Tests that a batch deregistration is atomic even if nodes crash, and that it blocks the
+//! instances for the requested time.
 
 use std::time::Duration;
 
@@ -14,8 +15,8 @@ const DATA: &[u8] = br#"{"host":"10.0.0.5","port":80}"#;
 
 const LIST: &str = "/services/web/providers";
 
-fn instance(at: usize) -> Op {
-    create_as(&format!("{LIST}/{at}"), DATA, CreateMode::Ephemeral)
+fn instance(index: usize) -> Op {
+    create_as(&format!("{LIST}/{index}"), DATA, CreateMode::Ephemeral)
 }
 
 fn tombstone() -> ZnodePath {
@@ -23,30 +24,31 @@ fn tombstone() -> ZnodePath {
     Tombstone::Address { host: "10.0.0.5".to_owned(), port: None, scope }.path().unwrap()
 }
 
-/// Removes all instances, and blocks them for this time.
+/// Builds a request that removes all instances and blocks them for `block_ms`.
 fn deregister(node: &Node, block_ms: u64, key: &str) -> Request {
     let tree = node.local();
     let chosen = tree.get(LIST).unwrap().children();
     let candidates =
         chosen.map(|path| (path.clone(), tree.get(path.as_str()).unwrap().stat().czxid));
     let deregister = Op::Deregister { candidates: candidates.collect() };
-    let bury = create_as(tombstone().as_str(), "", CreateMode::Ttl(block_ms));
-    let ops = Op::Multi(vec![bury, deregister]);
+
+    let create_tombstone = create_as(tombstone().as_str(), "", CreateMode::Ttl(block_ms));
+    let ops = Op::Multi(vec![create_tombstone, deregister]);
     Request { idempotency_key: Some(key.to_owned()), ..request(ops) }
 }
 
 async fn parents(node: &Node) {
-    for at in ["/services", "/services/web", LIST, "/roost", TOMBSTONES] {
-        done(node, request(create(at, b""))).await;
+    for parent in ["/services", "/services/web", LIST, "/roost", TOMBSTONES] {
+        done(node, request(create(parent, b""))).await;
     }
 }
 
-/// Tries until it is possible again, and checks that the time was over.
+/// Registers all instances, retrying each until it is no longer blocked.
 async fn register_all(node: &Node, session: SessionId) {
-    for at in 0..INSTANCES {
-        let wish = || by(session, instance(at));
+    for index in 0..INSTANCES {
+        let registration = || by(session, instance(index));
         let registering = async {
-            while node.submit(wish()).await.unwrap().result.is_err() {
+            while node.submit(registration()).await.unwrap().result.is_err() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
@@ -55,7 +57,7 @@ async fn register_all(node: &Node, session: SessionId) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_deregistration_is_whole_and_done_once_though_the_leader_is_killed_meanwhile() {
+async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_killed() {
     let cluster = Cluster::start(3, Setup { seed: 71, ..Setup::default() }).await;
     let mut first = true;
     for round in 0..6 {
@@ -66,56 +68,62 @@ async fn a_batch_deregistration_is_whole_and_done_once_though_the_leader_is_kill
         }
         let session = open_session(&node, 60_000).await;
         register_all(&node, session).await;
+
         let key = format!("round-{round}");
-        let wish = deregister(&node, 300, &key);
-        let asking = tokio::spawn({
-            let (node, wish) = (node.clone(), wish.clone());
-            async move { node.submit(wish).await }
+        let deregistration = deregister(&node, 300, &key);
+        let submitting = tokio::spawn({
+            let (node, deregistration) = (node.clone(), deregistration.clone());
+            async move { node.submit(deregistration).await }
         });
-        // Now and then it has already been answered, which is a case too.
+        // Vary the timing. Sometimes the response has already arrived, which is worth testing too.
         tokio::time::sleep(Duration::from_millis(round % 4)).await;
         cluster.crash(leader, 0).await;
-        let first_answer = in_time("the answer", asking).await.unwrap();
+        let first_response = in_time("the answer", submitting).await.unwrap();
+
         cluster.leader().await;
         let other = cluster.node(other);
-        let retried = other.submit(wish).await.unwrap();
+        let retried = other.submit(deregistration).await.unwrap();
         let Ok(Reply::Multi(replies)) = &retried.result else { panic!("{:?}", retried.result) };
         let Some(Reply::Deregistered { paths }) = replies.last() else { panic!("{replies:?}") };
         assert_eq!(paths.len(), INSTANCES, "all of them in one transaction");
-        match first_answer {
-            Ok(answer) => assert_eq!(answer, retried, "a retry gets the first answer"),
+        match first_response {
+            Ok(response) => assert_eq!(response, retried, "a retry gets the first answer"),
             Err(err) => assert!(matches!(err, Error::OutcomeUnknown | Error::Stopping), "{err}"),
         }
+
         cluster.boot(leader).await;
         let tree = cluster.settled().await;
         assert_eq!(tree.get(LIST).unwrap().num_children(), 0);
-        let went: Zxid = tree.get(LIST).unwrap().stat().pzxid;
-        assert_eq!(went, retried.zxid, "with one zxid");
+        let removed_at: Zxid = tree.get(LIST).unwrap().stat().pzxid;
+        assert_eq!(removed_at, retried.zxid, "with one zxid");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_taken_out_is_refused_through_every_node_until_its_tombstone_goes_by_itself() {
+async fn deregistered_instance_is_blocked_on_every_node_until_its_tombstone_expires() {
     let cluster = Cluster::start(3, Setup { seed: 72, ..Setup::default() }).await;
     let node = cluster.node(1);
     parents(&node).await;
     let session = open_session(&node, 60_000).await;
     register_all(&node, session).await;
+
     done(&node, deregister(&node, 2_000, "k")).await;
-    let buried_ms = cluster.clock.now_ms();
+    let blocked_at_ms = cluster.clock.now_ms();
     assert!(tombstone().as_str().starts_with(&address_prefix("10.0.0.5", None)));
     for id in 1..=3 {
         let code = refused(&cluster.node(id), by(session, instance(0))).await;
         assert_eq!(code, Code::NoAuth, "through node {id}");
     }
-    // The leader that reaps it need not be the one that buried it.
+
+    // The leader that removes the tombstone need not be the one that created it.
     let leader = cluster.leader().await;
     cluster.crash(leader, 0).await;
     cluster.leader().await;
     let node = cluster.node(cluster.others(leader)[0]);
     let gone = || node.local().get(tombstone().as_str()).is_none().then_some(());
     until("the tombstone has gone", gone).await;
-    let waited_ms = cluster.clock.now_ms() - buried_ms;
+
+    let waited_ms = cluster.clock.now_ms() - blocked_at_ms;
     assert!(waited_ms >= 1_500, "after {waited_ms} ms");
     register_all(&node, session).await;
 }

@@ -1,4 +1,5 @@
-//! Drains: all nodes count the clients that know that an instance is leaving, and the instance is removed at its deadline under any leader.
+//! Tests drains: all nodes count the clients that know that an instance is leaving, and the
+//! instance is removed at its deadline under any leader.
 
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ fn leaving(deadline_ms: u64) -> Leaving {
 
 async fn registered(cluster: &Cluster) {
     let node = cluster.node(1);
-    for at in ["/services", "/services/web", PROVIDERS] {
-        done(&node, request(create(at, b""))).await;
+    for parent in ["/services", "/services/web", PROVIDERS] {
+        done(&node, request(create(parent, b""))).await;
     }
     let session = open_session(&node, 60_000).await;
     let provider = create_as(&format!("{PROVIDERS}/a"), PROVIDER, CreateMode::Ephemeral);
@@ -42,7 +43,7 @@ async fn subscriber(node: &Node) -> Subscription {
     subscription
 }
 
-/// A connection of the ZooKeeper interface that watches the provider's data.
+/// Opens a ZooKeeper-style channel that watches the provider's data.
 fn watcher(node: &Node) -> Channel {
     let channel = node.open_channel(Vec::new()).unwrap();
     channel.look(&mut Inbox::default(), true, |_, _, mut watches| {
@@ -53,7 +54,7 @@ fn watcher(node: &Node) -> Channel {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn followers_of_an_instance_on_all_nodes_count_when_they_are_notified() {
+async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     let cluster = Cluster::start(3, Setup { seed: 91, ..Setup::default() }).await;
     registered(&cluster).await;
     let nodes = [1, 2, 3].map(|id| cluster.node(id));
@@ -61,6 +62,7 @@ async fn followers_of_an_instance_on_all_nodes_count_when_they_are_notified() {
     for node in &nodes {
         streams.push(subscriber(node).await);
     }
+
     let channel = watcher(&nodes[2]);
     let elsewhere = nodes[1].open_channel(Vec::new()).unwrap();
     elsewhere.look(&mut Inbox::default(), true, |_, _, mut watches| {
@@ -68,19 +70,23 @@ async fn followers_of_an_instance_on_all_nodes_count_when_they_are_notified() {
         watches.add(&path(PROVIDERS), WatchMode::Data).unwrap();
         ((), true)
     });
+
     let found = nodes[1].watching().followers(&path(PROVIDERS)).await;
-    let of = |node: u64| found.all.iter().filter(|one| one.node == node).count();
-    // A client that watches one provider does not follow the list. A client that watches the whole subtree does.
-    assert_eq!((of(1), of(2), of(3), found.unknown), (1, 2, 1, vec![]));
+    let count_on = |node: u64| found.all.iter().filter(|one| one.node == node).count();
+    // A watch on one provider does not count as a subscriber of the list, but a watch on the whole
+    // subtree does.
+    assert_eq!((count_on(1), count_on(2), count_on(3), found.unknown), (1, 2, 1, vec![]));
     elsewhere.look(&mut Inbox::default(), true, |_, _, mut watches| {
         assert!(watches.remove("/services", WatchMode::Recursive));
         assert!(watches.remove(PROVIDERS, WatchMode::Data));
         ((), true)
     });
+
     let draining = nodes[0].instances().drain(&leaving(600_000)).await.unwrap().unwrap();
     cluster.settled().await;
-    let told = nodes[0].instances().drain_progress(&draining).await;
-    assert_eq!((told.notified, told.lagging, told.unknown), (0, 4, vec![]));
+    let progress = nodes[0].instances().drain_progress(&draining).await;
+    assert_eq!((progress.notified, progress.lagging, progress.unknown), (0, 4, vec![]));
+
     for stream in &mut streams[..2] {
         let next = in_time("the change", stream.next(Duration::from_secs(60))).await;
         assert!(matches!(next, Some(Delivery::Messages { .. })));
@@ -88,36 +94,41 @@ async fn followers_of_an_instance_on_all_nodes_count_when_they_are_notified() {
     let mut inbox = Inbox::default();
     channel.look(&mut inbox, true, |_, _, _| ((), true));
     assert_eq!(inbox.notices.len(), 1);
-    let told = nodes[1].instances().drain_progress(&draining).await;
-    assert_eq!((told.notified, told.lagging, told.unknown), (3, 1, vec![]));
-    // Clients that have left need no notification. A node that does not answer is unknown.
+    let progress = nodes[1].instances().drain_progress(&draining).await;
+    assert_eq!((progress.notified, progress.lagging, progress.unknown), (3, 1, vec![]));
+
+    // Clients that have left need no notification, and a node that does not respond is reported as
+    // unknown.
     drop(streams.pop());
-    let told = nodes[0].instances().drain_progress(&draining).await;
-    assert_eq!((told.notified, told.lagging), (3, 0));
+    let progress = nodes[0].instances().drain_progress(&draining).await;
+    assert_eq!((progress.notified, progress.lagging), (3, 0));
+
     drop((channel, elsewhere));
     drop(streams);
     cluster.crash(3, 0).await;
-    let told = nodes[0].instances().drain_progress(&draining).await;
-    assert_eq!((told.notified, told.unknown), (2, vec![3]));
+    let progress = nodes[0].instances().drain_progress(&draining).await;
+    assert_eq!((progress.notified, progress.unknown), (2, vec![3]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_instance_goes_at_its_deadline_though_the_leader_dies_before() {
+async fn instance_is_removed_at_its_deadline_even_if_the_leader_dies_first() {
     let cluster = Cluster::start(3, Setup { seed: 92, ..Setup::default() }).await;
     registered(&cluster).await;
     let first = cluster.leader().await;
     let other = cluster.node(cluster.others(first)[0]);
+
     other.instances().drain(&leaving(6_000)).await.unwrap().unwrap();
-    let at = format!("{PROVIDERS}/a");
-    let shown =
-        String::from_utf8(other.local().get(&at).unwrap().data().unwrap().to_vec()).unwrap();
-    assert!(shown.contains("draining"), "{shown}");
+    let instance = format!("{PROVIDERS}/a");
+    let data =
+        String::from_utf8(other.local().get(&instance).unwrap().data().unwrap().to_vec()).unwrap();
+    assert!(data.contains("draining"), "{data}");
+
     cluster.crash(first, 0).await;
-    until("it has gone", || other.local().get(&at).is_none().then_some(())).await;
+    until("it has gone", || other.local().get(&instance).is_none().then_some(())).await;
     until("nothing is left of it", || {
         let tree = other.local();
-        let left = |path| tree.get(path).map_or(0, |all| all.num_children());
-        (left("/roost/drains") + left("/roost/effects") == 0).then_some(())
+        let child_count = |path| tree.get(path).map_or(0, |znode| znode.num_children());
+        (child_count("/roost/drains") + child_count("/roost/effects") == 0).then_some(())
     })
     .await;
 }

@@ -1,4 +1,4 @@
-//! Writes that a node has accepted are applied once and in order, under any leader.
+//! Tests that writes accepted by a node are applied exactly once and in order, under any leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,30 +12,31 @@ use crate::harness::{Cluster, Setup, eventually, in_time, until};
 use crate::ops::{Pipeline, create, create_sequential, done, request, set, stat_of};
 
 const ROUNDS: usize = 20;
-/// Writes that a writer has on their way.
+/// The number of writes that a writer keeps in flight.
 const WINDOW: usize = 32;
 
-/// What all writers of one round share.
+/// The state shared by all writers of one round.
 #[derive(Default)]
 struct Progress {
     acks: AtomicU64,
     enough: AtomicBool,
 }
 
-/// What a writer notes of a write: the how many-th of its counter.
+/// Identifies a write by its kind and the counter version that it belongs to.
 #[derive(Clone, Copy, Debug)]
 enum Note {
     Count(i32),
     Append(i32),
 }
 
-/// What became of one writer's round.
+/// The results of one writer's round.
 struct Written {
-    /// The counter as the last acknowledged write left it.
+    /// The counter's version after the last acknowledged write.
     version: i32,
-    /// Acknowledged sequential znodes: what they hold, and their names.
+    /// The names of the acknowledged sequential znodes, keyed by their data.
     appended: BTreeMap<String, String>,
-    /// The highest value to which writes with an unknown outcome may have raised the counter. Set if the writer's node died.
+    /// Set if the writer's node died: the highest version that writes with an unknown outcome may
+    /// have reached.
     died: Option<i32>,
 }
 
@@ -43,12 +44,13 @@ fn counter(id: NodeId) -> String {
     format!("/counter-{id}")
 }
 
-/// The transaction that raises the counter from `version`: it succeeds only if all before it were done, once.
+/// Returns the op that increments the counter from `version`. It only succeeds if every earlier
+/// increment was applied exactly once.
 fn raise(id: NodeId, version: i32) -> Op {
     set(&counter(id), (version + 1).to_string().as_bytes(), Some(version))
 }
 
-/// Writes through one node until it is enough.
+/// Writes through `node` until told to stop.
 async fn write(node: Node, from: i32, progress: Arc<Progress>) -> Written {
     let id = node.id();
     let mut pipeline = Pipeline::new(node.clone());
@@ -56,6 +58,7 @@ async fn write(node: Node, from: i32, progress: Arc<Progress>) -> Written {
     let mut written = Written { version: from, appended: BTreeMap::new(), died: None };
     let mut last_zxid = Zxid(0);
     let mut is_stopped = false;
+
     loop {
         is_stopped |= progress.enough.load(Ordering::Relaxed) || written.died.is_some();
         while !is_stopped && pipeline.len() < WINDOW {
@@ -67,74 +70,84 @@ async fn write(node: Node, from: i32, progress: Arc<Progress>) -> Written {
                     let append = request(create_sequential("/log/", data.as_bytes()));
                     pipeline.submit(Note::Append(next - 1), append)
                 }
-                refused => refused,
+                rejected => rejected,
             };
             if let Err(err) = appended {
                 assert_eq!(err, Error::Stopping, "node {id}");
                 is_stopped = true;
             }
         }
-        let Some((note, outcome)) = pipeline.next().await else { return written };
-        let answer = match outcome {
-            Ok(answer) => answer,
+
+        let Some((tag, outcome)) = pipeline.next().await else { return written };
+        let response = match outcome {
+            Ok(response) => response,
             Err(Error::OutcomeUnknown) => {
                 written.died = Some(next);
                 continue;
             }
-            Err(err) => panic!("node {id}, {note:?}: {err}"),
+            Err(err) => panic!("node {id}, {tag:?}: {err}"),
         };
-        assert!(written.died.is_none(), "node {id}, {note:?}: done after one before was not");
-        assert!(answer.zxid > last_zxid, "node {id}, {note:?}: out of order");
-        assert!(node.local().zxid() >= answer.zxid, "node {id}, {note:?}: answered before applied");
-        last_zxid = answer.zxid;
+
+        assert!(written.died.is_none(), "node {id}, {tag:?}: done after one before was not");
+        assert!(response.zxid > last_zxid, "node {id}, {tag:?}: out of order");
+        assert!(
+            node.local().zxid() >= response.zxid,
+            "node {id}, {tag:?}: answered before applied"
+        );
+        last_zxid = response.zxid;
         progress.acks.fetch_add(1, Ordering::Relaxed);
-        let reply = answer.result.unwrap_or_else(|why| panic!("node {id}, {note:?}: {why:?}"));
-        match note {
-            Note::Count(at) => {
-                assert_eq!(stat_of(&reply).version, at + 1, "node {id}");
-                written.version = at + 1;
+
+        let reply =
+            response.result.unwrap_or_else(|failure| panic!("node {id}, {tag:?}: {failure:?}"));
+        match tag {
+            Note::Count(version) => {
+                assert_eq!(stat_of(&reply).version, version + 1, "node {id}");
+                written.version = version + 1;
             }
-            Note::Append(at) => {
+            Note::Append(version) => {
                 let Reply::Created { path, .. } = reply else { panic!("{reply:?}") };
-                let again = written.appended.insert(format!("{id}:{at}"), path.name().to_owned());
-                assert_eq!(again, None);
+                let previous =
+                    written.appended.insert(format!("{id}:{version}"), path.name().to_owned());
+                assert_eq!(previous, None);
             }
         }
     }
 }
 
-/// What the whole test knows has been done.
+/// The expected state, accumulated over all rounds.
 #[derive(Default)]
 struct Truth {
     versions: BTreeMap<NodeId, i32>,
     appended: BTreeMap<String, String>,
-    /// What may have been appended, as its outcome is unknown.
+    /// The appends whose outcome is unknown.
     perhaps: BTreeSet<String>,
 }
 
 impl Truth {
-    /// Adds the results of a writer. If its node died, the counter shows how many more writes were applied.
+    /// Adds a writer's results. If its node died, the counter shows how many more writes were
+    /// applied.
     async fn take(&mut self, cluster: &Cluster, id: NodeId, written: Written) {
         self.appended.extend(written.appended);
         let mut version = written.version;
         if let Some(submitted) = written.died {
-            // It refuses reads while it has had no leader for long.
+            // The node rejects reads until it has found a leader again.
             let node = cluster.node(id);
             let read = async || node.read(Consistency::Linearizable, Zxid(0)).await.ok();
             let view = eventually("the restarted node has a leader", read).await;
             version = view.tree.get(&counter(id)).unwrap().stat().version;
             let possible = written.version..=submitted;
             assert!(possible.contains(&version), "node {id}: {version}, not in {possible:?}");
-            for at in written.version - 1..version {
-                self.perhaps.insert(format!("{id}:{at}"));
+            for step in written.version - 1..version {
+                self.perhaps.insert(format!("{id}:{step}"));
             }
         }
+
         self.versions.insert(id, version);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_write_is_done_once_and_in_order_while_the_leader_is_killed_or_cut_off_20_times() {
+async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
     let cluster = Cluster::start(3, Setup { seed: 11, ..Setup::default() }).await;
     let mut truth = Truth::default();
     done(&cluster.node(1), request(create("/log", b""))).await;
@@ -142,6 +155,7 @@ async fn every_write_is_done_once_and_in_order_while_the_leader_is_killed_or_cut
         done(&cluster.node(1), request(create(&counter(id), b"0"))).await;
         truth.versions.insert(id, 0);
     }
+
     for round in 0..ROUNDS {
         let leader = cluster.leader().await;
         let progress = Arc::new(Progress::default());
@@ -156,17 +170,20 @@ async fn every_write_is_done_once_and_in_order_while_the_leader_is_killed_or_cut
                 until("enough writes are acknowledged", enough).await;
             }
         };
+
         let mut writers = BTreeMap::new();
         for id in 1..=3 {
             let writing = write(cluster.node(id), truth.versions[&id], progress.clone());
             writers.insert(id, tokio::spawn(writing));
         }
         acks(100).await;
+
         let is_killed = round % 2 == 0;
         match is_killed {
             true => cluster.crash(leader, round % 3).await,
             false => cluster.isolate(leader),
         }
+
         let successor = cluster.leader().await;
         assert_ne!(successor, leader, "another node leads");
         acks(200).await;
@@ -174,6 +191,7 @@ async fn every_write_is_done_once_and_in_order_while_the_leader_is_killed_or_cut
             true => drop(cluster.boot(leader).await),
             false => cluster.rejoin(leader),
         }
+
         progress.enough.store(true, Ordering::Relaxed);
         for (id, writer) in writers {
             let written = in_time("a writer ends", writer).await.unwrap();
@@ -182,6 +200,7 @@ async fn every_write_is_done_once_and_in_order_while_the_leader_is_killed_or_cut
             truth.take(&cluster, id, written).await;
         }
     }
+
     check(&cluster, &truth).await;
 }
 
@@ -192,13 +211,15 @@ async fn check(cluster: &Cluster, truth: &Truth) {
         assert_eq!(znode.stat().version, *version, "counter of node {id}");
         assert_eq!(&znode.data().unwrap()[..], version.to_string().as_bytes());
     }
+
     let mut found = BTreeMap::new();
     for child in tree.get("/log").unwrap().children() {
         let data = tree.get(child.as_str()).unwrap().data().unwrap().to_vec();
         let data = String::from_utf8(data).unwrap();
-        let again = found.insert(data.clone(), child.name().to_owned());
-        assert_eq!(again, None, "{data} was appended twice");
+        let previous = found.insert(data.clone(), child.name().to_owned());
+        assert_eq!(previous, None, "{data} was appended twice");
     }
+
     for (data, name) in &truth.appended {
         assert_eq!(found.remove(data).as_ref(), Some(name), "{data} is acknowledged");
     }
@@ -211,6 +232,7 @@ async fn check(cluster: &Cluster, truth: &Truth) {
 async fn one_idempotency_key_used_through_all_nodes_at_once_is_applied_once() {
     let cluster = Cluster::start(3, Setup { seed: 12, ..Setup::default() }).await;
     done(&cluster.node(1), request(create("/keys", b""))).await;
+
     const KEYS: usize = 60;
     for key in 0..KEYS {
         let attempts = (1..=3).map(|id| {
@@ -227,25 +249,27 @@ async fn one_idempotency_key_used_through_all_nodes_at_once_is_applied_once() {
                 cluster.leader().await;
                 cluster.rejoin(leader);
             };
-            let (answers, ()) = futures::join!(attempts, cut);
-            assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
+            let (responses, ()) = futures::join!(attempts, cut);
+            assert!(responses.iter().all(|response| *response == responses[0]), "{responses:?}");
         } else {
-            let answers = futures::future::join_all(attempts).await;
-            assert!(answers.iter().all(|answer| *answer == answers[0]), "{answers:?}");
-            assert!(answers[0].result.is_ok());
+            let responses = futures::future::join_all(attempts).await;
+            assert!(responses.iter().all(|response| *response == responses[0]), "{responses:?}");
+            assert!(responses[0].result.is_ok());
         }
     }
+
     let tree = cluster.settled().await;
     assert_eq!(tree.get("/keys").unwrap().num_children(), KEYS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn links_slower_than_the_heartbeat_delay_writes_and_do_not_prevent_them() {
+async fn links_slower_than_the_heartbeat_delay_writes_but_do_not_block_them() {
     let cluster = Cluster::start(3, Setup { seed: 28, ..Setup::default() }).await;
     let heartbeat_ms = Setup::default().raft.heartbeat_ms;
     for (one, other) in [(1, 2), (1, 3), (2, 3)] {
         cluster.delay(one, other, Duration::from_millis(heartbeat_ms * 4 / 5));
     }
+
     let node = cluster.node(1);
     done(&node, request(create(&counter(1), b"0"))).await;
     for version in 0..5 {

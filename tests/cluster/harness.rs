@@ -1,4 +1,4 @@
-//! A cluster of nodes in memory, and its faults.
+//! An in-memory cluster with fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -18,32 +18,32 @@ use roost::types::{FEATURE_LEVEL_MAX, Member, NodeId};
 use roost::watch::Bounds;
 use tokio::runtime::{Builder, Runtime};
 
-/// How long a condition may take to come true; only a test that fails waits for so long.
+/// How long to wait for a condition. Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The granularity of expiry in these clusters.
+/// The granularity of session expiry in these clusters.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 
-/// Puts something between a node and its network.
+/// Wraps a node's network, for example to inject faults.
 pub(crate) type Wrap = fn(Arc<dyn Net>) -> Arc<dyn Net>;
 
-/// Returns the prober of a node.
+/// Returns the prober for a node.
 pub(crate) type ProberOf = Arc<dyn Fn(NodeId) -> Arc<dyn Prober> + Send + Sync>;
 
-/// What differs between the clusters of the tests.
+/// The settings that differ between tests.
 #[derive(Clone)]
 pub(crate) struct Setup {
-    /// The first part of the addresses, for several clusters on one network.
+    /// The prefix of the node addresses, so that several clusters can share one network.
     pub(crate) name: &'static str,
     pub(crate) secret: &'static [u8],
     pub(crate) raft: raft::Options,
     pub(crate) snapshot_log_bytes: u64,
     pub(crate) watch_bounds: Bounds,
     pub(crate) seed: u64,
-    /// Replaces the network as a node sees it.
+    /// Wraps the network that each node uses.
     pub(crate) wrap: Option<Wrap>,
     pub(crate) prober: Option<ProberOf>,
-    /// The minimum time between two notifications of one client under any load.
+    /// The minimum interval between two notifications to a client, regardless of load.
     pub(crate) window_ms: Option<u64>,
 }
 
@@ -69,7 +69,7 @@ impl Default for Setup {
     }
 }
 
-/// Nodes, running or not, and the network between them.
+/// A set of nodes, running or stopped, and the network between them.
 pub(crate) struct Cluster {
     pub(crate) links: MemoryLinks,
     pub(crate) clock: Clock,
@@ -78,7 +78,7 @@ pub(crate) struct Cluster {
     isolated: Mutex<BTreeSet<NodeId>>,
 }
 
-/// Where a node lives: what a crash leaves, and the node while it runs.
+/// A node's disks, which survive a crash, and the node itself while it is running.
 struct Place {
     disk: MemoryDisk,
     snapshots: MemoryDisks,
@@ -98,7 +98,7 @@ struct Running {
 }
 
 impl Cluster {
-    /// Makes a cluster without nodes.
+    /// Creates a cluster with no nodes.
     pub(crate) fn empty(links: MemoryLinks, setup: Setup) -> Cluster {
         println!("seed {}", setup.seed);
         Cluster {
@@ -110,7 +110,8 @@ impl Cluster {
         }
     }
 
-    /// Starts nodes 1 to `count` as the voters of a new cluster, and returns once they have a leader.
+    /// Starts nodes 1 to `count` as the voters of a new cluster, and waits until they have a
+    /// leader.
     pub(crate) async fn start(count: NodeId, setup: Setup) -> Arc<Cluster> {
         let cluster = Arc::new(Cluster::empty(MemoryLinks::default(), setup));
         for id in 1..=count {
@@ -118,7 +119,9 @@ impl Cluster {
         }
         cluster.init(1..=count).await.expect("a fresh cluster can be initialised");
         let leader = cluster.leader().await;
-        // The leader writes this by itself, which must not come between what a test counts.
+
+        // The leader raises the feature level by itself. Wait for that write, so that it does not
+        // disturb what a test counts.
         let leader = cluster.node(leader);
         let is_raised =
             async || (leader.local().feature_level() == FEATURE_LEVEL_MAX).then_some(());
@@ -126,7 +129,7 @@ impl Cluster {
         cluster
     }
 
-    /// Bootstraps a cluster of these nodes through the first of them.
+    /// Bootstraps a cluster of the nodes `ids`, through the first of them.
     pub(crate) async fn init(
         &self,
         ids: impl IntoIterator<Item = NodeId>,
@@ -136,7 +139,7 @@ impl Cluster {
         self.on(first, move |node| async move { node.cluster().init(members).await }).await
     }
 
-    /// Runs something on a node's own runtime, where what it starts dies with the node.
+    /// Runs `work` on a node's own runtime, so that any tasks it spawns die with the node.
     pub(crate) async fn on<F: Future<Output: Send> + Send + 'static>(
         &self,
         id: NodeId,
@@ -150,7 +153,7 @@ impl Cluster {
         task.await.expect("the node lives on meanwhile")
     }
 
-    /// Returns how a node is reached.
+    /// Returns a node's addresses.
     pub(crate) fn member(&self, id: NodeId) -> Member {
         let http_addr = format!("{}-{id}:2", self.setup.name);
         Member { node: id, peer_addr: self.addr(id), http_addr, zk_addr: None }
@@ -160,17 +163,17 @@ impl Cluster {
         format!("{}-{id}:1", self.setup.name)
     }
 
-    /// Starts a node with the present content of its disk.
+    /// Starts a node from the current contents of its disk.
     pub(crate) async fn boot(&self, id: NodeId) -> Node {
         self.boot_with(id, &self.setup).await
     }
 
-    /// Starts a node with another setup than the cluster's.
+    /// Starts a node with a different `setup` than the cluster's.
     pub(crate) async fn boot_with(&self, id: NodeId, setup: &Setup) -> Node {
         self.try_boot(id, setup).await.expect("the node starts")
     }
 
-    /// Starts a node that must refuse to, and returns why.
+    /// Starts a node that is expected to refuse to start, and returns the reason.
     pub(crate) async fn refuses(&self, id: NodeId) -> String {
         self.try_boot(id, &self.setup).await.map(|_| ()).expect_err("it starts")
     }
@@ -178,17 +181,19 @@ impl Cluster {
     async fn try_boot(&self, id: NodeId, setup: &Setup) -> Result<Node, String> {
         let addr = self.addr(id);
         let (storage, starts) = {
-            let mut places = self.places.lock();
-            let place = places.entry(id).or_insert_with(Place::new);
-            assert!(place.running.is_none(), "node {id} runs already");
-            place.starts += 1;
-            let (disk, snapshots) = (place.disk.clone(), place.snapshots.clone());
-            (Arc::new(Memory { disk, snapshots, commit_time: None }), place.starts)
+            let mut slots = self.places.lock();
+            let slot = slots.entry(id).or_insert_with(Place::new);
+            assert!(slot.running.is_none(), "node {id} runs already");
+            slot.starts += 1;
+            let (disk, snapshots) = (slot.disk.clone(), slot.snapshots.clone());
+            (Arc::new(Memory { disk, snapshots, commit_time: None }), slot.starts)
         };
+
         let net = self.links.at(&addr);
         let acceptor =
             eventually("the address of a node is free", async || net.listen(&addr).await.ok());
         let net: Arc<dyn Net> = Arc::new(net.clone());
+
         let options = NodeOptions {
             node: id,
             secret: Secret::new(setup.secret),
@@ -206,7 +211,7 @@ impl Cluster {
             founder: None,
             snapshot_log_bytes: setup.snapshot_log_bytes,
             watch_bounds: setup.watch_bounds,
-            prober: setup.prober.as_ref().map(|of| of(id)),
+            prober: setup.prober.as_ref().map(|prober_for| prober_for(id)),
             servers: None,
             audit: None,
             surroundings: Default::default(),
@@ -214,6 +219,7 @@ impl Cluster {
             ignores_health: false,
             window_ms: setup.window_ms,
         };
+
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let node = match runtime.spawn(Node::start(options)).await.unwrap() {
             Ok(node) => node,
@@ -222,6 +228,7 @@ impl Cluster {
                 return Err(error.why);
             }
         };
+
         let running = Running { node: node.clone(), runtime };
         self.places.lock().get_mut(&id).unwrap().running = Some(running);
         Ok(node)
@@ -232,12 +239,12 @@ impl Cluster {
         self.running(id).unwrap_or_else(|| panic!("node {id} does not run"))
     }
 
-    /// Returns a node if it runs.
+    /// Returns the node `id` if it is running.
     pub(crate) fn running(&self, id: NodeId) -> Option<Node> {
         Some(self.places.lock().get(&id)?.running.as_ref()?.node.clone())
     }
 
-    /// Returns the running nodes that are not isolated, by id.
+    /// Returns the running nodes that are not isolated, ordered by id.
     pub(crate) fn reachable(&self) -> Vec<Node> {
         let isolated = self.isolated.lock();
         let places = self.places.lock();
@@ -245,7 +252,7 @@ impl Cluster {
         running.filter_map(|(_, place)| Some(place.running.as_ref()?.node.clone())).collect()
     }
 
-    /// Stops a node as an operator would.
+    /// Stops a node gracefully, as an operator would.
     pub(crate) async fn stop(&self, id: NodeId) {
         let running = self.take(id);
         running.node.cluster().hand_over().await;
@@ -254,25 +261,27 @@ impl Cluster {
         running.runtime.shutdown_background();
     }
 
-    /// Kills a node and cuts the power of its disk, see [`MemoryDisk::crash`].
+    /// Kills a node and simulates a power failure of its disks. See [`MemoryDisk::crash`].
     pub(crate) async fn crash(&self, id: NodeId, kept: usize) {
         let Running { node, runtime } = self.take(id);
         runtime.shutdown_background();
-        // What is left of it is only its log's thread, which must not write to the disk of its successor.
+        // Only the log writer thread is left. Stop it, so that it cannot write to the disk after
+        // the node restarts.
         node.stop().await;
+
         let places = self.places.lock();
         places[&id].disk.crash(kept);
         places[&id].snapshots.crash(kept);
     }
 
-    /// Takes away what a node that does not run has stored.
+    /// Erases the disks of a stopped node.
     pub(crate) fn wipe(&self, id: NodeId) {
         let mut places = self.places.lock();
         assert!(places[&id].running.is_none(), "node {id} runs");
         places.insert(id, Place::new());
     }
 
-    /// Returns a copy of the disk of a node that has taken no snapshot.
+    /// Returns a copy of the disk of a node that has not taken a snapshot.
     pub(crate) fn copy(&self, id: NodeId) -> MemoryDisk {
         let places = self.places.lock();
         let place = &places[&id];
@@ -280,9 +289,9 @@ impl Cluster {
         place.disk.copied()
     }
 
-    /// Puts a copy into the place of the disk of a node that does not run.
+    /// Replaces the disk of a stopped node with `copy`.
     pub(crate) fn restore(&self, id: NodeId, copy: MemoryDisk) {
-        // Each start has another seed, and so another mark.
+        // Keep the start count, so that the next start gets a new seed and therefore a new mark.
         let starts = self.places.lock()[&id].starts;
         self.wipe(id);
         let place = Place { disk: copy, starts, ..Place::new() };
@@ -295,15 +304,18 @@ impl Cluster {
         place.running.take().unwrap_or_else(|| panic!("node {id} does not run"))
     }
 
-    /// Cuts a node off from all the others.
+    /// Cuts a node off from all others.
     pub(crate) fn isolate(&self, id: NodeId) {
         self.isolated.lock().insert(id);
         self.link_all(id, false);
     }
 
-    /// Cuts some nodes off from all the others, but not from each other.
+    /// Cuts the nodes `ids` off from all others, but not from each other.
     pub(crate) fn isolate_together(&self, ids: &[NodeId]) {
-        ids.iter().for_each(|id| self.isolate(*id));
+        for id in ids {
+            self.isolate(*id);
+        }
+
         for one in ids {
             for other in ids.iter().filter(|other| *other != one) {
                 self.links.set_link(&self.addr(*one), &self.addr(*other), true);
@@ -311,7 +323,8 @@ impl Cluster {
         }
     }
 
-    /// Keeps the others from reaching a node, which reaches them: it hears nothing of the log, and its writes get into it.
+    /// Cuts only the links towards a node. It receives no log entries, but its writes still reach
+    /// the leader.
     pub(crate) fn deafen(&self, id: NodeId) {
         for other in self.others(id) {
             self.links.set_link(&self.addr(other), &self.addr(id), false);
@@ -331,33 +344,34 @@ impl Cluster {
         }
     }
 
-    /// Makes everything between two nodes take this long each way.
+    /// Adds `delay` to the link between two nodes, in each direction.
     pub(crate) fn delay(&self, one: NodeId, other: NodeId, delay: Duration) {
         self.links.set_delay(&self.addr(one), &self.addr(other), delay);
         self.links.set_delay(&self.addr(other), &self.addr(one), delay);
     }
 
-    /// Returns the ids of the other nodes, running or not.
+    /// Returns the ids of all other nodes, running or not.
     pub(crate) fn others(&self, id: NodeId) -> Vec<NodeId> {
         self.places.lock().keys().copied().filter(|other| *other != id).collect()
     }
 
-    /// Returns the leader once the reachable nodes have one that knows it itself.
+    /// Waits until a reachable node considers itself the leader of the highest term, and returns
+    /// its id.
     pub(crate) async fn leader(&self) -> NodeId {
         until("there is a leader", || {
             let nodes = self.reachable();
             let term = nodes.iter().map(|node| node.leadership().term).max()?;
-            let leads = |node: &&Node| {
-                let now = node.leadership();
-                now.term == term && now.leader == Some(node.id())
+            let is_leader = |node: &&Node| {
+                let leadership = node.leadership();
+                leadership.term == term && leadership.leader == Some(node.id())
             };
-            nodes.iter().find(leads).map(Node::id)
+            nodes.iter().find(is_leader).map(Node::id)
         })
         .await
     }
 
-    /// Waits until the reachable nodes have applied the same transactions. Checks that their digests agree with each other and with the
-    /// recomputed ones. Returns the state.
+    /// Waits until the reachable nodes have applied the same transactions, and returns that state.
+    /// Asserts that their digests match each other and the recomputed digests.
     pub(crate) async fn settled(&self) -> Arc<roost::tree::Tree> {
         let trees = until("the nodes have applied the same", || {
             let trees: Vec<_> = self.reachable().iter().map(Node::local).collect();
@@ -365,6 +379,7 @@ impl Cluster {
             trees.iter().all(|tree| tree.zxid() == last).then_some(trees)
         })
         .await;
+
         for tree in &trees {
             assert_eq!(tree.digest(), trees[0].digest(), "digests at zxid {}", tree.zxid());
             assert_eq!(tree.digest(), tree.recomputed_digest(), "at zxid {}", tree.zxid());
@@ -374,7 +389,7 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Ends the nodes without waiting: a test that panicked must not hang.
+    /// Stops the nodes without waiting, so that a test that has panicked cannot hang.
     fn drop(&mut self) {
         for place in self.places.get_mut().values_mut() {
             if let Some(running) = place.running.take() {
@@ -384,9 +399,10 @@ impl Drop for Cluster {
     }
 }
 
-/// Waits until a condition yields something; panics with its name after [`PATIENCE`].
+/// Polls `condition` until it returns a value. After [`PATIENCE`], panics with the description
+/// `what`.
 pub(crate) async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
-    let looking = async {
+    let polling = async {
         loop {
             if let Some(found) = condition() {
                 return found;
@@ -394,15 +410,15 @@ pub(crate) async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    match tokio::time::timeout(PATIENCE, looking).await {
+    match tokio::time::timeout(PATIENCE, polling).await {
         Ok(found) => found,
         Err(_) => panic!("it takes more than {PATIENCE:?} until {what}"),
     }
 }
 
-/// As [`until`], for a condition that has to ask.
+/// Like [`until`], but for an async condition.
 pub(crate) async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let looking = async {
+    let polling = async {
         loop {
             if let Some(found) = condition().await {
                 return found;
@@ -410,13 +426,13 @@ pub(crate) async fn eventually<T>(what: &str, mut condition: impl AsyncFnMut() -
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    in_time(what, looking).await
+    in_time(what, polling).await
 }
 
-/// Waits for something that must end; panics with its name after [`PATIENCE`].
+/// Awaits `work`. After [`PATIENCE`], panics with the description `what`.
 pub(crate) async fn in_time<T>(what: &str, work: impl Future<Output = T>) -> T {
     match tokio::time::timeout(PATIENCE, work).await {
-        Ok(done) => done,
+        Ok(output) => output,
         Err(_) => panic!("it takes more than {PATIENCE:?}: {what}"),
     }
 }

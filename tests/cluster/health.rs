@@ -1,4 +1,5 @@
-//! Instances that are probed continuously: all nodes show what the leader's probes have found, under any leader.
+//! Tests continuous health probes: all nodes show the results of the leader's probes, under any
+//! leader.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -19,11 +20,11 @@ use crate::ops::{by, create, create_as, delete, done, open_session, path, reques
 const PROVIDERS: &str = "/services/web/providers";
 const POLICY: &str = "/roost/policies/probe/web";
 
-/// Answers for all addresses that are not down.
+/// A prober that reports every address as healthy unless it is in `down`.
 #[derive(Default)]
 struct Places {
     down: Mutex<BTreeSet<SocketAddr>>,
-    /// Nothing listens at any address.
+    /// If set, the other addresses refuse connections.
     refuses: AtomicBool,
     asked: Mutex<BTreeSet<SocketAddr>>,
     probes: AtomicU64,
@@ -36,13 +37,13 @@ impl Prober for Places {
 
     fn probe(&self, ProbeTarget { at, .. }: ProbeTarget) -> BoxFuture<'static, Probed> {
         self.probes.fetch_add(1, Ordering::Relaxed);
-        let found = match self.down.lock().contains(&at) {
+        let outcome = match self.down.lock().contains(&at) {
             true => ProbeOutcome::Silent,
             false if self.refuses.load(Ordering::Relaxed) => ProbeOutcome::Refuses,
             false => ProbeOutcome::Answers,
         };
         self.asked.lock().insert(at);
-        async move { (found, String::new()) }.boxed()
+        async move { (outcome, String::new()) }.boxed()
     }
 }
 
@@ -59,110 +60,129 @@ fn health(node: &Node, last: u8) -> Option<(Health, Zxid)> {
     Some(tree.health(&at, tree.get(at.as_str())?.stat().czxid))
 }
 
-/// Waits until every node shows this health of an instance. Returns the zxid since which it does.
+/// Waits until every node reports `wanted` for an instance, and returns the zxid at which it
+/// changed.
 async fn all_say(cluster: &Cluster, last: u8, wanted: Health) -> Zxid {
     let mut since = BTreeSet::new();
     for node in cluster.reachable() {
-        let said = || health(&node, last).filter(|(health, _)| *health == wanted);
+        let reported = || health(&node, last).filter(|(health, _)| *health == wanted);
         let what = format!("node {} shows instance {last} as {}", node.id(), wanted.name());
-        since.insert(until(&what, said).await.1);
+        since.insert(until(&what, reported).await.1);
     }
     assert_eq!(since.len(), 1, "it is one transaction: {since:?}");
     since.into_iter().next().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_probes_find_is_said_by_every_node_and_outlives_the_leader_that_found_it() {
-    let places = Arc::new(Places::default());
-    let of_all = places.clone();
-    let setup =
-        Setup { seed: 96, prober: Some(Arc::new(move |_| of_all.clone())), ..Setup::default() };
+async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
+    let prober_state = Arc::new(Places::default());
+    let shared_prober = prober_state.clone();
+    let setup = Setup {
+        seed: 96,
+        prober: Some(Arc::new(move |_| shared_prober.clone())),
+        ..Setup::default()
+    };
     let cluster = Cluster::start(3, setup).await;
     let node = cluster.node(1);
-    for at in ["/services", "/services/web", PROVIDERS, "/roost", "/roost/policies"] {
-        done(&node, request(create(at, b""))).await;
+
+    for parent in ["/services", "/services/web", PROVIDERS, "/roost", "/roost/policies"] {
+        done(&node, request(create(parent, b""))).await;
     }
     done(&node, request(create("/roost/policies/probe", b""))).await;
     let policy = r#"{"set_by":"a test","reason":"it is one","pattern":"/services/*/providers","probe":"tcp",
         "on":"continuous","interval_ms":200,"timeout_ms":100,"rise":2,"fall":2,"networks":["10.0.0.0/8"]}"#;
     done(&node, request(create(POLICY, policy.as_bytes()))).await;
+
     let session = open_session(&node, 600_000).await;
     for last in [1, 2, 9] {
         let data = format!(r#"{{"host":"10.0.0.{last}","port":80}}"#);
         let op = create_as(&instance(last), &data, CreateMode::Ephemeral);
         done(&node, by(session, op)).await;
     }
+
     let both = BTreeSet::from([place(1), place(2)]);
-    until("the permitted addresses are probed", || (*places.asked.lock() == both).then_some(()))
-        .await;
+    until("the permitted addresses are probed", || {
+        (*prober_state.asked.lock() == both).then_some(())
+    })
+    .await;
     assert_eq!(health(&node, 1), Some((Health::Healthy, Zxid(0))), "which is no news to anybody");
 
-    places.down.lock().insert(place(1));
+    prober_state.down.lock().insert(place(1));
     let since = all_say(&cluster, 1, Health::Unhealthy).await;
     let first = cluster.leader().await;
     cluster.crash(first, 0).await;
     let second = cluster.leader().await;
-    // The next leader has probed both instances often enough, and has nothing to change.
-    let before = places.probes.load(Ordering::Relaxed);
-    let again = || (places.probes.load(Ordering::Relaxed) >= before + 8).then_some(());
-    until("it asks", again).await;
+
+    // Let the new leader probe both instances several times. It should have nothing to change.
+    let before = prober_state.probes.load(Ordering::Relaxed);
+    let has_probed = || (prober_state.probes.load(Ordering::Relaxed) >= before + 8).then_some(());
+    until("it asks", has_probed).await;
     let leader = cluster.node(second);
     done(&leader, request(create("/mark", b""))).await;
     assert_eq!(health(&leader, 1), Some((Health::Unhealthy, since)));
     assert_eq!(health(&leader, 2), Some((Health::Healthy, Zxid(0))));
 
-    places.down.lock().clear();
+    prober_state.down.lock().clear();
     assert!(all_say(&cluster, 1, Health::Healthy).await > since);
-    // When there are no more probes, no instance is unhealthy.
-    places.down.lock().insert(place(2));
+
+    // Once probing stops, no instance stays unhealthy.
+    prober_state.down.lock().insert(place(2));
     all_say(&cluster, 2, Health::Unhealthy).await;
     done(&leader, request(delete(POLICY))).await;
     all_say(&cluster, 2, Health::Healthy).await;
+
     done(&leader, request(Op::CloseSession { session, unless_moved_from: None })).await;
-    let left = leader.local();
-    let notes = left
+    let tree = leader.local();
+    let records = tree
         .descendants("/roost/health")
-        .filter(|(_, it)| it.data().is_some_and(|it| !it.is_empty()));
-    assert_eq!(notes.count(), 0, "they go with the instances");
+        .filter(|(_, znode)| znode.data().is_some_and(|data| !data.is_empty()));
+    assert_eq!(records.count(), 0, "they go with the instances");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_an_earlier_leader_found_changes_nothing_and_a_leader_that_may_ask_nobody_takes_it_back()
- {
+async fn results_from_an_old_term_are_ignored_and_a_leader_without_a_prober_reverts_results() {
     let cluster = Cluster::start(1, Setup { seed: 97, ..Setup::default() }).await;
     let node = cluster.node(1);
     done(&node, request(create("/i", br#"{"host":"10.0.0.1","port":80}"#))).await;
     let czxid = node.local().get("/i").unwrap().stat().czxid;
     let term = node.leadership().term;
-    let found = |term| Op::SetHealth { path: path("/i"), czxid, works: false, term };
-    done(&node, request(found(term - 1))).await;
+    let set_unhealthy = |term| Op::SetHealth { path: path("/i"), czxid, works: false, term };
+
+    done(&node, request(set_unhealthy(term - 1))).await;
     assert_eq!(node.local().health(&path("/i"), czxid), Default::default());
-    // As if the leader had been allowed to probe at that time.
-    done(&node, request(found(term))).await;
-    let taken_back = || {
+
+    // Pretend that the leader was allowed to probe in this term.
+    done(&node, request(set_unhealthy(term))).await;
+    let is_reverted = || {
         let (health, since) = node.local().health(&path("/i"), czxid);
         (health == Health::Healthy && since > czxid).then_some(())
     };
-    until("instances that are no longer probed are healthy", taken_back).await;
+    until("instances that are no longer probed are healthy", is_reverted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_knows_at_once_which_programs_have_died_with_the_old_one() {
-    let all: [Arc<Places>; 3] = Default::default();
-    let of_nodes = all.clone();
-    let prober_of = move |node| -> Arc<dyn Prober> { of_nodes[node as usize - 1].clone() };
+async fn new_leader_immediately_detects_providers_that_died_with_the_old_one() {
+    let probers: [Arc<Places>; 3] = Default::default();
+    let node_probers = probers.clone();
+    let prober_of = move |node| -> Arc<dyn Prober> { node_probers[node as usize - 1].clone() };
     let setup = Setup { seed: 99, prober: Some(Arc::new(prober_of)), ..Setup::default() };
     let cluster = Cluster::start(3, setup).await;
     let node = cluster.node(1);
-    for at in ["/services", "/services/web", PROVIDERS] {
-        done(&node, request(create(at, b""))).await;
+
+    for parent in ["/services", "/services/web", PROVIDERS] {
+        done(&node, request(create(parent, b""))).await;
     }
     let session = open_session(&node, 60_000).await;
     let data = r#"{"host":"10.0.0.1","port":80}"#;
     done(&node, by(session, create_as(&instance(1), data, CreateMode::Ephemeral))).await;
-    let is_known = || all.iter().all(|places| !places.asked.lock().is_empty()).then_some(());
+
+    let is_known =
+        || probers.iter().all(|prober_state| !prober_state.asked.lock().is_empty()).then_some(());
     until("every node has reached the program", is_known).await;
-    all.iter().for_each(|places| places.refuses.store(true, Ordering::Relaxed));
+
+    for prober in &probers {
+        prober.refuses.store(true, Ordering::Relaxed);
+    }
     cluster.crash(cluster.leader().await, 0).await;
     all_say(&cluster, 1, Health::Gone).await;
 }

@@ -1,13 +1,18 @@
-//! A leader that restarts within its term (openraft #1511).
+//! Tests a leader that restarts within its own term (openraft #1511).
 //!
-//! Each write is committed with the next one's record of it. So the commit index that a leader finds on its disk after a power cut may be
-//! lower than the index of writes that it has acknowledged. If the node resumes leadership (`enable_leader_restore`, openraft's default),
-//! its read index is the greater of that commit index and the first entry of its term. A quorum of heartbeats confirms that it is the
-//! leader, and it answers with an old state until a follower acknowledges the first append, which shows what is committed. Usually this
-//! takes as long as a heartbeat. But appends have their own connection, and here that is too slow for a large one: [`Narrow`] passes a
-//! limited number of bytes per connection, which is enough for heartbeats.
+//! A write's commit is only persisted together with the next write. After a power failure, the
+//! commit index on a leader's disk can therefore be lower than the index of writes that it has
+//! acknowledged. If the node resumes leadership (`enable_leader_restore`, openraft's default), its
+//! read index is the greater of that commit index and the first entry of its term. A quorum of
+//! heartbeats confirms its leadership, and it serves stale state until a follower acknowledges the
+//! first append and so reveals what is committed.
 //!
-//! The remedy is not to resume: the leader of a later term answers no read before an entry of its own term is committed.
+//! That window usually lasts about one heartbeat. But appends use their own connection, and this
+//! test stalls it for a large append: `ThrottledNet` passes a limited number of bytes per
+//! connection, which is enough for heartbeats.
+//!
+//! The fix is not to resume leadership. A leader of a later term serves no reads until an entry of
+//! its own term is committed.
 
 use std::io;
 use std::pin::Pin;
@@ -27,10 +32,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::harness::{Cluster, Setup, in_time};
 use crate::ops::{create, done, request, set};
 
-/// What a narrow connection lets through: a handshake and many heartbeats.
+/// The bytes that a throttled connection lets through: enough for a handshake and many heartbeats.
 const BYTES_MAX: usize = 48 << 10;
 
-/// A network whose connections, where asked for, swallow what exceeds [`BYTES_MAX`].
+/// A network whose connections stall after [`BYTES_MAX`] bytes, unless `is_wide` is set.
 struct Narrow {
     net: Arc<dyn Net>,
     is_wide: &'static AtomicBool,
@@ -75,9 +80,10 @@ impl AsyncWrite for NarrowStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         if !self.is_wide.load(Ordering::SeqCst) && self.passed + bytes.len() > BYTES_MAX {
-            // Nothing wakes the task: the connection hangs until the node gives it up.
+            // No waker is registered, so the connection hangs until the node gives up on it.
             return Poll::Pending;
         }
+
         let passed = Pin::new(&mut self.stream).poll_write(context, bytes);
         if let Poll::Ready(Ok(bytes)) = passed {
             self.passed += bytes;
@@ -94,15 +100,17 @@ impl AsyncWrite for NarrowStream {
     }
 }
 
-/// Restarts a leader after a power cut that removed its last record of what is committed, behind narrow connections. Returns the value that
-/// a linearizable read through it shows: `old` or `new`.
+/// Restarts a leader behind throttled connections, after a power failure that lost its latest
+/// commit index. Returns what a linearizable read through it sees: `old` or `new`.
 async fn read_after_restart(
     restore_leader: bool,
     is_wide: &'static AtomicBool,
     wrap: fn(Arc<dyn Net>) -> Arc<dyn Net>,
 ) -> String {
-    // Followers replace a leader whose address refuses connections once a heartbeat is missing. To resume, it has to be back before, also on
-    // a busy machine, and it answers at once. Any other one waits for an election, and answers nothing before.
+    // Followers replace a leader whose port refuses connections as soon as one heartbeat is missed.
+    // To resume, the leader has to be back before then, even on a busy machine, and it then
+    // responds immediately. A leader that does not resume waits for an election and serves nothing
+    // until then.
     let (heartbeat_ms, election_ms_min, early_ms) =
         if restore_leader { (3_000, 9_000, 30_000) } else { (100, 3_000, 1_000) };
     let raft = raft::Options {
@@ -112,16 +120,20 @@ async fn read_after_restart(
         restore_leader,
         ..Setup::default().raft
     };
+
     let setup = Setup { seed: 51, raft, wrap: Some(wrap), ..Setup::default() };
     let cluster = Cluster::start(3, setup).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
+
     done(&node, request(create("/register", b"old"))).await;
     done(&node, request(create("/large", b""))).await;
     done(&node, request(set("/large", &vec![7; 200_000], None))).await;
     done(&node, request(set("/register", b"old", None))).await;
     cluster.settled().await;
-    // The followers answer after the leader's own disk has, so that what it notes of the commit comes in a later write.
+
+    // Make the followers respond after the leader's own disk, so that the commit index is only
+    // persisted by a later write.
     for follower in cluster.others(leader) {
         cluster.delay(leader, follower, Duration::from_millis(10));
     }
@@ -134,6 +146,7 @@ async fn read_after_restart(
     let node = cluster.boot(leader).await;
     let recovered = node.local().get("/register").map(|znode| znode.data().unwrap().to_vec());
     assert_eq!(recovered.as_deref(), Some(&b"old"[..]), "the power cut took the commit index");
+
     let mut reading =
         tokio::spawn(async move { node.read(Consistency::Linearizable, Zxid(0)).await });
     let early = tokio::time::timeout(Duration::from_millis(early_ms), &mut reading).await;
@@ -150,13 +163,13 @@ static WITH: AtomicBool = AtomicBool::new(true);
 static WITHOUT: AtomicBool = AtomicBool::new(true);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_resumed_after_a_power_cut_would_answer_linearizable_reads_from_the_past() {
+async fn leader_that_resumes_after_a_power_failure_would_serve_stale_linearizable_reads() {
     let read = read_after_restart(true, &WITH, |net| Arc::new(Narrow { net, is_wide: &WITH }));
     assert_eq!(read.await, "old", "restoring leaders has become safe: the remedy can go");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_restarts_after_a_power_cut_answers_linearizable_reads_from_the_present() {
+async fn leader_that_restarts_after_a_power_failure_serves_current_linearizable_reads() {
     let read =
         read_after_restart(false, &WITHOUT, |net| Arc::new(Narrow { net, is_wide: &WITHOUT }));
     assert_eq!(read.await, "new");

@@ -1,4 +1,5 @@
-//! Random writers: creates, sets, deletes, multis, and sessions that come and go with their ephemerals.
+//! A random write load: creates, sets, deletes, multis, and sessions that open and close with their
+//! ephemeral znodes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,25 +13,25 @@ use roost::types::{Error, NodeId, Op, Reply, SessionId};
 use crate::harness::{Cluster, until};
 use crate::ops::{Pipeline, by, create, create_ephemeral, delete, done, request, set};
 
-/// Directories below `/w`, and the names in each that are used over and over.
+/// The number of directories under `/w`, and of names that are reused in each.
 pub(crate) const DIRECTORIES: u32 = 6;
 const NAMES: u32 = 10;
-/// Writes that a writer has on their way.
+/// The number of writes that a writer keeps in flight.
 const WINDOW: usize = 128;
-/// Sessions that a writer holds.
+/// The number of sessions that a writer keeps open.
 const SESSIONS: usize = 6;
 
-/// What the writers share.
+/// The state shared by all writers.
 #[derive(Default)]
 pub(crate) struct Load {
-    /// Changes of znodes that were acknowledged.
+    /// The number of acknowledged znode changes.
     pub(crate) events: AtomicU64,
-    /// Set when the writers have to stop.
+    /// Set to stop the writers.
     pub(crate) enough: AtomicBool,
 }
 
 impl Load {
-    /// Waits until this many changes have been acknowledged since the start.
+    /// Waits until a total of `events` changes have been acknowledged.
     pub(crate) async fn reach(&self, events: u64) {
         let mut seen = 0;
         while seen < events {
@@ -40,7 +41,7 @@ impl Load {
     }
 }
 
-/// Makes the directories in which the writers write.
+/// Creates the directories that the writers use.
 pub(crate) async fn prepare(node: &Node) {
     done(node, request(create("/w", b""))).await;
     for directory in 0..DIRECTORIES {
@@ -48,7 +49,7 @@ pub(crate) async fn prepare(node: &Node) {
     }
 }
 
-/// Starts a writer through each of these nodes; one whose node is down waits for it.
+/// Starts one writer for each node in `ids`. A writer whose node is down waits for it to come back.
 pub(crate) fn start(
     cluster: &Arc<Cluster>,
     ids: impl IntoIterator<Item = NodeId>,
@@ -71,6 +72,8 @@ pub(crate) fn start(
 struct Writer {
     random: StdRng,
     name: String,
+
+    /// A counter for generating unique names.
     made: u64,
     sessions: VecDeque<SessionId>,
 }
@@ -87,9 +90,10 @@ impl Writer {
                     let next = self.next();
                     alive = pipeline.submit((), next).is_ok();
                 }
+
                 match pipeline.next().await {
-                    Some(((), Ok(answer))) => {
-                        if let Ok(reply) = &answer.result {
+                    Some(((), Ok(response))) => {
+                        if let Ok(reply) = &response.result {
                             load.events.fetch_add(self.hear(reply), Ordering::Relaxed);
                         }
                     }
@@ -102,7 +106,7 @@ impl Writer {
         }
     }
 
-    /// Notes a session that was opened, and returns how many znodes changed.
+    /// Records any session that `reply` opened, and returns how many znodes it changed.
     fn hear(&mut self, reply: &Reply) -> u64 {
         match reply {
             Reply::Created { .. } | Reply::Deleted | Reply::DataSet { .. } => 1,
@@ -151,7 +155,7 @@ impl Writer {
         }
     }
 
-    /// Several changes at once, one of which undoes another.
+    /// Returns a multi with several changes, one of which undoes another.
     fn multi(&mut self, data: &str) -> Op {
         self.made += 1;
         let directory = self.directory();
@@ -165,7 +169,7 @@ impl Writer {
     }
 }
 
-/// Ends the writers.
+/// Stops the writers and waits for them.
 pub(crate) async fn finish(load: &Load, writers: Vec<tokio::task::JoinHandle<()>>) {
     load.enough.store(true, Ordering::Relaxed);
     for writer in writers {

@@ -1,8 +1,9 @@
-//! Whole clusters in one process: real nodes over a network and disks in memory, so that links can be cut, nodes killed and
-//! the power of their disks cut at will.
+//! Tests of whole clusters in one process. Real nodes run on an in-memory network and disks, so
+//! tests can cut links, kill nodes and simulate power failures.
 //!
-//! Each node has a runtime of its own, which is what a crash drops. Everything waits for conditions; where time has to pass
-//! for the scenario, only what must *not* have happened before is checked, so a slow machine makes no test fail.
+//! Each node has its own runtime, which a crash drops. Tests wait for conditions rather than for
+//! fixed times. Where a scenario needs time to pass, it only checks what must *not* have happened
+//! earlier, so a slow machine cannot make a test fail.
 
 mod backpressure;
 mod deregister;

@@ -1,4 +1,4 @@
-//! How a cluster begins, grows and shrinks, and which nodes it refuses.
+//! Tests how a cluster is bootstrapped, grows and shrinks, and which nodes it rejects.
 
 use roost::peer::MemoryLinks;
 use roost::types::{Error, Member, NodeId};
@@ -10,26 +10,26 @@ fn setup(seed: u64) -> Setup {
     Setup { seed, ..Setup::default() }
 }
 
-/// Returns why something was refused.
+/// Returns the reason for a rejection, and panics on any other outcome.
 fn reason<T: std::fmt::Debug>(outcome: Result<T, Error>) -> String {
     match outcome {
-        Err(Error::Refused(why)) => why,
+        Err(Error::Refused(message)) => message,
         other => panic!("not refused: {other:?}"),
     }
 }
 
-/// Returns the voters and the learners as the leader knows them.
+/// Returns the voters and the learners, according to the leader.
 async fn members(cluster: &Cluster) -> (Vec<NodeId>, Vec<NodeId>) {
     let leader = cluster.leader().await;
     let members = cluster.node(leader).cluster().status().await.unwrap().members;
-    let (voters, learners): (Vec<_>, Vec<_>) = members.into_iter().partition(|one| one.voter);
+    let (voters, learners): (Vec<_>, Vec<_>) = members.into_iter().partition(|status| status.voter);
     let ids = |members: Vec<roost::types::MemberStatus>| {
-        members.into_iter().map(|one| one.member.node).collect()
+        members.into_iter().map(|status| status.member.node).collect()
     };
     (ids(voters), ids(learners))
 }
 
-/// Asks for a change of the membership through a node, again while there is no leader to do it.
+/// Requests a membership change through a follower, retrying while there is no leader.
 async fn change(cluster: &Cluster, change: impl AsyncFn(roost::node::Node) -> Result<(), Error>) {
     eventually("the membership is changed", async || {
         let leader = cluster.leader().await;
@@ -44,11 +44,12 @@ async fn change(cluster: &Cluster, change: impl AsyncFn(roost::node::Node) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_come_as_learners_become_voters_lead_and_go() {
+async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
     let cluster = Cluster::start(3, setup(81)).await;
     done(&cluster.node(1), request(create("/before", b""))).await;
     let fourth = cluster.boot(4).await;
     assert_eq!(fourth.submit(request(create("/x", b""))).await, Err(Error::NotInitialized));
+
     let member = cluster.member(4);
     change(&cluster, async |node| node.cluster().add_learner(member.clone()).await).await;
     assert_eq!(members(&cluster).await, (vec![1, 2, 3], vec![4]));
@@ -58,6 +59,7 @@ async fn members_come_as_learners_become_voters_lead_and_go() {
         .add_learner(cluster.member(4))
         .await
         .expect("to repeat it does no harm");
+
     let elsewhere =
         cluster.node(1).cluster().add_learner(Member { node: 4, ..cluster.member(5) }).await;
     assert!(reason(elsewhere).contains("node 4 is a member already"));
@@ -68,6 +70,7 @@ async fn members_come_as_learners_become_voters_lead_and_go() {
     assert!(
         reason(cluster.node(1).cluster().promote(9).await).contains("add it as a learner first")
     );
+
     change(&cluster, async |node| node.cluster().transfer(4).await).await;
     assert_eq!(cluster.leader().await, 4);
     assert!(reason(cluster.node(1).cluster().transfer(9).await).contains("not a voter"));
@@ -78,6 +81,7 @@ async fn members_come_as_learners_become_voters_lead_and_go() {
     change(&cluster, async |node| node.cluster().remove(4).await).await;
     cluster.stop(4).await;
     assert_eq!(members(&cluster).await, (vec![2, 3], vec![]));
+
     done(&cluster.node(2), request(create("/after", b""))).await;
     let tree = cluster.settled().await;
     for path in ["/before", "/through-the-learner", "/after"] {
@@ -86,13 +90,14 @@ async fn members_come_as_learners_become_voters_lead_and_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_is_initialised_once_and_takes_no_member_of_another() {
+async fn cluster_is_initialized_once_and_rejects_members_of_another() {
     let links = MemoryLinks::default();
     let one = Cluster::empty(links.clone(), Setup { name: "one", ..setup(82) });
     let two = Cluster::empty(links, Setup { name: "two", ..setup(82) });
     one.boot(1).await;
     two.boot(2).await;
     two.boot(3).await;
+
     let without_itself = one.node(1).cluster().init(vec![two.member(2)]).await;
     assert!(reason(without_itself).contains("must be one of the members"));
     let id = one.init([1]).await.unwrap();
@@ -100,54 +105,60 @@ async fn a_cluster_is_initialised_once_and_takes_no_member_of_another() {
     assert!(reason(one.init([1]).await).contains("belongs to a running cluster already"));
 
     let foreign = vec![two.member(2), one.member(1)];
-    let why = reason(two.on(2, |node| async move { node.cluster().init(foreign).await }).await);
-    assert!(why.contains(&format!("{id:032x}")), "{why}");
+    let message = reason(two.on(2, |node| async move { node.cluster().init(foreign).await }).await);
+    assert!(message.contains(&format!("{id:032x}")), "{message}");
     two.init([2, 3]).await.expect("what was half done is completed");
     two.leader().await;
+
     let invited = two.member(2);
-    let why =
+    let message =
         reason(one.on(1, |node| async move { node.cluster().add_learner(invited).await }).await);
-    assert!(why.contains("belongs to cluster"), "{why}");
+    assert!(message.contains("belongs to cluster"), "{message}");
+
     done(&one.node(1), request(create("/one", b""))).await;
     assert!(two.settled().await.get("/one").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_another_secret_is_refused_with_the_reason() {
+async fn node_with_a_different_secret_is_rejected_with_the_reason() {
     let cluster = Cluster::start(1, setup(83)).await;
     let other = Setup { secret: b"a quite different secret", ..setup(83) };
     cluster.boot_with(2, &other).await;
+
     let member = cluster.member(2);
-    let why =
+    let message =
         reason(cluster.on(1, |node| async move { node.cluster().add_learner(member).await }).await);
-    assert!(why.contains("secret"), "{why}");
+    assert!(message.contains("secret"), "{message}");
     assert_eq!(members(&cluster).await, (vec![1], vec![]));
     assert_eq!(cluster.node(2).cluster_id(), None);
 }
 
-/// Returns the leader, another node, and the third, which is cut off from them.
+/// Isolates one follower. Returns the leader, the other follower, and the isolated node.
 async fn one_cut_off(cluster: &Cluster) -> (NodeId, NodeId, NodeId) {
     let leader = cluster.leader().await;
-    let (other, away) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    cluster.isolate(away);
-    (leader, other, away)
+    let (other, isolated) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    cluster.isolate(isolated);
+    (leader, other, isolated)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_would_leave_no_living_majority_is_refused_and_writes_go_on() {
+async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
     let cluster = Cluster::start(3, setup(84)).await;
-    let (leader, other, away) = one_cut_off(&cluster).await;
-    let silence = format!("node {away} does not answer");
-    for living in [leader, other] {
-        let why = reason(cluster.node(other).cluster().remove(living).await);
-        assert!(why.contains("would stop") && why.contains(&silence), "{why}");
-        done(&cluster.node(other), request(create(&format!("/without-{living}"), b""))).await;
+    let (leader, other, isolated) = one_cut_off(&cluster).await;
+    let unresponsive = format!("node {isolated} does not answer");
+
+    for live in [leader, other] {
+        let message = reason(cluster.node(other).cluster().remove(live).await);
+        assert!(message.contains("would stop") && message.contains(&unresponsive), "{message}");
+        done(&cluster.node(other), request(create(&format!("/without-{live}"), b""))).await;
     }
+
     assert_eq!(members(&cluster).await.0.len(), 3);
-    cluster.node(other).cluster().remove(away).await.expect("the one that is down can go");
+    cluster.node(other).cluster().remove(isolated).await.expect("the one that is down can go");
     done(&cluster.node(other), request(create("/after", b""))).await;
     let status = cluster.node(other).cluster().status().await.unwrap();
     assert_eq!((status.obstacle, status.members.len()), (None, 2));
+
     let leader = cluster.leader().await;
     cluster
         .node(leader)
@@ -161,33 +172,41 @@ async fn a_change_that_would_leave_no_living_majority_is_refused_and_writes_go_o
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_that_cannot_succeed_changes_nothing_and_names_the_leader() {
     let cluster = Cluster::start(3, setup(85)).await;
-    let (leader, other, away) = one_cut_off(&cluster).await;
+    let (leader, other, isolated) = one_cut_off(&cluster).await;
     let term = cluster.node(leader).leadership().term;
+
     cluster.node(leader).cluster().transfer(leader).await.expect("it leads already");
     cluster.node(other).cluster().transfer(leader).await.expect("it leads already");
-    for (target, text) in [(away, "does not answer"), (9, "not a voter")] {
-        let why = reason(cluster.node(other).cluster().transfer(target).await);
-        assert!(why.contains(text) && why.contains(&format!("node {leader} still leads")), "{why}");
+    for (target, text) in [(isolated, "does not answer"), (9, "not a voter")] {
+        let message = reason(cluster.node(other).cluster().transfer(target).await);
+        assert!(
+            message.contains(text) && message.contains(&format!("node {leader} still leads")),
+            "{message}"
+        );
     }
+
     done(&cluster.node(leader), request(create("/after", b""))).await;
-    let now = cluster.node(leader).leadership();
-    assert_eq!((now.leader, now.term), (Some(leader), term), "there was no election");
+    let leadership = cluster.node(leader).leadership();
+    assert_eq!((leadership.leader, leadership.term), (Some(leader), term), "there was no election");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_votes_once_it_has_caught_up_and_although_nobody_waits_for_it() {
+async fn promotion_waits_for_catch_up_and_completes_without_its_caller() {
     let cluster = Cluster::start(3, setup(86)).await;
     cluster.boot(4).await;
     let node = cluster.node(cluster.leader().await);
     node.cluster().add_learner(cluster.member(4)).await.unwrap();
+
     cluster.deafen(4);
-    // Now there is something that it has not received.
+    // Write an entry that the learner does not receive.
     done(&node, request(create("/meanwhile", b""))).await;
-    let asked =
+
+    let promotion =
         tokio::time::timeout(std::time::Duration::from_millis(200), node.cluster().promote(4))
             .await;
-    assert!(asked.is_err(), "it is made a voter although it receives nothing: {asked:?}");
+    assert!(promotion.is_err(), "it is made a voter although it receives nothing: {promotion:?}");
     assert_eq!(members(&cluster).await, (vec![1, 2, 3], vec![4]));
+
     cluster.rejoin(4);
     eventually("the change continues without its caller", async || {
         (members(&cluster).await.0.len() == 4).then_some(())

@@ -1,7 +1,9 @@
-//! Policies about notifications: clients of a flapping service are notified in waves, urgent changes reach all clients at once, reads show
-//! the present state, and the policy expires under any leader.
+//! Tests notification policies: the clients of a flapping service are notified in waves, urgent
+//! changes reach all clients immediately, reads show the current state, and the policy expires
+//! under any leader.
 //!
-//! Deliveries are counted, and compared with what there would be without the switch: every change, to everybody.
+//! The tests count deliveries and compare them with the baseline without the policy, in which every
+//! client gets every change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,23 +22,25 @@ use crate::ops::{create, create_as, delete, done, path, request};
 const LIST: &str = "/services/web/providers";
 const LISTENERS: usize = 100;
 const INSTANCES: u64 = 20;
-/// Fewer than there are changes in a round.
+/// The mailbox capacity, which is less than the number of changes in a round.
 const MAILBOX_MESSAGES: usize = 16;
 const WAVES: u64 = 10;
 const INTERVAL_MS: u64 = 300;
-/// So long that no wave but the present one runs while a test does.
+/// An interval so long that only the current wave runs during a test.
 const LONG_INTERVAL_MS: u64 = 60_000;
-/// How often a connection shows that it lives.
+/// How often a connection sends a heartbeat.
 const TOUCH: Duration = Duration::from_secs(5);
 const POLICY: &str = "/roost/policies/notify/calm";
 
 /// One consumer of the service.
 #[derive(Default)]
 struct Listener {
-    /// The names that it knows.
+    /// The instance names that it currently knows.
     known: Mutex<BTreeSet<String>>,
-    /// The number of notifications, and how many of them were the whole list.
+    /// The number of notifications received.
     told: AtomicU64,
+
+    /// The number of notifications that were full snapshots.
     resets: AtomicU64,
 }
 
@@ -45,12 +49,13 @@ fn names(tree: &Tree) -> BTreeSet<String> {
     list.map(|path| path.name().to_owned()).collect()
 }
 
-/// Opens a connection with a session, as a ZooKeeper client has one.
+/// Opens a channel with a session, as a ZooKeeper client does.
 async fn connect(node: &Node) -> (Channel, SessionId) {
     let mut channel = node.open_channel(Vec::new()).unwrap();
     let (owner, password) = (Some(channel.owner()), node.sessions().new_password());
     let op = Op::OpenSession { timeout_ms: 60_000, password, owner };
     assert!(channel.submit(Box::new(op)).is_ok());
+
     let mut inbox = Inbox::default();
     while inbox.answers.is_empty() {
         channel.rung().await;
@@ -65,7 +70,8 @@ async fn connect(node: &Node) -> (Channel, SessionId) {
     }
 }
 
-/// Reads and watches the list, again after each notification, like Curator and kazoo.
+/// Reads the list and sets a watch, and does so again after each notification, like Curator and
+/// kazoo.
 async fn watch_list(
     node: Node,
     listener: Arc<Listener>,
@@ -81,8 +87,10 @@ async fn watch_list(
         });
         std::mem::take(&mut inbox.notices).len()
     };
+
     read();
     let _ = is_ready.send(());
+
     loop {
         node.sessions().touch(session);
         let _ = tokio::time::timeout(TOUCH, channel.rung()).await;
@@ -96,7 +104,8 @@ async fn watch_list(
     }
 }
 
-/// Follows the list as a stream does, which resets when the list is shorter than its news.
+/// Subscribes to the list with a stream, which resets when a snapshot is smaller than the pending
+/// changes.
 async fn stream_list(node: Node, listener: Arc<Listener>, turn: u64) {
     let filter = Filter { path: path(LIST), kind: WatchKind::Children };
     let mut stream = node.subscribe(vec![filter], None, turn).unwrap();
@@ -111,7 +120,9 @@ async fn stream_list(node: Node, listener: Arc<Listener>, turn: u64) {
             Delivery::Messages { messages, .. } => {
                 let mut known = listener.known.lock();
                 for message in &messages {
-                    message.events().for_each(|(_, event)| follow(&mut known, event));
+                    for (_, event) in message.events() {
+                        follow(&mut known, event);
+                    }
                 }
             }
             Delivery::Idle { .. } => continue,
@@ -133,32 +144,35 @@ fn follow(known: &mut BTreeSet<String>, event: &Event) {
 
 struct World {
     cluster: Arc<Cluster>,
-    /// The node at which everybody listens and is written to.
+    /// The node that all listeners connect to, and that all writes go through.
     node: Node,
     listeners: Vec<Arc<Listener>>,
     changes: u64,
 }
 
 impl World {
-    /// Starts three nodes, and a hundred listeners at one that does not lead.
+    /// Starts three nodes, with a hundred listeners on one follower.
     async fn start() -> World {
         let watch_bounds = Bounds { mailbox_messages_max: MAILBOX_MESSAGES, ..Bounds::default() };
         let setup = Setup { seed: 91, window_ms: Some(0), watch_bounds, ..Setup::default() };
         let cluster = Cluster::start(3, setup).await;
         let leader = cluster.leader().await;
-        let at = cluster.others(leader)[0];
-        let node = cluster.node(at);
+        let follower = cluster.others(leader)[0];
+        let node = cluster.node(follower);
+
         let folders = ["/services", "/services/web", LIST];
-        let own = ["/roost", "/roost/policies", "/roost/policies/notify", "/roost/effects"];
-        for folder in folders.into_iter().chain(own) {
+        let system_folders =
+            ["/roost", "/roost/policies", "/roost/policies/notify", "/roost/effects"];
+        for folder in folders.into_iter().chain(system_folders) {
             done(&node, request(create(folder, b""))).await;
         }
+
         let listeners: Vec<Arc<Listener>> = (0..LISTENERS).map(|_| Arc::default()).collect();
         for (index, listener) in listeners.iter().enumerate() {
             let (listener, number) = (listener.clone(), index as u64);
             let (is_ready, ready) = tokio::sync::oneshot::channel();
             cluster
-                .on(at, move |node| async move {
+                .on(follower, move |node| async move {
                     match number % 2 {
                         0 => drop(tokio::spawn(watch_list(node, listener, is_ready))),
                         _ => {
@@ -171,6 +185,7 @@ impl World {
                 .await;
             ready.await.unwrap();
         }
+
         until("the streams have begun", || {
             (gauge(&node, "roost_subscriptions") == (LISTENERS / 2) as f64).then_some(())
         })
@@ -178,28 +193,28 @@ impl World {
         World { cluster, node, listeners, changes: 0 }
     }
 
-    /// Lets one instance come, or go.
+    /// Adds or removes one instance.
     async fn flap(&mut self) {
-        let at = format!("{LIST}/{}", self.changes % INSTANCES);
-        let is_there = self.node.local().get(&at).is_some();
-        let op = if is_there { delete(&at) } else { create(&at, b"") };
+        let instance = format!("{LIST}/{}", self.changes % INSTANCES);
+        let exists = self.node.local().get(&instance).is_some();
+        let op = if exists { delete(&instance) } else { create(&instance, b"") };
         done(&self.node, request(op)).await;
         self.changes += 1;
     }
 
-    /// Lets every instance come, or go, each by a change of its own.
+    /// Adds or removes every instance, each in its own transaction.
     async fn flap_all(&mut self) {
         futures::future::join_all((0..INSTANCES).map(|instance| {
-            let at = format!("{LIST}/{instance}");
-            let is_there = self.node.local().get(&at).is_some();
-            let op = if is_there { delete(&at) } else { create(&at, b"") };
+            let instance_path = format!("{LIST}/{instance}");
+            let exists = self.node.local().get(&instance_path).is_some();
+            let op = if exists { delete(&instance_path) } else { create(&instance_path, b"") };
             done(&self.node, request(op))
         }))
         .await;
         self.changes += INSTANCES;
     }
 
-    /// Sets the policy for this time in ms.
+    /// Sets the notification policy, with a wave every `interval_ms`, for `ttl_ms`.
     async fn switch_on(&self, interval_ms: u64, ttl_ms: u64) {
         let json = format!(
             r#"{{"set_by":"a test","reason":"flapping","expires_at_ms":1,"pattern":"/services/**","ratio_permille":100,"wave_interval_ms":{interval_ms}}}"#
@@ -211,14 +226,14 @@ impl World {
         self.listeners.iter().map(|listener| listener.told.load(Ordering::Relaxed)).sum()
     }
 
-    /// Returns how many know the list as it is.
+    /// Returns how many listeners have the current list.
     fn right(&self) -> usize {
         let names = names(&self.node.local());
         self.listeners.iter().filter(|listener| *listener.known.lock() == names).count()
     }
 
-    async fn all_right(&self, when: &str) {
-        until(when, || (self.right() == LISTENERS).then_some(())).await;
+    async fn all_right(&self, what: &str) {
+        until(what, || (self.right() == LISTENERS).then_some(())).await;
     }
 }
 
@@ -229,71 +244,87 @@ fn gauge(node: &Node, wanted: &str) -> f64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
-    let mut world = World::start().await;
+    let mut fixture = World::start().await;
     for _ in 0..5 {
-        let before = world.told();
-        world.flap().await;
-        world.all_right("each change reaches all clients at once").await;
-        assert!(world.told() - before >= LISTENERS as u64 / 2, "{}", world.told() - before);
+        let before = fixture.told();
+        fixture.flap().await;
+        fixture.all_right("each change reaches all clients at once").await;
+        assert!(fixture.told() - before >= LISTENERS as u64 / 2, "{}", fixture.told() - before);
     }
-    world.switch_on(INTERVAL_MS, 600_000).await;
-    world.all_right("no client is behind").await;
-    world.listeners.iter().for_each(|listener| listener.told.store(0, Ordering::Relaxed));
-    let changes = world.changes;
-    let start_ms = world.node.local().cluster_ms();
-    // A round has more changes than a mailbox has room for. A client that has lost some still waits for its wave. On a busy machine a single
-    // change can take longer than a wave, so that there would be few changes for each.
-    while world.changes - changes < 200 {
-        world.flap_all().await;
+
+    fixture.switch_on(INTERVAL_MS, 600_000).await;
+    fixture.all_right("no client is behind").await;
+    for listener in &fixture.listeners {
+        listener.told.store(0, Ordering::Relaxed);
+    }
+    let changes = fixture.changes;
+    let start_ms = fixture.node.local().cluster_ms();
+
+    // A round has more changes than a mailbox can hold, and a client that has overflowed still
+    // waits for its wave. Make many changes concurrently, because on a busy machine a single change
+    // can take longer than a wave.
+    while fixture.changes - changes < 200 {
+        fixture.flap_all().await;
     }
     let ran_ms = loop {
-        world.flap().await;
-        let ran_ms = world.node.local().cluster_ms() - start_ms;
+        fixture.flap().await;
+        let ran_ms = fixture.node.local().cluster_ms() - start_ms;
         if ran_ms > 2 * WAVES * INTERVAL_MS {
             break ran_ms;
         }
     };
-    let most = world.listeners.iter().map(|listener| listener.told.load(Ordering::Relaxed)).max();
-    let (told, changes) = (world.told(), world.changes - changes);
-    let without = changes * LISTENERS as u64;
-    assert!(told * 100 <= without * 12, "{told} of {without} in {ran_ms} ms");
-    assert!(told >= LISTENERS as u64, "each client has had its wave: {told}");
+
+    let max_per_listener =
+        fixture.listeners.iter().map(|listener| listener.told.load(Ordering::Relaxed)).max();
+    let (notifications, changes) = (fixture.told(), fixture.changes - changes);
+    let baseline = changes * LISTENERS as u64;
+    assert!(notifications * 100 <= baseline * 12, "{notifications} of {baseline} in {ran_ms} ms");
+    assert!(notifications >= LISTENERS as u64, "each client has had its wave: {notifications}");
     let rounds = ran_ms / (WAVES * INTERVAL_MS);
-    assert!(most <= Some(rounds + 2), "{most:?} times in {rounds} rounds");
-    world.all_right("all clients are notified after a round").await;
-    let resets = world.listeners.iter().map(|listener| listener.resets.load(Ordering::Relaxed));
+    assert!(max_per_listener <= Some(rounds + 2), "{max_per_listener:?} times in {rounds} rounds");
+
+    fixture.all_right("all clients are notified after a round").await;
+    let resets = fixture.listeners.iter().map(|listener| listener.resets.load(Ordering::Relaxed));
     assert!(resets.sum::<u64>() > 0, "a list is less than the news of more changes");
-    assert_eq!(gauge(&world.node, "roost_notify_active"), 1.0);
-    done(&world.node, request(delete(POLICY))).await;
-    until("no client waits", || (gauge(&world.node, "roost_notify_deferred") == 0.0).then_some(()))
-        .await;
-    assert_eq!(gauge(&world.node, "roost_notify_active"), 0.0);
+    assert_eq!(gauge(&fixture.node, "roost_notify_active"), 1.0);
+
+    done(&fixture.node, request(delete(POLICY))).await;
+    until("no client waits", || {
+        (gauge(&fixture.node, "roost_notify_deferred") == 0.0).then_some(())
+    })
+    .await;
+    assert_eq!(gauge(&fixture.node, "roost_notify_active"), 0.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_urgent_goes_to_all_and_the_switch_outlives_a_leader_but_not_its_time() {
-    let mut world = World::start().await;
-    world.switch_on(LONG_INTERVAL_MS, 600_000).await;
-    world.flap().await;
-    let waits = || LISTENERS - world.right();
-    assert!(waits() > LISTENERS / 2, "but for one wave they wait, while a read sees the change");
-    assert!(gauge(&world.node, "roost_notify_deferred") > 50.0);
-    let note = create("/roost/effects/note", b"");
-    let override_ = vec![create(&format!("{LIST}/overridden"), b""), note];
-    done(&world.node, request(Op::Multi(override_))).await;
-    world.all_right("the effect of an override reaches all clients").await;
+async fn urgent_changes_reach_everyone_and_the_policy_survives_a_failover_but_expires() {
+    let mut fixture = World::start().await;
+    fixture.switch_on(LONG_INTERVAL_MS, 600_000).await;
+    fixture.flap().await;
+    let waiting_count = || LISTENERS - fixture.right();
+    assert!(
+        waiting_count() > LISTENERS / 2,
+        "but for one wave they wait, while a read sees the change"
+    );
+    assert!(gauge(&fixture.node, "roost_notify_deferred") > 50.0);
 
-    let leader = world.cluster.leader().await;
-    world.cluster.crash(leader, 0).await;
-    world.cluster.leader().await;
-    world.flap().await;
-    assert!(LISTENERS - world.right() > LISTENERS / 2, "it is still on");
-    assert_eq!(gauge(&world.node, "roost_notify_active"), 1.0);
-    // The same, for a time that ends.
-    done(&world.node, request(delete(POLICY))).await;
-    world.all_right("without the policy, all clients are notified").await;
-    world.switch_on(LONG_INTERVAL_MS, 500).await;
-    world.flap().await;
-    world.all_right("its time is over").await;
-    assert!(world.node.local().get(POLICY).is_none());
+    let effect_record = create("/roost/effects/note", b"");
+    let override_ = vec![create(&format!("{LIST}/overridden"), b""), effect_record];
+    done(&fixture.node, request(Op::Multi(override_))).await;
+    fixture.all_right("the effect of an override reaches all clients").await;
+
+    let leader = fixture.cluster.leader().await;
+    fixture.cluster.crash(leader, 0).await;
+    fixture.cluster.leader().await;
+    fixture.flap().await;
+    assert!(LISTENERS - fixture.right() > LISTENERS / 2, "it is still on");
+    assert_eq!(gauge(&fixture.node, "roost_notify_active"), 1.0);
+
+    // Set the policy again, this time with a short TTL.
+    done(&fixture.node, request(delete(POLICY))).await;
+    fixture.all_right("without the policy, all clients are notified").await;
+    fixture.switch_on(LONG_INTERVAL_MS, 500).await;
+    fixture.flap().await;
+    fixture.all_right("its time is over").await;
+    assert!(fixture.node.local().get(POLICY).is_none());
 }

@@ -199,7 +199,7 @@ async fn only_expiry_of_providers_is_delayed_and_only_for_a_limited_time() {
 
     suspects(&node, KEPT).await;
     until("the lock is free", || node.local().get("/lock").is_none().then_some(())).await;
-    let suspect = |it: &&SessionId| node.local().suspect(**it).is_some();
+    let suspect = |session: &&SessionId| node.local().suspect(**session).is_some();
     let held: Vec<SessionId> = sessions.iter().filter(suspect).copied().collect();
     done(&node, request(confirm(held[0]))).await;
     assert_eq!((listed(&node).len(), node.local().suspect_count()), (KEPT - 1, KEPT - 1));
