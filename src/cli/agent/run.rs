@@ -1,4 +1,5 @@
-//! `roost run`: registers a command while it runs. A failure of the registry never affects the command.
+//! `roost run`: keeps a command registered while it runs. A registry outage never affects the
+//! command.
 
 use std::future::poll_fn;
 use std::io::IsTerminal;
@@ -28,28 +29,32 @@ use crate::sdk::{
 };
 use crate::threads::spawn;
 
-/// How long a signal that ends the command waits at most until the command is deregistered.
+/// The longest that a termination signal is delayed while the command is being deregistered.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
-/// When a command that has not ended after such a signal is registered again, if it accepts connections. Some programs only reload.
+/// If the command still accepts connections this long after a termination signal, it is registered
+/// again. Some applications merely reload on that signal.
 const BACK_AFTER: Duration = Duration::from_secs(60);
-/// What a shell answers when a command cannot be started.
+/// The exit status that shells use for a command that cannot be started.
 const EXIT_NOT_STARTED: u8 = 127;
 
-/// Runs the command and returns its exit code, or 128 + the signal that ended it.
+/// Runs the command and returns its exit status, or 128 plus the number of the signal that killed
+/// it.
 pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Result<u8, CliError> {
     let registry = registry(&args.of, global)?;
     let registration = args.instance.registration(&global.endpoint[0])?;
     let service = ServiceProvider { name: args.service.clone(), registration };
     let sessions = sessions(&args, &service)?;
+
     let mut signals = Signals::listen()?;
     let mut child = match Command::new(&args.command[0]).args(&args.command[1..]).spawn() {
         Ok(child) => child,
         Err(err) => {
-            let why = format!("cannot start {:?}: {err}", args.command[0]);
-            CliError::Local(why).report(global.json);
+            let message = format!("cannot start {:?}: {err}", args.command[0]);
+            CliError::Local(message).report(global.json);
             return Ok(EXIT_NOT_STARTED);
         }
     };
+
     let as_json = global.json;
     let command = Arc::new(RegisteredCommand {
         service,
@@ -61,8 +66,10 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
     });
     let ttl = Duration::from_millis(args.timeout_ms);
     let options = RegistrarOptions { ttl, sessions, ..RegistrarOptions::default() };
+
+    // Without a check, the command counts as healthy from the start.
     let (report, health) = watch::channel(args.check.is_none());
-    let checking = args.check.clone().map(|check| {
+    let check_task = args.check.clone().map(|check| {
         let health = check::CheckHealth::new(args.check_pass, args.check_fail);
         spawn(check::watch_over(
             check,
@@ -73,28 +80,33 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
             move |line, text| tell(as_json, line, text),
         ))
     });
+
     let registered = command.outcome.subscribe();
-    let late = too_late(args.exit_if_cannot_register, health.clone(), registered);
-    let keeping = spawn(command.clone().keep(registry, options, health));
-    let mut unregistered = None;
+    let deadline_missed = too_late(args.exit_if_cannot_register, health.clone(), registered);
+    let registration_task = spawn(command.clone().keep(registry, options, health));
+
+    let mut registration_error = None;
     let status = tokio::select! {
         status = signals.forward_until_exit(&mut child, &command) => status,
-        failure = late => {
-            unregistered = Some(failure);
+        failure = deadline_missed => {
+            registration_error = Some(failure);
             signal_child(&child, Signal::SIGTERM);
             signals.forward_until_exit(&mut child, &command).await
         }
     };
+
+    // The command has exited, so deregister it.
     command.stop.cancel();
-    // The task ends after the token is cancelled; it would fail only by panicking, of which nothing is left
-    // to undo.
-    let _ = keeping.await;
-    if let Some(checking) = checking {
-        checking.abort();
+    // The task exits once the token is cancelled. It could only fail by panicking, and then there
+    // is nothing to clean up.
+    let _ = registration_task.await;
+    if let Some(check_task) = check_task {
+        check_task.abort();
     }
     drop(report);
+
     let code = exit_code(status?);
-    match unregistered {
+    match registration_error {
         Some(failure) => Err(failure),
         None => Ok(code),
     }
@@ -105,13 +117,15 @@ fn exit_code(status: ExitStatus) -> u8 {
     u8::try_from(code).unwrap_or(1)
 }
 
-/// Returns where the session is noted. Each registration has its own directory: several may share the one that was named.
+/// Opens the store that persists the session. Each registration gets its own subdirectory, because
+/// several may share `--state-dir`.
 fn sessions(args: &RunArgs, service: &ServiceProvider) -> Result<SessionStore, CliError> {
     let Some(dir) = &args.state_dir else { return Ok(SessionStore::default()) };
     let name = match &*args.of.namespace {
         "" => format!("{}~{}", service.name, service.id()),
         namespace => format!("{namespace}~{}~{}", service.name, service.id()),
     };
+
     let dir = dir.join(encode_element(&name));
     SessionStore::open(&dir).map_err(|err| {
         local(format!(
@@ -121,30 +135,33 @@ fn sessions(args: &RunArgs, service: &ServiceProvider) -> Result<SessionStore, C
     })
 }
 
-/// Returns the reason if the command is not registered within this time after it was first healthy. Otherwise, and without a time, it
-/// never returns.
+/// Resolves with an error if the command is not registered within `limit` of first becoming
+/// healthy. Otherwise, or if there is no limit, never resolves.
 async fn too_late(
-    within: Option<Duration>,
+    limit: Option<Duration>,
     mut health: watch::Receiver<bool>,
     mut registered: watch::Receiver<RegistrationResult>,
 ) -> CliError {
-    let Some(within) = within else { return std::future::pending().await };
+    let Some(limit) = limit else { return std::future::pending().await };
     if health.wait_for(|is_healthy| *is_healthy).await.is_err() {
         return std::future::pending().await;
     }
-    let once = registered.wait_for(Result::is_ok);
-    if timeout(within, once).await.is_ok() {
+
+    let first_success = registered.wait_for(Result::is_ok);
+    if timeout(limit, first_success).await.is_ok() {
         return std::future::pending().await;
     }
-    let why = registered.borrow().clone().err().unwrap_or_default();
-    let within = within.as_millis();
+
+    let reason = registered.borrow().clone().err().unwrap_or_default();
+    let limit = limit.as_millis();
     local(format!(
-        "the command was terminated, because it could not be registered within {within} ms: {why}"
+        "the command was terminated, because it could not be registered within {limit} ms: {reason}"
     ))
 }
 
-/// Signals that are forwarded to the command. By default, most of them would end this process and leave the command running
-/// without a registration. Container runtimes and supervisors stop programs with several of them.
+/// The signals that are forwarded to the command. By default, most of them would kill this process
+/// and leave the command running unregistered. Container runtimes and supervisors use several of
+/// them to stop a process.
 const FORWARDED: [Signal; 12] = [
     Signal::SIGHUP,
     Signal::SIGINT,
@@ -159,42 +176,43 @@ const FORWARDED: [Signal; 12] = [
     Signal::SIGWINCH,
     Signal::SIGPWR,
 ];
-/// Signals that a terminal sends to the command too. A second Ctrl-C often means "at once", so these are not forwarded if there is a
-/// terminal.
+/// The signals that a terminal also sends to the command directly. They are not forwarded when
+/// there is a terminal, because a second Ctrl-C often means "quit immediately".
 const OF_TERMINALS: [Signal; 2] = [Signal::SIGHUP, Signal::SIGINT];
 
-/// Signals that ask the command to end. It is deregistered before it gets them, so that no consumer calls it when it has closed its port.
+/// The signals that ask the command to exit. The command is deregistered before it receives them,
+/// so that no consumer calls it after it has closed its port.
 const ENDING: [Signal; 2] = [Signal::SIGINT, Signal::SIGTERM];
 
-/// Whether it has ever been registered, or why not.
+/// `Ok` once the command has been registered at least once, and otherwise the reason why not.
 type RegistrationResult = Result<(), String>;
 
-/// A command that runs, and whether it is to be registered.
+/// The registration state of the running command.
 struct RegisteredCommand {
     service: ServiceProvider,
     as_json: bool,
-    /// Ends the registration for good.
+    /// Ends the registration permanently.
     stop: CancellationToken,
-    /// Whether the command was asked to end.
+    /// Whether the command has been asked to exit.
     is_asked: watch::Sender<bool>,
-    /// Whether it is registered, or about to be.
+    /// Whether the command is registered, or being registered.
     is_kept: watch::Sender<bool>,
     outcome: watch::Sender<RegistrationResult>,
 }
 
 impl RegisteredCommand {
-    /// Deregisters the command, or gives up after [`LEAVE_PATIENCE`].
+    /// Deregisters the command, waiting at most [`LEAVE_PATIENCE`].
     async fn leave(&self) {
         self.is_asked.send_replace(true);
-        let mut is_kept = self.is_kept.subscribe();
-        // The command ends even if the registry does not answer.
-        let _ = timeout(LEAVE_PATIENCE, is_kept.wait_for(|is_kept| !is_kept)).await;
+        let mut registered = self.is_kept.subscribe();
+        // Ignore a timeout: the command must get its signal even if the registry is down.
+        let _ = timeout(LEAVE_PATIENCE, registered.wait_for(|is_registered| !is_registered)).await;
     }
 
-    /// Registers the command again if it still accepts connections. Returns whether it does.
+    /// Registers the command again if it still accepts connections, and returns whether it does.
     async fn come_back(&self) -> bool {
-        let own = &self.service.registration;
-        let connecting = TcpStream::connect((own.host.as_str(), own.port));
+        let registration = &self.service.registration;
+        let connecting = TcpStream::connect((registration.host.as_str(), registration.port));
         let accepts = timeout(LEAVE_PATIENCE, connecting).await.is_ok_and(|socket| socket.is_ok());
         if accepts {
             self.is_asked.send_replace(false);
@@ -202,39 +220,43 @@ impl RegisteredCommand {
         accepts
     }
 
-    /// Keeps the instance registered while it is healthy, until stopped.
+    /// Keeps the instance registered while it is healthy and not terminating, until `stop` is
+    /// cancelled.
     async fn keep(
         self: Arc<RegisteredCommand>,
         registry: Registry,
         options: RegistrarOptions,
         mut health: watch::Receiver<bool>,
     ) {
-        let mut asked = self.is_asked.subscribe();
+        let mut terminating = self.is_asked.subscribe();
         loop {
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return,
-                () = wanted(&mut health, &mut asked) => {}
+                () = wanted(&mut health, &mut terminating) => {}
             }
+
+            // Stay registered until one of the conditions no longer holds.
             self.is_kept.send_replace(true);
             let services = vec![self.service.clone()];
             let registrar = Registrar::start(std::slice::from_ref(&registry), services, &options);
             tokio::select! {
                 () = self.stop.cancelled() => {}
                 _ = health.wait_for(|is_healthy| !*is_healthy) => {}
-                _ = asked.wait_for(|is_asked| *is_asked) => {}
+                _ = terminating.wait_for(|is_terminating| *is_terminating) => {}
                 () = self.report_states(registrar.states()) => {}
             }
-            for left in registrar.withdraw().await {
-                match left.error {
+
+            for withdrawal in registrar.withdraw().await {
+                match withdrawal.error {
                     Some(error) => {
-                        let within = options.ttl.as_millis();
+                        let ttl_ms = options.ttl.as_millis();
                         let text = format!(
-                            "could not deregister ({error}); the registration expires within {within} ms"
+                            "could not deregister ({error}); the registration expires within {ttl_ms} ms"
                         );
                         self.say("left_behind", Some(&error), &text);
                     }
-                    None if !self.stop.is_cancelled() && !*asked.borrow() => {
+                    None if !self.stop.is_cancelled() && !*terminating.borrow() => {
                         let text = format!("deregistered {}", self.service.id());
                         self.say("deregistered", None, &text);
                     }
@@ -245,8 +267,10 @@ impl RegisteredCommand {
         }
     }
 
-    /// Reports each change of the registration's state, and each failure once.
+    /// Logs changes of the registration's state. Repeated failures with the same code are logged
+    /// once.
     async fn report_states(&self, mut states: watch::Receiver<Vec<(Arc<str>, RegistrationState)>>) {
+        // The code of the last logged error, or an empty string after a success.
         let mut reported = None;
         loop {
             let state = states.borrow_and_update().first().map(|(_, state)| state.clone());
@@ -274,6 +298,7 @@ impl RegisteredCommand {
                 }
                 _ => {}
             }
+
             if states.changed().await.is_err() {
                 return;
             }
@@ -310,38 +335,40 @@ impl Signals {
     async fn next(&mut self) -> Signal {
         let listeners = &mut self.listeners;
         poll_fn(|context| {
-            let received = listeners
-                .iter_mut()
-                .find_map(|(kind, one)| one.poll_recv(context).is_ready().then_some(*kind));
+            let received = listeners.iter_mut().find_map(|(kind, listener)| {
+                listener.poll_recv(context).is_ready().then_some(*kind)
+            });
             received.map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 
+    /// Forwards signals to `child` until it exits.
     async fn forward_until_exit(
         &mut self,
         child: &mut Child,
         command: &RegisteredCommand,
     ) -> Result<ExitStatus, CliError> {
-        let mut back_at = None;
+        let mut reregister_at = None;
         loop {
             let received = tokio::select! {
                 status = child.wait() => {
                     return status.map_err(|err| local(format!("cannot wait for the command: {err}")));
                 }
-                () = sleep_until(back_at.unwrap_or_else(Instant::now)), if back_at.is_some() => {
-                    let is_back = command.come_back().await;
-                    back_at = (!is_back).then(|| Instant::now() + BACK_AFTER);
+                () = sleep_until(reregister_at.unwrap_or_else(Instant::now)), if reregister_at.is_some() => {
+                    let is_reregistered = command.come_back().await;
+                    reregister_at = (!is_reregistered).then(|| Instant::now() + BACK_AFTER);
                     continue;
                 }
                 received = self.next() => received,
             };
+
             if self.has_terminal && OF_TERMINALS.contains(&received) {
                 continue;
             }
             if ENDING.contains(&received) {
                 command.leave().await;
-                back_at = Some(Instant::now() + BACK_AFTER);
+                reregister_at = Some(Instant::now() + BACK_AFTER);
             }
             signal_child(child, received);
         }
@@ -350,22 +377,22 @@ impl Signals {
 
 fn signal_child(child: &Child, signal: Signal) {
     if let Some(pid) = child.id().and_then(|pid| i32::try_from(pid).ok()) {
-        // A child that has just ended needs no signal; the next wait tells.
+        // The child may have just exited, which the next wait will report.
         let _ = kill(Pid::from_raw(pid), signal);
     }
 }
 
-/// Says something on stderr, because stdout belongs to the command: as text or JSON.
+/// Logs `line` as JSON or `text` as plain text. Uses stderr, because stdout belongs to the command.
 fn tell(as_json: bool, line: &Value, text: &str) {
     if as_json { eprintln!("{line}") } else { eprintln!("roost: {text}") }
 }
 
-/// Waits until the command is healthy and not asked to end. The senders live as long as the task that waits.
-async fn wanted(health: &mut watch::Receiver<bool>, asked: &mut watch::Receiver<bool>) {
-    while !*health.borrow_and_update() || *asked.borrow_and_update() {
+/// Waits until the command is healthy and not terminating. The senders outlive the waiting task.
+async fn wanted(health: &mut watch::Receiver<bool>, terminating: &mut watch::Receiver<bool>) {
+    while !*health.borrow_and_update() || *terminating.borrow_and_update() {
         tokio::select! {
             _ = health.changed() => {}
-            _ = asked.changed() => {}
+            _ = terminating.changed() => {}
         }
     }
 }
@@ -382,11 +409,11 @@ mod tests {
     use super::{exit_code, too_late};
 
     #[tokio::test(start_paused = true)]
-    async fn the_command_ends_only_when_it_should_have_been_registered_and_never_was() {
+    async fn the_deadline_only_fires_for_a_healthy_command_that_never_registered() {
         let refused = || Err("no_auth".to_owned());
         let hour = Duration::from_secs(3_600);
         let second = Some(Duration::from_secs(1));
-        for (within, is_healthy, registered, ends) in [
+        for (limit, is_healthy, registered, fires) in [
             (second, true, refused(), true),
             (second, true, Ok(()), false),
             (second, false, refused(), false),
@@ -394,9 +421,9 @@ mod tests {
         ] {
             let (_health, health) = watch::channel(is_healthy);
             let (_outcome, outcome) = watch::channel(registered);
-            let late = timeout(hour, too_late(within, health, outcome)).await;
-            assert_eq!(late.is_ok(), ends);
-            assert!(late.ok().is_none_or(|failure| failure.to_string().contains("no_auth")));
+            let result = timeout(hour, too_late(limit, health, outcome)).await;
+            assert_eq!(result.is_ok(), fires);
+            assert!(result.ok().is_none_or(|failure| failure.to_string().contains("no_auth")));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Shell commands, with all that they start.
+//! Runs shell commands, and kills their whole process group on cancellation.
 
 use std::process::Stdio;
 
@@ -6,7 +6,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::process::{Child, Command};
 
-/// The processes that a command has started. Dropped, it kills them.
+/// A command's process group, which is killed on drop.
 struct Group(Option<Pid>);
 
 impl Group {
@@ -18,25 +18,29 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
-            // They may have ended by themselves.
+            // The processes may have exited already.
             let _ = killpg(group, Signal::SIGKILL);
         }
     }
 }
 
-/// Executes a command with a shell, without input, and waits for its end. If the caller does not wait that long, everything that the command
-/// has started is killed. Error: the command failed.
+/// Runs `command` in a shell with no stdin, and waits for it to exit. Fails if the command does.
+///
+/// Dropping the future kills the command and every process that it started.
 pub(super) async fn run(command: &str, is_silent: bool) -> Result<(), String> {
     let mut shell = Command::new("sh");
-    // In a group of its own, the shell can be killed together with the processes that it waits for.
+    // A separate process group lets the shell be killed together with its children.
     shell.args(["-c", command]).stdin(Stdio::null()).process_group(0).kill_on_drop(true);
     if is_silent {
         shell.stdout(Stdio::null()).stderr(Stdio::null());
     }
-    let unstarted = |err| format!("cannot start a shell: {err}");
-    let mut child = shell.spawn().map_err(unstarted)?;
+
+    let spawn_error = |err| format!("cannot start a shell: {err}");
+    let mut child = shell.spawn().map_err(spawn_error)?;
     let mut group = Group::of(&child);
-    let status = child.wait().await.map_err(unstarted)?;
+    let status = child.wait().await.map_err(spawn_error)?;
+
+    // The command exited by itself, so leave its background processes running.
     group.0 = None;
     if status.success() { Ok(()) } else { Err(format!("{command:?} failed: {status}")) }
 }
@@ -50,15 +54,17 @@ mod tests {
     use super::run;
 
     #[tokio::test]
-    async fn nothing_is_left_of_a_command_that_takes_too_long() {
+    async fn a_cancelled_command_leaves_no_processes_behind() {
         let dir = tempfile::tempdir().unwrap();
         let pipe = dir.path().join("pipe");
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-        // The reader gets the end of the file once no process has the pipe open any more.
+
+        // The reader only sees EOF once no process has the pipe open.
         let command = format!("(sleep 1000; true) > {}; true", pipe.display());
         let reading = tokio::task::spawn_blocking(move || std::fs::read(pipe));
         assert!(timeout(Duration::from_millis(200), run(&command, false)).await.is_err());
         assert_eq!(reading.await.unwrap().unwrap(), b"");
+
         assert_eq!(run("true", false).await, Ok(()));
     }
 }

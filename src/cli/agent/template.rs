@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use super::lines::without_tag_lines;
 use crate::sdk::Instance;
 
-/// Who provides a service; `None` when that is not known yet.
+/// Looks up the instances of a service. Returns `None` if they are not known yet.
 pub(super) type Lookup = Arc<dyn Fn(&str) -> Option<Vec<Arc<Instance>>> + Send + Sync>;
-/// The names of all services; `None` when they are not known yet.
+/// Returns the names of all services, or `None` if they are not known yet.
 pub(super) type ServiceNames = Arc<dyn Fn() -> Option<Vec<String>> + Send + Sync>;
 
-/// Returns the text of a template, or `None` when it asks for something of which nothing is known yet. Error: the template
-/// is wrong, with the line.
+/// Renders a template. Returns `None` if it needs data that has not been loaded yet. Fails with a
+/// message that includes the line if the template is invalid.
 pub(super) fn render(
     name: &str,
     template: &str,
@@ -24,45 +24,54 @@ pub(super) fn render(
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     environment.set_keep_trailing_newline(true);
-    // In an expression, what it lacks is an error. What this expression yields is printed as an empty text.
-    let nothing = environment.compile_expression("0 if false").and_then(|it| it.eval(()));
-    let nothing = nothing.map_err(|err| err.to_string())?;
-    for (function, all) in [("service", false), ("instances", true)] {
-        let (lookup, unknown, nothing) = (lookup.clone(), unknown.clone(), nothing.clone());
+
+    // Get a lenient undefined value for missing metadata. Using it in an expression is still an
+    // error, but it prints as an empty string.
+    let undefined =
+        environment.compile_expression("0 if false").and_then(|expression| expression.eval(()));
+    let undefined = undefined.map_err(|err| err.to_string())?;
+
+    for (function, include_all) in [("service", false), ("instances", true)] {
+        let (lookup, unknown, undefined) = (lookup.clone(), unknown.clone(), undefined.clone());
         environment.add_function(function, move |service: String| -> Value {
             let Some(instances) = lookup(&service) else {
                 unknown.lock().insert(service);
                 return Value::from(Vec::<Value>::new());
             };
-            let takes_calls = |one: &&Arc<Instance>| one.wants_traffic() && one.is_healthy();
-            // If the probes of all fail, the registry probably cannot reach them.
-            let are_any_healthy = instances.iter().any(|one| takes_calls(&one));
-            let wanted = instances.iter().filter(|one| match are_any_healthy {
-                _ if all => true,
-                true => takes_calls(one),
-                false => one.wants_traffic(),
+
+            let is_available =
+                |candidate: &&Arc<Instance>| candidate.wants_traffic() && candidate.is_healthy();
+            // If every probe fails, the registry probably cannot reach the instances, so ignore
+            // their health.
+            let has_healthy = instances.iter().any(|candidate| is_available(&candidate));
+            let wanted = instances.iter().filter(|candidate| match has_healthy {
+                _ if include_all => true,
+                true => is_available(candidate),
+                false => candidate.wants_traffic(),
             });
-            let plain = wanted.filter(|instance| is_plain(&instance.host));
-            plain.map(|instance| to_value(instance, &nothing)).collect()
+            let safe = wanted.filter(|instance| is_plain(&instance.host));
+            safe.map(|instance| to_value(instance, &undefined)).collect()
         });
     }
-    let (names, is_unknown) = (names.clone(), unknown.clone());
+
+    let (names, unknown_names) = (names.clone(), unknown.clone());
     environment.add_function("services", move || {
         names().unwrap_or_else(|| {
-            is_unknown.lock().insert("all services".to_owned());
+            unknown_names.lock().insert("all services".to_owned());
             Vec::new()
         })
     });
+
     let rendered = environment.render_named_str(name, &without_tag_lines(template), context! {});
     if !unknown.lock().is_empty() {
-        // What failed may have failed for want of the list.
+        // Ignore any error, because it may be caused by the missing data.
         return Ok(None);
     }
     rendered.map(Some).map_err(|err| format!("{err:#}"))
 }
 
-/// The metadata of an instance. `p.metadata.zone` is empty if an instance has no zone: otherwise one instance without it would keep
-/// the file as it is.
+/// An instance's metadata, as seen by a template. A missing key, as in `p.metadata.zone`, renders
+/// as empty. Otherwise one instance without the key would block all updates to the file.
 #[derive(Debug)]
 struct TemplateMetadata {
     entries: BTreeMap<String, String>,
@@ -83,8 +92,8 @@ impl Object for TemplateMetadata {
     }
 }
 
-fn to_value(instance: &Instance, nothing: &Value) -> Value {
-    let (entries, nothing) = (instance.metadata.clone(), nothing.clone());
+fn to_value(instance: &Instance, undefined: &Value) -> Value {
+    let (entries, undefined) = (instance.metadata.clone(), undefined.clone());
     context! {
         id => instance.id,
         host => instance.host,
@@ -93,11 +102,12 @@ fn to_value(instance: &Instance, nothing: &Value) -> Value {
         weight => instance.weight,
         status => instance.status,
         health => instance.health,
-        metadata => Value::from_object(TemplateMetadata { entries, nothing }),
+        metadata => Value::from_object(TemplateMetadata { entries, nothing: undefined }),
     }
 }
 
-/// Returns whether a host is a name or an address and nothing that a configuration file would read as more.
+/// Returns whether `host` only has characters of a name or address, so that it cannot inject
+/// anything into a configuration file.
 fn is_plain(host: &str) -> bool {
     !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-:[]".contains(c))
 }
@@ -140,12 +150,13 @@ mod tests {
         let template = "{% for name in services() %}{{ name }}:{% for p in service(name) %} {{ p.addr }}{% endfor %};{% endfor %}";
         let text = render("t", template, &lookup()).unwrap().unwrap();
         assert_eq!(text, "none:;web: 10.0.0.1:80 [::1]:80;");
+
         let unknown: ServiceNames = Arc::new(|| None);
         assert_eq!(super::render("t", template, (&lookup(), &unknown)), Ok(None));
     }
 
     #[test]
-    fn the_nginx_template_renders_those_that_take_traffic() {
+    fn the_nginx_template_renders_instances_that_take_traffic() {
         let template = include_str!("../../../config/nginx-upstream.conf.j2");
         let text = render("nginx", template, &lookup()).unwrap().unwrap();
         let servers: Vec<&str> =
@@ -166,13 +177,15 @@ mod tests {
             all.push(instance("5", "db.internal", 1));
             Some(all)
         });
+
         let text = render("envoy", template, &with_name).unwrap().unwrap();
         let file: serde_json::Value = serde_json::from_str(&text).unwrap();
         let endpoints = file["resources"][0]["endpoints"][0]["lb_endpoints"].as_array().unwrap();
-        let address = |one: &serde_json::Value| {
-            one["endpoint"]["address"]["socket_address"]["address"].clone()
+        let address = |endpoint: &serde_json::Value| {
+            endpoint["endpoint"]["address"]["socket_address"]["address"].clone()
         };
         assert_eq!(endpoints.iter().map(address).collect::<Vec<_>>(), ["10.0.0.1", "::1"]);
+
         let none = render("envoy", &template.replace("\"web\")", "\"none\")"), &lookup());
         assert!(serde_json::from_str::<serde_json::Value>(&none.unwrap().unwrap()).is_ok());
     }
@@ -186,13 +199,15 @@ mod tests {
             render("t", "{{ service('none')|length }}", &lookup()),
             Ok(Some("0".to_owned()))
         );
+
         let missing = "{% for p in service('web') %}{{ p.metadata.rack }}{{ 'rack' in p.metadata }}{% if p.metadata.rack is defined %}!{% endif %}{{ p.metadata.rack|default('r') }},{% endfor %}";
         assert_eq!(render("t", missing, &lookup()), Ok(Some("Falser,Falser,".to_owned())));
         let keys = "{% for key, value in service('web')[0].metadata|items %}{{ key }}={{ value }}{% endfor %}";
         assert_eq!(render("t", keys, &lookup()), Ok(Some("zone=a".to_owned())));
+
         assert_eq!(render("t", "{{ service('new')[0].addr }}", &lookup()), Ok(None));
-        for wrong in ["{% for %}", "{{ nothing }}", "{{ service() }}"] {
-            assert!(render("t", wrong, &lookup()).is_err(), "{wrong}");
+        for invalid in ["{% for %}", "{{ nothing }}", "{{ service() }}"] {
+            assert!(render("t", invalid, &lookup()).is_err(), "{invalid}");
         }
     }
 }

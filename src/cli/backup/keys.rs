@@ -1,4 +1,4 @@
-//! Files with the keys of encrypted backups.
+//! Key files for encrypted backups.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,27 +14,30 @@ use crate::cli::output::{CliError, Output, local, time};
 use crate::clock::Clock;
 use crate::types::ensure;
 
-/// The largest file with keys that is read.
+/// The most bytes that are read from a key file.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
 const RECIPIENT_CHARS: usize = 62;
-/// What secret keys begin with.
+/// The prefix of secret keys.
 const SECRET: &str = "AGE-SECRET-KEY-";
 
-/// How to open an encrypted backup.
+/// Options for decrypting a backup.
 #[derive(Clone, Debug, Default, Args)]
 pub struct IdentityArgs {
-    /// File with the secret key of an encrypted backup, as `roost backup key` and age-keygen create it.
+    /// File with the secret key for an encrypted backup, as created by `roost backup key` or
+    /// age-keygen.
     #[arg(long, env = "ROOST_BACKUP_IDENTITY", hide_env_values = true, value_name = "KEY_FILE")]
     pub identity: Option<PathBuf>,
 }
 
 impl IdentityArgs {
-    /// Returns the keys in the file; none if no file is named. Error: a sentence that says what is wrong, without any secret.
+    /// Reads the keys from the identity file, or returns none if no file was given. Error messages
+    /// never contain a secret.
     pub(super) fn read(&self) -> Result<Vec<Identity>, String> {
         let Some(path) = &self.identity else { return Ok(Vec::new()) };
         if is_secret(&path.to_string_lossy()) {
             return Err("--identity needs the name of the key file. Do not write the key itself in the command line or the environment, where others may see it".to_owned());
         }
+
         each_line(path, "key", |line| {
             Identity::parse(line).ok_or_else(|| {
                 if line.starts_with("age1") {
@@ -51,23 +54,24 @@ impl IdentityArgs {
     }
 }
 
-/// Returns the recipients that arguments name: each is a recipient, or a file with one in each line.
+/// Resolves the `--encrypt-to` arguments. Each one is a recipient, or a file with one recipient per
+/// line.
 pub(super) fn recipients(given: &[String]) -> Result<Vec<Recipient>, CliError> {
     let mut all = Vec::new();
     for text in given {
-        let found = match text.starts_with("age1") || is_secret(text) {
-            true => recipient(text).map(|one| vec![one]),
-            false if !Path::new(text).exists() => {
-                Err(format!("{text} is neither a recipient (age1…) nor a file with recipients"))
-            }
-            false => each_line(Path::new(text), "recipient", recipient),
+        let result = if text.starts_with("age1") || is_secret(text) {
+            recipient(text).map(|parsed| vec![parsed])
+        } else if Path::new(text).exists() {
+            each_line(Path::new(text), "recipient", recipient)
+        } else {
+            Err(format!("{text} is neither a recipient (age1…) nor a file with recipients"))
         };
-        all.extend(found.map_err(|why| CliError::Usage(format!("--encrypt-to: {why}")))?);
+        all.extend(result.map_err(|reason| CliError::Usage(format!("--encrypt-to: {reason}")))?);
     }
     Ok(all)
 }
 
-/// Reads each line of a file, except empty ones and comments.
+/// Parses every line of a file, skipping blank lines and comments. Fails if that leaves nothing.
 fn each_line<T>(
     path: &Path,
     what: &str,
@@ -76,13 +80,15 @@ fn each_line<T>(
     let (name, text) = (path.display(), read_text(path)?);
     let lines = text.lines().map(str::trim).enumerate();
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let all = lines
-        .map(|(at, line)| parse(line).map_err(|why| format!("line {} of {name}: {why}", at + 1)));
-    let all = all.collect::<Result<Vec<_>, _>>()?;
-    if all.is_empty() { Err(format!("{name} contains no {what}")) } else { Ok(all) }
+
+    let parsed = lines.map(|(index, line)| {
+        parse(line).map_err(|reason| format!("line {} of {name}: {reason}", index + 1))
+    });
+    let parsed = parsed.collect::<Result<Vec<_>, _>>()?;
+    if parsed.is_empty() { Err(format!("{name} contains no {what}")) } else { Ok(parsed) }
 }
 
-/// Reads a recipient. The error does not repeat the text, which may be a secret.
+/// Parses a recipient. The error does not echo `text`, which may be a secret.
 fn recipient(text: &str) -> Result<Recipient, String> {
     Recipient::parse(text).ok_or_else(|| {
         if is_secret(text) {
@@ -96,7 +102,7 @@ fn recipient(text: &str) -> Result<Recipient, String> {
     })
 }
 
-/// Returns whether a text looks like a secret key, also with typing mistakes.
+/// Returns whether `text` looks like a secret key, even a mistyped one.
 fn is_secret(text: &str) -> bool {
     text.trim_start().to_ascii_uppercase().starts_with(SECRET)
 }
@@ -107,17 +113,19 @@ fn read_text(path: &Path) -> Result<String, String> {
     File::open(path)
         .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))
         .map_err(|err| format!("cannot read {name}: {err}"))?;
+
     let is_plain = !bytes.starts_with(MAGIC);
     ensure!(is_plain, "{name} is encrypted itself: decrypt it with `age -d`, and use the result");
     String::from_utf8(bytes).map_err(|_| format!("{name} is not a text file"))
 }
 
-/// Creates a file with a new key, which only its owner can read, and prints its recipient.
+/// Generates a key, writes it to a file that only its owner can read, and prints its recipient.
 pub(super) fn create(path: &Path, output: Output) -> Result<(), CliError> {
     if is_standard(path) {
-        let why = "name a file for the key: it is not printed, so that nobody else sees it";
-        return Err(CliError::Usage(why.to_owned()));
+        let message = "name a file for the key: it is not printed, so that nobody else sees it";
+        return Err(CliError::Usage(message.to_owned()));
     }
+
     let (identity, name) = (Identity::random(), path.display().to_string());
     let recipient = identity.recipient().to_string();
     let created = time(Clock::system().wall_ms());
@@ -125,6 +133,7 @@ pub(super) fn create(path: &Path, output: Output) -> Result<(), CliError> {
         format!("# created: {created}\n# public key: {recipient}\n{}\n", identity.to_secret_text());
     cert::create(path, &text, 0o600)
         .map_err(|err| local(format!("cannot create {name}: {err}")))?;
+
     eprintln!(
         "created {name}: keep copies of it in safe places. Without it, nobody can read the backups."
     );
@@ -139,24 +148,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recipients_come_from_arguments_and_files_and_no_message_repeats_a_secret() {
+    fn recipients_come_from_arguments_and_files_and_errors_hide_secrets() {
         let dir = tempfile::tempdir().unwrap();
-        let (one, two) = (Identity::random(), Identity::random());
-        let secret = one.to_secret_text();
+        let (first, second) = (Identity::random(), Identity::random());
+        let secret = first.to_secret_text();
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);
             fs::write(&path, text).unwrap();
             path.display().to_string()
         };
-        let list = file("list", &format!("# ann\n\n  {}  \n", one.recipient()));
-        let given = [list, two.recipient().to_string()];
-        assert_eq!(recipients(&given).unwrap(), [one.recipient(), two.recipient()]);
 
-        let key = file("key", &format!("# public key: {}\n{secret}\n", one.recipient()));
+        let list = file("list", &format!("# ann\n\n  {}  \n", first.recipient()));
+        let given = [list, second.recipient().to_string()];
+        assert_eq!(recipients(&given).unwrap(), [first.recipient(), second.recipient()]);
+
+        let key = file("key", &format!("# public key: {}\n{secret}\n", first.recipient()));
         let read = |path: &str| IdentityArgs { identity: Some(path.into()) }.read();
-        assert_eq!(read(&key).unwrap(), [one]);
+        assert_eq!(read(&key).unwrap(), [first]);
+
         let damaged = file("damaged", &secret[..70]);
-        for (failed, expected) in [
+        for (message, expected) in [
             (recipients(std::slice::from_ref(&secret)).unwrap_err().to_string(), "secret key"),
             (recipients(&[secret.to_lowercase()]).unwrap_err().to_string(), "secret key"),
             (recipients(&[key]).unwrap_err().to_string(), "line 2"),
@@ -168,8 +179,8 @@ mod tests {
             (read(&file("empty", "#\n")).unwrap_err(), "no key"),
             (read(&file("locked", "age-encryption.org/v1\n")).unwrap_err(), "encrypted itself"),
         ] {
-            assert!(failed.contains(expected), "{failed}");
-            assert!(!failed.to_uppercase().contains(&secret[..40]), "{failed}");
+            assert!(message.contains(expected), "{message}");
+            assert!(!message.to_uppercase().contains(&secret[..40]), "{message}");
         }
     }
 }

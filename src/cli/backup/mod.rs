@@ -1,4 +1,4 @@
-//! `roost backup`: saves the state of a running cluster or of a stopped node, and checks the files.
+//! `roost backup`: backs up a running cluster or a stopped node, and verifies backups.
 
 mod keys;
 mod source;
@@ -27,50 +27,53 @@ pub(super) use keys::IdentityArgs;
 pub(super) use source::{each_piece, load};
 use target::{BackupOutput, Saved};
 
-/// The name that stands for stdin or stdout.
+/// The file name that means stdin or stdout.
 const STANDARD: &str = "-";
-/// How long the cluster may take to record a backup.
+/// The timeout for recording a backup in the cluster.
 const RECORDED_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
 pub struct BackupArgs {
-    /// What to do with a backup that exists.
+    /// An operation other than taking a backup.
     #[command(subcommand)]
     pub command: Option<BackupCommand>,
-    /// Save the data directory of a stopped node instead of a running cluster. Its whole log is applied, also entries that may not
-    /// be committed.
+    /// Back up a stopped node's data directory instead of a running cluster. Applies the node's
+    /// whole log, including entries that may not be committed.
     #[arg(long, value_name = "DATA_DIR")]
     pub offline: Option<PathBuf>,
-    /// Leave out passwords of sessions, users and their secrets, and hashes in access control lists.
+    /// Omit secrets: session passwords, users and their credentials, and the hashes in access
+    /// control lists.
     #[arg(long)]
     pub plain: bool,
-    /// Encrypt the file for a recipient (age1…), or for all in a file that has one in each line. Repeat it for more recipients.
+    /// Encrypt the backup to this age recipient (age1…), or to all recipients in this file, one per
+    /// line. Can be repeated.
     #[arg(long, value_name = "RECIPIENT")]
     pub encrypt_to: Vec<String>,
-    /// The file to write, or - for stdout. An older backup of this name is replaced when the new one is complete.
+    /// Output file, or - for standard output. An existing backup with this name is replaced once
+    /// the new one is complete.
     #[arg(required = true)]
     pub file: Option<PathBuf>,
 }
 
-/// What to do with a backup that exists.
+/// The subcommands of `roost backup`.
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
-    /// Check that a backup is complete and undamaged, and print what it contains.
+    /// Verify that a backup is complete and intact, and show what it contains.
     Verify {
-        /// The backup, or - for stdin.
+        /// Backup file, or - for standard input.
         file: PathBuf,
         #[command(flatten)]
         identity: IdentityArgs,
     },
-    /// Create a file with a key for encrypted backups, and print its recipient for --encrypt-to.
+    /// Generate a key for encrypted backups, and print its recipient for --encrypt-to.
     Key {
-        /// The new file. Only its owner can read it.
+        /// Key file to create. Only its owner can read it.
         file: PathBuf,
     },
 }
 
-/// Makes or checks a backup. An interrupted one leaves no file behind.
+/// Takes or verifies a backup. An interrupted backup leaves no file behind.
 pub(super) async fn execute(args: BackupArgs, global: &GlobalArgs) -> Result<(), CliError> {
     let output = Output { json: global.json };
     let BackupArgs { command, offline, plain, encrypt_to, file } = args;
@@ -79,6 +82,7 @@ pub(super) async fn execute(args: BackupArgs, global: &GlobalArgs) -> Result<(),
         Some(BackupCommand::Key { file }) => return keys::create(&file, output),
         None => {}
     }
+
     let file = file.ok_or_else(|| CliError::Usage("name the file to write".to_owned()))?;
     let recipients = keys::recipients(&encrypt_to)?;
     let saving = async {
@@ -91,37 +95,43 @@ pub(super) async fn execute(args: BackupArgs, global: &GlobalArgs) -> Result<(),
             }
         })
     };
+
     let (saved, client) = tokio::select! {
         biased;
         () = interrupted() => return Err(local("interrupted: nothing was written")),
-        done = saving => done?,
+        result = saving => result?,
     };
+
     if let Some(client) = client {
         record(&client, &saved.head).await;
     }
     report(&saved, output)
 }
 
-/// Lets the cluster know that it has a backup. The backup is complete without that.
+/// Records the backup in the cluster. A failure is only a warning, because the backup is already
+/// complete.
 async fn record(client: &Client, head: &Head) {
-    // Without a majority, as after --stale, no attempt succeeds.
+    // Keep the timeout short: without a quorum, for example with `--stale`, no attempt can succeed.
     let client = client.with_timeout(client.timeout().min(RECORDED_TIMEOUT)).impatient();
-    let recording = RecordBackup { zxid: head.zxid, plain: head.plain };
+    let request = RecordBackup { zxid: head.zxid, plain: head.plain };
     let recorded = tokio::select! {
         biased;
         () = interrupted() => Err("interrupted".to_owned()),
-        done = client.record_backup(&recording) => done.map_err(|error| error.to_string()),
+        result = client.record_backup(&request) => result.map_err(|error| error.to_string()),
     };
-    if let Err(why) = recorded {
-        eprintln!("roost: the backup is complete, but the cluster has not recorded it: {why}");
+
+    if let Err(reason) = recorded {
+        eprintln!("roost: the backup is complete, but the cluster has not recorded it: {reason}");
     }
 }
 
-/// Says where the backup is and what it contains.
+/// Prints where the backup was saved and what it contains.
 fn report(saved: &Saved, output: Output) -> Result<(), CliError> {
     let Saved { path, size, is_encrypted, head } = saved;
     let encrypted = if *is_encrypted { ", encrypted" } else { "" };
     let contents = format!("{size}{encrypted}: {}", described(head));
+
+    // If the backup went to stdout, the summary has to go to stderr.
     let Some(path) = path else {
         eprint!("saved {contents}");
         return Ok(());
@@ -131,8 +141,8 @@ fn report(saved: &Saved, output: Output) -> Result<(), CliError> {
     output.result(&value, || format!("saved {path}, {contents}"))
 }
 
-fn spoilt(why: impl Display) -> CliError {
-    local(format!("{why}; nothing was written: repeat the command"))
+fn spoilt(reason: impl Display) -> CliError {
+    local(format!("{reason}; nothing was written: repeat the command"))
 }
 
 async fn save_running(
@@ -153,14 +163,14 @@ async fn save_stopped(dir: PathBuf, plain: bool, target: BackupOutput) -> Result
     let (tree, head) = replayed.await.map_err(local)??;
     let mut writer = Writer::new(tree, head);
     let next = async || {
-        // An interruption counts between two pieces.
+        // Yield between chunks, so that an interrupt is noticed.
         tokio::task::yield_now().await;
         Ok(writer.next_piece())
     };
     save(target, next).await
 }
 
-/// Saves a backup of which `next` returns one piece after the other.
+/// Verifies and saves a backup whose chunks `next` returns in order.
 async fn save(
     mut target: BackupOutput,
     mut next: impl AsyncFnMut() -> Result<Option<Vec<u8>>, CliError>,
@@ -169,40 +179,43 @@ async fn save(
     while let Some(bytes) = next().await? {
         for part in reader.push(&bytes).map_err(spoilt)? {
             match part {
-                Part::Head(found) => {
-                    bar.set_length(found.znodes);
-                    head = Some(found);
+                Part::Head(metadata) => {
+                    bar.set_length(metadata.znodes);
+                    head = Some(metadata);
                 }
                 Part::Data { znodes, .. } => bar.set_position(znodes),
             }
         }
         target.write(&bytes)?;
     }
+
     reader.finish().map_err(spoilt)?;
     let head = head.ok_or_else(|| spoilt("the backup is empty"))?;
     bar.finish_and_clear();
     target.finish(head)
 }
 
-/// Returns the state of a stopped node after its whole log, and what to say about it.
+/// Replays a stopped node's whole log, and returns the resulting state with its backup metadata.
 fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
     let mut stopped = Stopped::open(dir)?;
     let mut tree = std::mem::take(&mut stopped.tree);
     let mut voters = std::mem::take(&mut stopped.voters);
     let (mut last, mut uncommitted) = (stopped.in_snapshot, 0);
+
     stopped.each_entry(|EntryPosition { index, term, committed, in_snapshot }, content| {
         if in_snapshot {
             return Ok(());
         }
+
         last = Some((term, index));
         uncommitted += u64::from(!committed);
         match content {
             Content::Blank => {}
-            Content::Membership(_, present) => voters = present,
+            Content::Membership(_, members) => voters = members,
             Content::Batch(encoded) => {
                 let read = read_batch(&encoded);
                 let (time, txns) =
-                    read.map_err(|why| local(format!("log entry {index} is {why}")))?;
+                    read.map_err(|reason| local(format!("log entry {index} is {reason}")))?;
                 for mut txn in txns {
                     apply_txn(&mut tree, term, time, &mut txn);
                 }
@@ -210,12 +223,14 @@ fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
         }
         Ok(())
     })?;
+
     let Some((term, index)) = last else {
         let dir = dir.display();
         return Err(local(format!("{dir} contains no state, because its node was in no cluster")));
     };
     let identity = stopped.identity.as_deref().map(Identity::decode).transpose().map_err(local)?;
     let cluster_id = identity.map(|identity| identity.cluster_id);
+
     if plain {
         tree = tree.without_secrets();
     }
@@ -224,7 +239,7 @@ fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
     Ok((tree, head))
 }
 
-/// Reads a backup to its end and prints what it contains.
+/// Reads a whole backup and prints what it contains.
 fn verify(file: &Path, identity: &IdentityArgs, output: Output) -> Result<(), CliError> {
     let (head, _) = load(file, identity)?;
     let text = format!("{} is complete: {}", file.display(), described(&head));
@@ -235,14 +250,14 @@ pub(super) fn is_standard(file: &Path) -> bool {
     file == Path::new(STANDARD)
 }
 
-/// Returns a bar on stderr, which is invisible if that is no terminal.
+/// Creates a progress bar on stderr. It is hidden if stderr is not a terminal.
 fn progress(unit: &str) -> ProgressBar {
     let template = format!("{{bar:40}} {{pos}}/{{len}} {unit}, {{elapsed}}");
     let style = ProgressStyle::with_template(&template).expect("a constant template");
     ProgressBar::new(0).with_style(style)
 }
 
-/// What a command says about a backup as JSON.
+/// The JSON output for a backup.
 #[derive(Serialize)]
 struct BackupReport<'a> {
     file: &'a str,
@@ -250,17 +265,18 @@ struct BackupReport<'a> {
     head: &'a Head,
 }
 
-/// Returns what a backup contains, in lines for people.
+/// Formats a human-readable summary of a backup.
 pub(super) fn described(head: &Head) -> String {
     let Head { znodes, sessions, zxid, version, .. } = head;
     let written = match head.last_write_ms {
         0 => "none".to_owned(),
-        at => time(at),
+        timestamp_ms => time(timestamp_ms),
     };
     let cluster = head.cluster_id.as_deref().unwrap_or("none");
     let mut text = format!(
         "{znodes} znodes and {sessions} sessions at zxid {zxid}\nlast write {written}, cluster {cluster}, roost {version}\n"
     );
+
     if !head.voters.is_empty() {
         let voters = head.voters.iter();
         let voters: Vec<String> =
@@ -270,6 +286,7 @@ pub(super) fn described(head: &Head) -> String {
     if head.plain {
         text += "without secrets: clients get new sessions, and access control lists that name users permit nobody\n";
     }
+
     if let Some(LogEnd { term, index, uncommitted }) = head.log {
         text += &format!("last log entry: term {term}, index {index}");
         if uncommitted > 0 {

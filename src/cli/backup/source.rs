@@ -9,42 +9,45 @@ use crate::backup::{Head, Restorer};
 use crate::cli::output::{CliError, local};
 use crate::tree::Tree;
 
-/// Bytes read from a file at once.
+/// How many bytes to read from the file at a time.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A backup file from its beginning to its end, decrypted if necessary.
+/// Reads a backup file sequentially, and decrypts it if necessary.
 struct BackupSource {
     file: Box<dyn Read>,
-    /// `None` if the file is not encrypted, and after its end.
+    /// `None` if the file is not encrypted, or once its end has been reached.
     decryptor: Option<Decryptor>,
     buffer: Vec<u8>,
-    /// The size of the file if it is known.
+    /// The size of the file, or 0 if it is unknown.
     size: u64,
     at: u64,
 }
 
 impl BackupSource {
-    /// Opens a file, or stdin. Error: a sentence that says why it cannot be read.
+    /// Opens a file, or stdin for `-`. Fails with a message that says why it cannot be read.
     fn open(path: &Path, identity: &IdentityArgs) -> Result<BackupSource, String> {
         let mut file: Box<dyn Read> = match is_standard(path) {
             true => Box::new(io::stdin()),
             false => Box::new(File::open(path).map_err(unreadable)?),
         };
-        let size = fs::metadata(path).map_or(0, |found| found.len());
-        let mut begin = Vec::new();
-        file.by_ref().take(ARMOR.len() as u64).read_to_end(&mut begin).map_err(unreadable)?;
-        if begin == ARMOR {
+        let size = fs::metadata(path).map_or(0, |metadata| metadata.len());
+
+        // Detect encryption from the first bytes.
+        let mut prefix = Vec::new();
+        file.by_ref().take(ARMOR.len() as u64).read_to_end(&mut prefix).map_err(unreadable)?;
+        if prefix == ARMOR {
             return Err("the file is encrypted and stored as text: decrypt it with `age -d -i KEY_FILE FILE`, and pipe the output to this command with - in place of the file".to_owned());
         }
-        let decryptor = match begin.starts_with(MAGIC) {
+        let decryptor = match prefix.starts_with(MAGIC) {
             true => Some(Decryptor::new(identity.read()?)),
             false => None,
         };
-        let file = Box::new(Cursor::new(begin).chain(file));
+
+        let file = Box::new(Cursor::new(prefix).chain(file));
         Ok(BackupSource { file, decryptor, buffer: vec![0; PIECE_BYTES], size, at: 0 })
     }
 
-    /// Returns the next bytes of the backup; `None` after the last.
+    /// Returns the next bytes of the backup, or `None` at the end.
     fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
         loop {
             let count = match self.file.read(&mut self.buffer) {
@@ -53,6 +56,7 @@ impl BackupSource {
                 Err(err) => return Err(unreadable(err)),
             };
             self.at += count as u64;
+
             let read = &self.buffer[..count];
             let bytes = match (self.decryptor.take(), count) {
                 (None, 0) => return Ok(None),
@@ -64,7 +68,8 @@ impl BackupSource {
                     bytes
                 }
             };
-            // A chunk may not be complete yet.
+
+            // The decryptor returns nothing until it has a complete chunk.
             if !bytes.is_empty() {
                 return Ok(Some(bytes));
             }
@@ -76,31 +81,33 @@ fn unreadable(err: io::Error) -> String {
     format!("cannot read it: {err}")
 }
 
-/// Passes on one piece of a backup after the other until `take` wants no more, and shows the progress. Error: a sentence.
+/// Calls `visit` with each chunk of a backup until it returns `false`, and shows a progress bar.
 pub(in crate::cli) fn each_piece(
     path: &Path,
     identity: &IdentityArgs,
-    mut take: impl FnMut(Vec<u8>) -> Result<bool, String>,
+    mut visit: impl FnMut(Vec<u8>) -> Result<bool, String>,
 ) -> Result<(), String> {
     let bar = progress("bytes");
-    let mut pass = || -> Result<(), String> {
+    let mut read_all = || -> Result<(), String> {
         let mut source = BackupSource::open(path, identity)?;
         bar.set_length(source.size);
-        while let Some(piece) = source.next()?
-            && take(piece)?
+        while let Some(chunk) = source.next()?
+            && visit(chunk)?
         {
             bar.set_position(source.at);
         }
         Ok(())
     };
-    let passed = pass();
+
+    let result = read_all();
     bar.finish_and_clear();
-    passed
+    result
 }
 
+/// Reads a whole backup into memory.
 pub(in crate::cli) fn load(path: &Path, identity: &IdentityArgs) -> Result<(Head, Tree), CliError> {
     let mut restorer = Restorer::default();
-    let read = each_piece(path, identity, |piece| restorer.push(&piece).map(|()| true));
+    let read = each_piece(path, identity, |chunk| restorer.push(&chunk).map(|()| true));
     let loaded = read.and_then(|()| restorer.finish());
-    loaded.map_err(|why| local(format!("{}: {why}", path.display())))
+    loaded.map_err(|reason| local(format!("{}: {reason}", path.display())))
 }

@@ -11,16 +11,16 @@ use crate::backup::age::{self, Encryptor, Recipient};
 use crate::backup::{self, Head};
 use crate::cli::output::{CliError, directory, local};
 
-/// Where a backup goes: a new file beside the one that it becomes, or stdout.
+/// The destination of a backup: stdout, or a temporary file next to the final one.
 pub(super) struct BackupOutput {
     path: PathBuf,
-    /// `None` for stdout. It is removed unless the backup is finished.
+    /// `None` for stdout. The file is removed unless the backup is finished.
     file: Option<NamedTempFile>,
     encryptor: Option<Encryptor>,
     bytes: u64,
 }
 
-/// A backup that is complete and stored.
+/// A complete, stored backup.
 pub(super) struct Saved {
     /// `None` for stdout.
     pub(super) path: Option<PathBuf>,
@@ -30,8 +30,10 @@ pub(super) struct Saved {
 }
 
 impl BackupOutput {
-    /// Creates the new file, which only its owner can read. With recipients, it is encrypted for them. Error: it cannot be created, or
-    /// there is something else than a backup under the name.
+    /// Creates the temporary file, which only its owner can read. If there are `recipients`, the
+    /// backup is encrypted to them.
+    ///
+    /// Fails if the file cannot be created, or if `file` exists and is not a backup.
     pub(super) fn create(file: &Path, recipients: &[Recipient]) -> Result<BackupOutput, CliError> {
         let encryptor = match recipients {
             [] => None,
@@ -40,7 +42,8 @@ impl BackupOutput {
         if is_standard(file) {
             return Ok(BackupOutput { path: file.to_owned(), file: None, encryptor, bytes: 0 });
         }
-        // If the name is a link, the file behind it is replaced.
+
+        // If `file` is a symbolic link, replace its target.
         let path = file.canonicalize().unwrap_or_else(|_| file.to_owned());
         check_replaceable(&path)?;
         let dir = directory(&path);
@@ -62,7 +65,7 @@ impl BackupOutput {
     fn write_as_is(&mut self, bytes: &[u8]) -> Result<(), CliError> {
         self.bytes += bytes.len() as u64;
         let written = match &mut self.file {
-            // The temporary name would only make the error longer.
+            // Write to the inner file, so that errors do not mention the temporary name.
             Some(file) => file.as_file_mut().write_all(bytes),
             None => io::stdout().lock().write_all(bytes),
         };
@@ -79,17 +82,19 @@ impl BackupOutput {
         }
     }
 
-    /// Makes the file durable and gives it its name.
+    /// Makes the file durable and renames it into place.
     pub(super) fn finish(mut self, head: Head) -> Result<Saved, CliError> {
         let is_encrypted = self.encryptor.is_some();
         if let Some(encryptor) = self.encryptor.take() {
             self.write_as_is(&encryptor.finish())?;
         }
+
         let size = HumanBytes(self.bytes);
         let Some(file) = self.file.take() else {
             io::stdout().lock().flush().map_err(|err| self.failed(&err))?;
             return Ok(Saved { path: None, size, is_encrypted, head });
         };
+
         let stored = file.as_file().sync_all().and_then(|()| {
             file.persist(&self.path).map_err(|err| err.error)?;
             File::open(directory(&self.path))?.sync_all()
@@ -99,24 +104,27 @@ impl BackupOutput {
     }
 }
 
-/// Checks that a backup may take this name: there is nothing, an empty file, or another backup.
+/// Checks that a backup may be written to `path`: it must be absent, an empty file, or another
+/// backup.
 fn check_replaceable(path: &Path) -> Result<(), CliError> {
-    let Ok(found) = fs::metadata(path) else { return Ok(()) };
-    let mut begin = Vec::new();
+    let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
+    let mut prefix = Vec::new();
     let mut read = || {
         let file = File::open(path)?;
-        file.take(age::BACKUP_MAGIC.len() as u64).read_to_end(&mut begin)
+        file.take(age::BACKUP_MAGIC.len() as u64).read_to_end(&mut prefix)
     };
-    // To open a pipe would wait for its other end.
-    let is_read = found.is_file() && read().is_ok();
-    let is_backup = begin.starts_with(&backup::MAGIC) || begin == age::BACKUP_MAGIC;
-    if is_read && (begin.is_empty() || is_backup) {
+
+    // Only open regular files. Opening a pipe would block until it has a writer.
+    let is_read = metadata.is_file() && read().is_ok();
+    let is_backup = prefix.starts_with(&backup::MAGIC) || prefix == age::BACKUP_MAGIC;
+    if is_read && (prefix.is_empty() || is_backup) {
         return Ok(());
     }
-    let why = match begin.starts_with(age::MAGIC) {
+
+    let problem = match prefix.starts_with(age::MAGIC) {
         true => "was encrypted by another program, so it may be something else than a backup",
         false => "is not a backup",
     };
     let name = path.display();
-    Err(local(format!("{name} exists and {why}, and is not replaced: choose another name")))
+    Err(local(format!("{name} exists and {problem}, and is not replaced: choose another name")))
 }

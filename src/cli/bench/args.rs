@@ -8,39 +8,44 @@ use crate::cli::parse;
 
 #[derive(Debug, clap::Args)]
 pub struct BenchArgs {
-    /// The load.
+    /// The workload to run.
     #[command(subcommand)]
     pub load: BenchLoad,
 }
 
-/// The loads.
+/// The available workloads.
 #[derive(Debug, Subcommand)]
 pub enum BenchLoad {
-    /// Write the data of znodes.
+    /// Benchmark writes to znodes.
     Write(LoadArgs),
-    /// Read the data of znodes.
+    /// Benchmark reads of znodes.
     Read {
         #[command(flatten)]
         load: LoadArgs,
-        /// Consistency of the reads.
+        /// Consistency level of the reads.
         #[arg(long, default_value = "linearizable", value_parser = ["linearizable", "sequential", "stale"])]
         consistency: String,
     },
-    /// Read and write the data of znodes.
+    /// Benchmark a mix of reads and writes.
     Mixed {
         #[command(flatten)]
         load: LoadArgs,
-        /// Percentage of reads.
+        /// Percentage of requests that are reads.
         #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u8).range(0..=100))]
         read_percent: u8,
-        /// Consistency of the reads.
+        /// Consistency level of the reads.
         #[arg(long, default_value = "linearizable", value_parser = ["linearizable", "sequential", "stale"])]
         consistency: String,
     },
-    /// Open many sessions at once, each with an ephemeral znode, as after a restart of all clients.
+    /// Open many sessions simultaneously, as after a restart of all clients.
+    ///
+    /// Each session creates one ephemeral znode.
     Storm(StormArgs),
-    /// Connect many clients at once, let them lose their connections at the same moment, and measure how long they take to return.
-    /// `--endpoints` are the addresses of the protocol's port, with https:// for TLS.
+    /// Measure how quickly clients recover from a reconnect storm.
+    ///
+    /// Connects many clients, drops all their connections at the same moment, and measures how long
+    /// they take to reconnect. Set `--endpoints` to the addresses of the protocol's listener, with
+    /// https:// for TLS.
     Reconnect(ReconnectArgs),
     /// Measure how long a change takes to reach all subscribers of a path.
     Fanout(FanoutArgs),
@@ -50,94 +55,98 @@ pub enum BenchLoad {
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct PausesArgs {
-    /// Number of znodes.
+    /// Number of znodes in the tree.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub znodes: u32,
-    /// Size of the data of a znode, bytes.
+    /// Size of each znode's data, in bytes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(0..=1_048_000))]
     pub size: u32,
-    /// Number of connections that write continuously, so that the log grows.
+    /// Number of connections that write continuously to grow the log.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub clients: u32,
-    /// Number of snapshots of each node after which the measurement ends.
+    /// Stop after each node has taken this many snapshots.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=100))]
     pub snapshots: u32,
 }
 
-/// How much and how long.
+/// The size and duration of a read or write workload.
 #[derive(Clone, Debug, clap::Args)]
 pub struct LoadArgs {
-    /// Number of concurrent requests, each on its own connection, spread evenly over the endpoints.
+    /// Number of concurrent clients. Each has its own connection, and they are spread evenly over
+    /// the endpoints.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub clients: u32,
-    /// Duration of the measurement.
+    /// How long to measure.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "10s")]
     pub duration: Duration,
-    /// Duration of the load before the measurement.
+    /// How long to run the workload before measuring starts.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "1s")]
     pub warmup: Duration,
-    /// Size of the data of a znode, bytes.
+    /// Size of each znode's data, in bytes.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_048_000))]
     pub size: u32,
-    /// Number of znodes.
+    /// Number of znodes to spread the requests over.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub keys: u32,
 }
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct StormArgs {
-    /// Number of sessions.
+    /// Number of sessions to open.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub sessions: u32,
     /// Number of connections that the sessions share.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub clients: u32,
-    /// Size of the data of an ephemeral znode, bytes.
+    /// Size of each ephemeral znode's data, in bytes.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_048_000))]
     pub size: u32,
-    /// Timeout of the sessions, ms.
+    /// Session timeout, in milliseconds.
     #[arg(long, default_value_t = 120_000, value_parser = clap::value_parser!(u64).range(1_000..=600_000))]
     pub timeout_ms: u64,
 }
 
-/// The protocols of the clients.
+/// The client protocols that can be simulated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Protocol {
-    /// Sessions of ZooKeeper.
+    /// ZooKeeper sessions.
     Zookeeper,
-    /// Programs that register with Apache Curator. They return as new programs, and replace their old registrations.
+    /// Apache Curator registrations. Clients come back as restarted processes and replace their old
+    /// registrations.
     Curator,
-    /// Registrations that live as long as their requests.
+    /// HTTP registrations that last as long as their request stays open.
     Http,
-    /// Registrations of Eureka's clients, which keep no connection.
+    /// Eureka registrations, which need no open connection.
     Eureka,
-    /// Registrations of Consul's clients, which keep no connection.
+    /// Consul registrations, which need no open connection.
     Consul,
-    /// gRPC programs that follow a service.
+    /// gRPC clients that subscribe to a service.
     Xds,
-    /// Leases of etcd, for comparisons.
+    /// etcd leases, for comparison with etcd.
     #[value(hide = true)]
     Etcd,
 }
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ReconnectArgs {
-    /// Protocol of the clients.
+    /// Protocol that the clients use.
     #[arg(long, value_enum, default_value = "http")]
     pub protocol: Protocol,
     /// Number of clients, each with its own connection.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub clients: u32,
-    /// Timeout of the sessions, ms.
+    /// Session timeout, in milliseconds.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1_000..=600_000))]
     pub timeout_ms: u32,
-    /// How long a client waits for a server before it tries the next one. The default is the timeout divided by the number of servers.
+    /// How long a client waits for a server before trying the next one. Defaults to the session
+    /// timeout divided by the number of servers.
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     pub patience: Option<Duration>,
-    /// Longest time until all clients are connected.
+    /// Maximum time to wait for all clients to connect.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "60s")]
     pub limit: Duration,
-    /// Wait for a line on stdin before the clients lose their connections. With it, several processes can do that at the same time.
+    /// Wait for a line on standard input before dropping the connections. Use this to synchronize
+    /// several benchmark processes.
     #[arg(long)]
     pub step: bool,
 }
@@ -147,10 +156,10 @@ pub struct FanoutArgs {
     /// Number of subscribers.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub watchers: u32,
-    /// Number of changes, one after the other.
+    /// Number of changes to make, one at a time.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub changes: u32,
-    /// Size of the data of a change, bytes.
+    /// Size of each change's data, in bytes.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(0..=1_048_000))]
     pub size: u32,
 }

@@ -8,33 +8,37 @@ use tokio::net::TcpStream;
 use crate::client::Refusal;
 use crate::tls::{Connector, Duplex};
 
-/// An endpoint, and how to use it.
+/// An endpoint, with its TLS connector and request headers.
 #[derive(Clone, Debug)]
 pub(super) struct BenchHost {
-    /// `host:port`.
+    /// The address as `host:port`.
     address: String,
     tls: Option<Connector>,
-    /// What each request says.
+    /// The headers that every request carries.
     pub(super) headers: HeaderMap,
 }
 
 impl BenchHost {
-    /// Returns the host of an endpoint's URL. `tls` is for URLs with https, `login` the value of the header `Authorization`.
+    /// Creates a host from an endpoint's URL. `tls` is used if the scheme is https, and
+    /// `authorization` is the value of the `Authorization` header.
     pub(super) fn new(
         endpoint: &str,
         tls: Option<&Connector>,
-        login: Option<HeaderValue>,
+        authorization: Option<HeaderValue>,
     ) -> BenchHost {
         let (scheme, rest) = endpoint.split_once("://").unwrap_or(("http", endpoint));
         let address = rest.split('/').next().unwrap_or(rest);
         let address = address.rsplit('@').next().unwrap_or(address).to_owned();
-        let name = HeaderValue::from_str(&address).expect("the client has checked the endpoint");
-        let login = login.map(|login| (AUTHORIZATION, login));
-        let headers = [(HOST, name)].into_iter().chain(login).collect();
+
+        let host_header =
+            HeaderValue::from_str(&address).expect("the client has checked the endpoint");
+        let authorization = authorization.map(|authorization| (AUTHORIZATION, authorization));
+        let headers = [(HOST, host_header)].into_iter().chain(authorization).collect();
         BenchHost { address, tls: tls.filter(|_| scheme == "https").cloned(), headers }
     }
 
-    /// Returns the same endpoints for another client, which continues only its own TLS sessions.
+    /// Copies `hosts` for another client. Each client has its own TLS session cache, so it only
+    /// resumes its own sessions.
     pub(super) fn of_another_client(hosts: &[BenchHost]) -> Vec<BenchHost> {
         let mut hosts = hosts.to_vec();
         let tls = hosts.iter().find_map(|host| host.tls.as_ref().map(Connector::of_another_client));
@@ -51,7 +55,7 @@ impl fmt::Display for BenchHost {
     }
 }
 
-/// Continues a connection with TLS if the endpoint uses it. `protocols` are offered with ALPN.
+/// Upgrades `stream` to TLS if the endpoint uses it, and offers `protocols` through ALPN.
 pub(super) async fn secure(
     host: &BenchHost,
     stream: TcpStream,
@@ -62,7 +66,7 @@ pub(super) async fn secure(
     tls.connect_for(protocols, stream, &host.address).await.map_err(io::Error::other)
 }
 
-/// Returns the code of a refusal.
+/// Returns the error code of a failed response, or `http_STATUS` if the body has none.
 pub(super) fn code_in(status: StatusCode, body: &[u8]) -> String {
     match serde_json::from_slice::<Refusal>(body) {
         Ok(refusal) => refusal.code,
@@ -75,13 +79,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_is_counted_by_its_code_or_else_its_status() {
+    fn an_error_is_counted_by_its_code_or_else_its_status() {
         assert_eq!(code_in(StatusCode::CONFLICT, br#"{"code":"busy","message":""}"#), "busy");
         assert_eq!(code_in(StatusCode::BAD_GATEWAY, b"<html>"), "http_502");
     }
 
     #[test]
-    fn the_host_of_an_endpoint_has_neither_scheme_nor_login_nor_path() {
+    fn the_host_excludes_scheme_credentials_and_path() {
         let host = |endpoint| BenchHost::new(endpoint, None, None).to_string();
         assert_eq!(host("http://ann:secret@127.0.0.1:8081/x"), "127.0.0.1:8081");
         assert_eq!(host("https://[::1]:80"), "[::1]:80");

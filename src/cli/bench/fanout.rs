@@ -15,32 +15,34 @@ use crate::client::model::WatchEvent;
 use crate::client::{Watch, WatchFilter, WatchKind};
 use crate::threads::boxed;
 
-/// The time limit for the delivery of one change to all subscribers.
+/// The timeout for one change to reach all subscribers.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time limit until all have subscribed.
+/// The timeout for all watchers to subscribe.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What the subscribers share.
+/// The state shared between the subscribers and the writer.
 #[derive(Debug)]
 struct Fanout {
     start: Instant,
-    /// The present change, counted from 1, and when it was sent. There is only one at a time, so subscribers can only receive this one.
+    /// The number (from 1) and send time of the current change. Only one change is in flight at a
+    /// time, so any event that a subscriber receives belongs to it.
     present: Mutex<(u32, Instant)>,
-    /// A permit for each subscriber that has its first snapshot.
+    /// Gains a permit for each subscriber that has received its first snapshot.
     entered: Semaphore,
-    /// A permit for each delivery of the present change.
+    /// Gains a permit for each delivery of the current change.
     delivered: Semaphore,
     tally: Mutex<Tally>,
 }
 
-/// Subscribes all watchers to one path, then changes it. Each change waits until all have received the one before.
+/// Subscribes all watchers to one path and then changes it repeatedly. Each change is only made
+/// once every watcher has received the previous one.
 pub(super) async fn run(
     args: &FanoutArgs,
-    field: &Field,
+    workspace: &Field,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let data = vec![b'x'; args.size as usize];
-    field.fill(1, &data, &|_| ()).await?;
+    workspace.fill(1, &data, &|_| ()).await?;
     let fanout = Arc::new(Fanout {
         start: Instant::now(),
         present: Mutex::new((0, Instant::now())),
@@ -48,75 +50,82 @@ pub(super) async fn run(
         delivered: Semaphore::new(0),
         tally: Mutex::default(),
     });
-    let filter = [WatchFilter { kind: WatchKind::ChildrenData, path: field.path.clone() }];
+
+    let filter = [WatchFilter { kind: WatchKind::ChildrenData, path: workspace.path.clone() }];
     let mut subscribers = JoinSet::new();
     for index in 0..args.watchers as usize {
-        let watch = field.client_from(index)?.watch(&filter, None);
+        let watch = workspace.client_from(index)?.watch(&filter, None);
         subscribers.spawn(boxed(subscribe(fanout.clone(), watch)));
     }
-    let entering = fanout.entered.acquire_many(args.watchers);
-    match timeout(SUBSCRIBE_TIMEOUT, entering).await {
+
+    let subscribing = fanout.entered.acquire_many(args.watchers);
+    match timeout(SUBSCRIBE_TIMEOUT, subscribing).await {
         Ok(Ok(permits)) => permits.forget(),
         _ => {
             let errors = format!("{:?}", fanout.tally.lock().errors());
             return Err(local(format!("not all watchers could subscribe: {errors}")));
         }
     }
+
     let (started, cpu_before) = (Instant::now(), cpu_time());
     let bar = bar(u64::from(args.changes));
-    let last = change(&fanout, args, field, &data, &bar).await?;
+    let to_all = change(&fanout, args, workspace, &data, &bar).await?;
     bar.finish_and_clear();
     let (elapsed, cpu) = (started.elapsed(), cpu_time().saturating_sub(cpu_before));
     subscribers.shutdown().await;
-    let each = fanout.tally.lock().clone();
-    let mut report = Report::new("fanout", each.count(), elapsed, cpu);
-    report.add("delivery to each", &each);
-    report.add("delivery to all", &last);
+
+    let to_each = fanout.tally.lock().clone();
+    let mut report = Report::new("fanout", to_each.count(), elapsed, cpu);
+    report.add("delivery to each", &to_each);
+    report.add("delivery to all", &to_all);
     Ok(report)
 }
 
-/// Makes the changes. Returns how long each took to reach the last subscriber.
+/// Makes the changes, and returns how long each one took to reach the last subscriber.
 async fn change(
     fanout: &Fanout,
     args: &FanoutArgs,
-    field: &Field,
+    workspace: &Field,
     data: &[u8],
     bar: &ProgressBar,
 ) -> Result<Tally, CliError> {
-    let mut last = Tally::default();
-    let key = field.key(0);
+    let mut tally = Tally::default();
+    let key = workspace.key(0);
     for number in 1..=args.changes {
         let sent = Instant::now();
         *fanout.present.lock() = (number, sent);
-        field.client.set(&key, data.to_vec(), None).await?;
+        workspace.client.set(&key, data.to_vec(), None).await?;
+
         match timeout(DELIVERY_TIMEOUT, fanout.delivered.acquire_many(args.watchers)).await {
             Ok(Ok(permits)) => permits.forget(),
             _ => {
                 let missing = args.watchers as usize - fanout.delivered.available_permits();
                 let secs = DELIVERY_TIMEOUT.as_secs();
-                let why = format!("{missing} watchers did not receive a change within {secs} s");
-                return Err(local(why));
+                let message =
+                    format!("{missing} watchers did not receive a change within {secs} s");
+                return Err(local(message));
             }
         }
-        last.success(sent.elapsed(), fanout.start.elapsed());
+
+        tally.success(sent.elapsed(), fanout.start.elapsed());
         bar.inc(1);
     }
-    Ok(last)
+    Ok(tally)
 }
 
 async fn subscribe(fanout: Arc<Fanout>, mut watch: Watch) {
-    // The last change that it knows. `None` before its first snapshot.
-    let mut known = None;
+    // The last change that this subscriber has seen, or `None` before its first snapshot.
+    let mut last_seen = None;
     loop {
         match watch.next().await {
-            Ok(WatchEvent::Snapshot(_)) if known.is_none() => {
-                known = Some(0);
+            Ok(WatchEvent::Snapshot(_)) if last_seen.is_none() => {
+                last_seen = Some(0);
                 fanout.entered.add_permits(1);
             }
-            // A later snapshot contains changes that were skipped.
+            // A later snapshot delivers a change that the stream skipped.
             Ok(WatchEvent::Snapshot(_) | WatchEvent::Change(_)) => {
-                let (present, sent) = *fanout.present.lock();
-                if known.replace(present) != Some(present) {
+                let (current, sent) = *fanout.present.lock();
+                if last_seen.replace(current) != Some(current) {
                     fanout.tally.lock().success(sent.elapsed(), fanout.start.elapsed());
                     fanout.delivered.add_permits(1);
                 }

@@ -7,17 +7,18 @@ use crate::client::Client;
 use crate::client::model::{Create, Mode, MultiOp, Payload};
 
 const ROOT: &str = "/bench";
-/// Ops of one multi while setting up.
+/// The maximum number of operations per multi request during setup.
 const OPS_MAX: usize = 500;
-/// Multis under way at once.
+/// The maximum number of concurrent multi requests.
 const MULTIS_MAX: usize = 8;
-/// Data of one multi, bytes: well below what a node takes, even as JSON.
+/// The maximum data per multi request, in bytes. This is well below a node's limit, even after JSON
+/// encoding.
 const OPS_BYTES_MAX: usize = 1 << 20;
 
-/// The part of the tree in which one run does its work.
+/// The subtree in which one benchmark run works.
 #[derive(Clone, Debug)]
 pub(super) struct Field {
-    /// For what is not measured.
+    /// The client for setup and cleanup, which are not measured.
     pub(super) client: Client,
     pub(super) path: String,
 }
@@ -29,7 +30,8 @@ impl Field {
         Ok(Field { client, path })
     }
 
-    /// Returns a client that begins with another endpoint than its neighbours.
+    /// Returns a client that starts with endpoint number `index`, which spreads the clients over
+    /// the nodes.
     pub(super) fn client_from(&self, index: usize) -> Result<Client, CliError> {
         let mut endpoints = self.client.endpoints().to_vec();
         let first = index % endpoints.len();
@@ -41,7 +43,7 @@ impl Field {
         format!("{}/k{index:07}", self.path)
     }
 
-    /// Creates so many keys with this data, and reports how many there are.
+    /// Creates `keys` znodes that hold `data`, and reports the running count to `progress`.
     pub(super) async fn fill(
         &self,
         keys: u32,
@@ -61,6 +63,7 @@ impl Field {
             let ops: Vec<_> = (first..end).map(create).collect();
             self.client.multi(&ops).await.map(|_| end - first)
         });
+
         let mut multis = stream::iter(multis).buffer_unordered(MULTIS_MAX);
         let mut done = 0;
         while let Some(created) = multis.next().await {
@@ -70,7 +73,7 @@ impl Field {
         Ok(())
     }
 
-    /// Removes the field, and the root of all fields if this was the last.
+    /// Removes the workspace, and also `/bench` if no other run is using it.
     pub(super) async fn clear(self) -> Result<(), CliError> {
         remove_subtree(&self.client, &self.path).await?;
         match self.client.delete(ROOT, None).await {
@@ -89,21 +92,22 @@ mod tests {
     use super::{Client, Field};
 
     #[tokio::test]
-    async fn an_answer_counts_if_the_server_closes_the_connection_behind_it() {
+    async fn a_response_counts_if_the_server_then_closes_the_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = Client::new(vec![listener.local_addr().unwrap().to_string()]).unwrap();
-        let serving = tokio::spawn(async move {
+        let server = tokio::spawn(async move {
             loop {
                 let mut stream = BufReader::new(listener.accept().await.unwrap().0);
                 while stream.read_line(&mut String::new()).await.unwrap() > "\r\n".len() {}
                 stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await.unwrap();
             }
         });
-        let field = Field { client, path: "/bench/x".to_owned() };
+
+        let workspace = Field { client, path: "/bench/x".to_owned() };
         for index in 0..10 {
-            let client = field.client_from(index).unwrap();
+            let client = workspace.client_from(index).unwrap();
             assert_eq!(client.ask::<Value>("/", &[]).await.unwrap(), json!({}));
         }
-        serving.abort();
+        server.abort();
     }
 }

@@ -15,38 +15,38 @@ use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, items};
 use crate::client::{Client, ReadOptions, jittered};
 
-/// Time between two requests of a client that only measures.
+/// The delay between requests of a client that only measures latency.
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);
-/// Time between two looks at the metrics of the nodes.
+/// How often the nodes' metrics are polled.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What the clients share.
+/// The state shared between the clients.
 struct Load {
     field: Field,
     keys: u32,
     data: Vec<u8>,
     reads: ReadOptions,
-    /// Requests that begin earlier do not count.
+    /// The end of the warmup. Requests that start earlier are not counted.
     measured_from: Instant,
     is_over: AtomicBool,
-    /// Whether a node writes a snapshot.
+    /// Whether any node is currently writing a snapshot.
     has_snapshot: AtomicBool,
     done: AtomicU64,
 }
 
-/// The latencies outside of snapshots, and of requests that began or ended during one.
+/// The latencies of requests outside snapshots, and of requests that started or ended during one.
 type Latencies = [Tally; 2];
 
 impl Load {
-    /// Begins to count after this time.
+    /// Creates a load whose measurement starts after `warmup`.
     fn begin(
-        field: &Field,
+        workspace: &Field,
         (keys, data): (u32, Vec<u8>),
         reads: ReadOptions,
         warmup: Duration,
     ) -> Arc<Load> {
         Arc::new(Load {
-            field: field.clone(),
+            field: workspace.clone(),
             keys,
             data,
             reads,
@@ -57,7 +57,7 @@ impl Load {
         })
     }
 
-    /// Sends one request after the other until the load is over.
+    /// Sends requests one at a time, `pause` apart, until the load is over.
     async fn drive(
         self: Arc<Load>,
         client: Client,
@@ -68,26 +68,30 @@ impl Load {
         while !self.is_over.load(Ordering::Relaxed) {
             let key = self.field.key(rand::rng().random_range(0..self.keys));
             let is_read = rand::rng().random_range(0..100) < read_percent;
-            let had_snapshot = self.has_snapshot.load(Ordering::Relaxed);
+            let was_snapshotting = self.has_snapshot.load(Ordering::Relaxed);
             let started = Instant::now();
-            let answer = if is_read {
+
+            let result = if is_read {
                 client.get(&key, self.reads).await.map(drop)
             } else {
                 client.set(&key, self.data.clone(), None).await.map(drop)
             };
-            let took = started.elapsed();
+            let latency = started.elapsed();
+
             if started >= self.measured_from {
-                let is_during = had_snapshot || self.has_snapshot.load(Ordering::Relaxed);
-                let tally = &mut latencies[usize::from(is_during)];
-                match &answer {
-                    Ok(()) => tally.success(took, self.measured_from.elapsed()),
+                let during_snapshot = was_snapshotting || self.has_snapshot.load(Ordering::Relaxed);
+                let tally = &mut latencies[usize::from(during_snapshot)];
+                match &result {
+                    Ok(()) => tally.success(latency, self.measured_from.elapsed()),
                     Err(error) => tally.failure(error.code()),
                 }
-                self.done.fetch_add(u64::from(answer.is_ok()), Ordering::Relaxed);
+                self.done.fetch_add(u64::from(result.is_ok()), Ordering::Relaxed);
             }
-            let is_answered = answer.as_ref().err().is_none_or(|error| error.status().is_some());
-            failures = if is_answered { 0 } else { failures + 1 };
-            let wait = if is_answered { pause } else { jittered(failures) };
+
+            // Back off if the node did not respond at all.
+            let got_response = result.as_ref().err().is_none_or(|error| error.status().is_some());
+            failures = if got_response { 0 } else { failures + 1 };
+            let wait = if got_response { pause } else { jittered(failures) };
             if !wait.is_zero() {
                 sleep(wait).await;
             }
@@ -95,10 +99,12 @@ impl Load {
         latencies
     }
 
-    /// Shows the rate until the measurement is over. Returns the CPU time that it took.
+    /// Displays the request rate until the measurement ends. Returns the CPU time that this process
+    /// used in the meantime.
     async fn show(&self, duration: Duration, bar: &ProgressBar) -> Duration {
         sleep_until(self.measured_from).await;
         let cpu_before = cpu_time();
+
         let mut ticks = interval(Duration::from_millis(500));
         while self.measured_from.elapsed() < duration {
             tokio::select! {
@@ -110,17 +116,19 @@ impl Load {
             bar.set_position(elapsed.as_secs());
             bar.set_message(format!("s, {rate:.0} ops/s"));
         }
+
         bar.finish_and_clear();
         cpu_time().saturating_sub(cpu_before)
     }
 
-    /// Waits until each node has taken so many snapshots. Returns how many there were in all.
+    /// Waits until every node has taken `wanted` snapshots. Returns the total across all nodes.
     async fn count_snapshots(&self, wanted: u32, bar: &ProgressBar) -> Result<u32, CliError> {
+        // The last snapshot index and the number of snapshots seen, by node.
         let mut seen: HashMap<u64, (u64, u32)> = HashMap::new();
         loop {
-            let answer: Value = self.field.client.ask("/v1/cluster/nodes", &[]).await?;
+            let response: Value = self.field.client.ask("/v1/cluster/nodes", &[]).await?;
             let mut is_building = false;
-            for node in items(&answer["nodes"]).filter(|node| node["problem"].is_null()) {
+            for node in items(&response["nodes"]).filter(|node| node["problem"].is_null()) {
                 let metric = |name: &str| node["metrics"][name].as_f64().unwrap_or_default() as u64;
                 let index = metric("roost_raft_snapshot_index");
                 let id = node["node"].as_u64().unwrap_or_default();
@@ -130,6 +138,7 @@ impl Load {
                 is_building |= metric("roost_snapshot_building") > 0;
             }
             self.has_snapshot.store(is_building, Ordering::Relaxed);
+
             let least = seen.values().map(|(_, count)| *count).min().unwrap_or_default();
             bar.set_position(u64::from(least));
             if least >= wanted {
@@ -141,67 +150,82 @@ impl Load {
     }
 }
 
-/// Loads the cluster with so many reads in a hundred requests, and measures it.
+/// Runs and measures a workload in which `read_percent` of the requests are reads.
 pub(super) async fn run(
     args: &LoadArgs,
     (name, read_percent, reads): (&'static str, u8, ReadOptions),
-    field: &Field,
+    workspace: &Field,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let data = vec![b'x'; args.size as usize];
-    field.fill(args.keys, &data, &|_| ()).await?;
-    let load = Load::begin(field, (args.keys, data), reads, args.warmup);
+    workspace.fill(args.keys, &data, &|_| ()).await?;
+
+    let load = Load::begin(workspace, (args.keys, data), reads, args.warmup);
     let mut clients = JoinSet::new();
     for index in 0..args.clients as usize {
-        let client = field.client_from(index)?.impatient();
+        let client = workspace.client_from(index)?.impatient();
         clients.spawn(load.clone().drive(client, read_percent, Duration::ZERO));
     }
+
     let cpu = load.show(args.duration, &bar(args.duration.as_secs().max(1))).await;
     load.is_over.store(true, Ordering::Relaxed);
+
     let mut total = Tally::default();
-    clients.join_all().await.iter().flatten().for_each(|tally| total.add(tally));
+    for tally in clients.join_all().await.iter().flatten() {
+        total.add(tally);
+    }
     let mut report = Report::new(name, total.count(), args.duration, cpu);
     report.ops_slowest_second = total.slowest_second(args.duration);
     report.add(name, &total);
     Ok(report)
 }
 
-/// Fills a large tree, writes until every node has taken some snapshots, and compares the latencies of a few slow clients during snapshots
-/// with those at other times.
+/// Fills a large tree and writes to it until every node has taken several snapshots. Compares the
+/// latencies that a few low-rate probe clients see during snapshots with those at other times.
 pub(super) async fn pauses(
     args: &PausesArgs,
-    field: &Field,
+    workspace: &Field,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let data = vec![b'x'; args.size as usize];
     let filling = bar(u64::from(args.znodes));
-    field.fill(args.znodes, &data, &|done| filling.set_position(u64::from(done))).await?;
+    workspace.fill(args.znodes, &data, &|done| filling.set_position(u64::from(done))).await?;
     filling.finish_and_clear();
-    let load = Load::begin(field, (args.znodes, data), ReadOptions::Linearizable, Duration::ZERO);
+
+    let load =
+        Load::begin(workspace, (args.znodes, data), ReadOptions::Linearizable, Duration::ZERO);
     let (cpu_before, mut writers, mut probes) = (cpu_time(), JoinSet::new(), JoinSet::new());
     for index in 0..args.clients as usize {
-        let client = field.client_from(index)?.impatient();
+        let client = workspace.client_from(index)?.impatient();
         writers.spawn(load.clone().drive(client, 0, Duration::ZERO));
     }
-    for index in 0..field.client.endpoints().len() {
+
+    for index in 0..workspace.client.endpoints().len() {
         for read_percent in [0, 100] {
-            let client = field.client_from(index)?.impatient();
+            let client = workspace.client_from(index)?.impatient();
             let probe = load.clone().drive(client, read_percent, PROBE_INTERVAL);
             probes.spawn(async move { (read_percent, probe.await) });
         }
     }
+
     let snapshots = load.count_snapshots(args.snapshots, &bar(u64::from(args.snapshots))).await;
     load.is_over.store(true, Ordering::Relaxed);
+
     let mut rows = <[Latencies; 2]>::default();
     for (read_percent, latencies) in probes.join_all().await {
         let row = &mut rows[usize::from(read_percent > 0)];
-        row.iter_mut().zip(&latencies).for_each(|(sum, one)| sum.add(one));
+        for (sum, tally) in row.iter_mut().zip(&latencies) {
+            sum.add(tally);
+        }
     }
+
     let written = writers.join_all().await.iter().flatten().map(Tally::count).sum();
     let (elapsed, cpu) = (load.measured_from.elapsed(), cpu_time().saturating_sub(cpu_before));
     let mut report = Report::new("pauses", written, elapsed, cpu);
     report.snapshots = Some(snapshots?);
     let names = ["write, no snapshot", "write, snapshot", "read, no snapshot", "read, snapshot"];
-    names.into_iter().zip(rows.iter().flatten()).for_each(|(name, row)| report.add(name, row));
+    for (name, row) in names.into_iter().zip(rows.iter().flatten()) {
+        report.add(name, row);
+    }
     Ok(report)
 }

@@ -1,16 +1,18 @@
-//! `roost bench`: measures a running cluster under load, over HTTP.
+//! `roost bench`: benchmarks a running cluster over HTTP.
 //!
 //! How to read the numbers:
 //!
-//! - The loop is closed: a client sends its next request after the answer to the last one. Under overload, the latency grows
-//!   with `--clients`. If the cluster pauses, each client sees it once, so the percentiles hide it, but `ops/s, slowest
-//!   second` shows it.
-//! - Refused requests are counted by their code and not included in the latencies. Only `storm` retries them, because a
-//!   provider must eventually register.
-//! - `client µs/op` is the CPU time of this process for each request, user and system. It often shares its machine with the cluster.
+//! - The load is closed-loop: a client sends its next request after the response to the previous
+//!   one. Under overload, latency therefore grows with `--clients`. If the cluster stalls, each
+//!   client sees only one slow request, so the percentiles hide the stall. `ops/s, slowest second`
+//!   reveals it.
+//! - Rejected requests are counted by error code and excluded from the latencies. Only `storm`
+//!   retries them, because a provider must eventually register.
+//! - `client µs/op` is this process's user and system CPU time per request. It matters because the
+//!   benchmark often shares a machine with the cluster.
 //!
-//! All znodes are below `/bench/<random>`, which is removed at the end, also after Ctrl-C. There is no open loop with a fixed
-//! rate.
+//! All znodes are created under `/bench/<random>`, which is removed at the end, even after Ctrl-C.
+//! There is no open-loop mode with a fixed rate.
 
 pub(super) mod args;
 mod connection;
@@ -36,31 +38,35 @@ use crate::process;
 use crate::tls::Connector;
 
 pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), CliError> {
-    // Each client has a connection. If the limit cannot be raised, the report shows the errors.
+    // Each client needs its own connection. If the limit cannot be raised, the report shows the
+    // resulting errors.
     let _ = process::raise_descriptors_max();
     let client = global.client()?;
     let output = Output { json: global.json };
+
     if let BenchLoad::Reconnect(args) = &args.load {
         let hosts = hosts(&client, global)?;
         let login = global.credentials()?.and_then(|login| match login {
             Credentials::Password { name, password } => Some(format!("{name}:{password}")),
             Credentials::Token(_) => None,
         });
-        let tell = |report: Report| output.result(&report, || report.to_text());
-        return reconnect::run(args, &hosts, login, tell).await;
+        let print_report = |report: Report| output.result(&report, || report.to_text());
+        return reconnect::run(args, &hosts, login, print_report).await;
     }
-    let field = Field::new(client).await?;
+
+    let workspace = Field::new(client).await?;
     let measured = tokio::select! {
-        measured = measure(&args.load, &field, global.json) => measured,
+        measured = measure(&args.load, &workspace, global.json) => measured,
         () = interrupted() => Err(CliError::Local("interrupted before the measurement was complete".to_owned())),
     };
-    let cleared = field.clear().await;
+
+    let cleared = workspace.clear().await;
     let report = measured?;
     output.result(&report, || report.to_text())?;
     cleared
 }
 
-async fn measure(load: &BenchLoad, field: &Field, as_json: bool) -> Result<Report, CliError> {
+async fn measure(load: &BenchLoad, workspace: &Field, as_json: bool) -> Result<Report, CliError> {
     let bar = |steps| progress_bar(steps, as_json);
     let linearizable = ReadOptions::Linearizable;
     match load {
@@ -71,9 +77,9 @@ async fn measure(load: &BenchLoad, field: &Field, as_json: bool) -> Result<Repor
         BenchLoad::Mixed { load: args, read_percent, consistency } => {
             load::run(args, ("mixed", *read_percent, reads(consistency)), field, bar).await
         }
-        BenchLoad::Storm(args) => storm::run(args, field, bar).await,
-        BenchLoad::Fanout(args) => fanout::run(args, field, bar).await,
-        BenchLoad::Pauses(args) => load::pauses(args, field, bar).await,
+        BenchLoad::Storm(args) => storm::run(args, workspace, bar).await,
+        BenchLoad::Fanout(args) => fanout::run(args, workspace, bar).await,
+        BenchLoad::Pauses(args) => load::pauses(args, workspace, bar).await,
         BenchLoad::Reconnect(_) => unreachable!("it needs no field"),
     }
 }
@@ -86,23 +92,26 @@ fn reads(consistency: &str) -> ReadOptions {
     }
 }
 
-/// Returns the endpoints, with what they need to be used.
+/// Returns the endpoints, each with its TLS connector and credentials.
 fn hosts(client: &Client, global: &GlobalArgs) -> Result<Vec<BenchHost>, CliError> {
     let is_secure = client.endpoints().iter().any(|url| url.starts_with("https:"));
     let tls = is_secure.then(|| Connector::new(&global.tls.files())).transpose();
     let tls = tls.map_err(CliError::Local)?;
-    let login = match global.credentials()? {
+
+    let authorization = match global.credentials()? {
         None => None,
         Some(credentials) => {
             let text = credentials.authorization();
             Some(HeaderValue::from_str(&text).map_err(|err| CliError::Usage(err.to_string()))?)
         }
     };
-    let host = |endpoint: &String| BenchHost::new(endpoint, tls.as_ref(), login.clone());
+
+    let host = |endpoint: &String| BenchHost::new(endpoint, tls.as_ref(), authorization.clone());
     Ok(client.endpoints().iter().map(host).collect())
 }
 
-/// Returns a bar on stderr, invisible when that is no terminal.
+/// Creates a progress bar on stderr. It is hidden if `is_hidden` is set or stderr is not a
+/// terminal.
 fn progress_bar(steps: u64, is_hidden: bool) -> ProgressBar {
     let bar = ProgressBar::new(steps);
     if is_hidden {

@@ -1,9 +1,10 @@
-//! Many clients connect at the same moment, each on its own connection. Later they lose their connections at the same moment, and
-//! return.
+//! The reconnect storm benchmark. Many clients connect simultaneously, each on its own connection.
+//! They then all lose their connections at the same moment and reconnect.
 //!
-//! They behave like the libraries of their protocol: if a server refuses a client or does not answer in time, the client goes to the next
-//! one after a pause of up to a second, or as long as the server asks. Clients of ZooKeeper and etcd continue their sessions, except
-//! programs with Curator, which count as restarted. All continue their TLS sessions.
+//! The clients behave like their protocol's libraries. If a server rejects a client or does not
+//! respond in time, the client tries the next server after up to a second, or after as long as the
+//! server asked. ZooKeeper and etcd clients resume their sessions, except Curator clients, which
+//! are treated as restarted. All clients resume their TLS sessions.
 
 use std::error::Error;
 use std::future::{pending, ready};
@@ -38,27 +39,30 @@ use crate::tls::Duplex;
 use crate::types::{Code, Data};
 use crate::zk_client::Connection;
 
-/// How long the clients stay connected before they lose their connections.
+/// How long the clients stay connected before their connections are dropped.
 const REST: Duration = Duration::from_secs(2);
-/// The longest pause of a client before it tries the next server, unless that one asks for more.
+/// The longest that a client waits before trying the next server, unless the server asked for more.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 const SERVICES: u32 = 100;
-/// The addresses of the clients, if the servers are on this machine. Servers limit what one address may do.
+/// The number of source addresses to spread the clients over when the servers are local, because
+/// servers limit each address.
 const ADDRESSES: u32 = 16;
-/// The kind of a znode that ends with its session.
+/// The ZooKeeper create mode of an ephemeral znode.
 const EPHEMERAL: i32 = 1;
-/// Before each message of gRPC: whether it is compressed, and its length.
+/// The size of the header before each gRPC message: a compression flag and the length.
 const GRPC_HEAD_BYTES: usize = 5;
 
 const CONNECTION_LOST: &str = "connection_lost";
 const EXPIRED: &str = "expired";
 
-/// Ends when a client has lost its connection.
+/// A future that completes when a client loses its connection.
 type ConnectionLoss = BoxFuture<'static, ()>;
 
-/// The time until all clients are connected.
+/// One phase of the benchmark, which lasts until all clients are connected.
 struct ReconnectPhase {
     start: Instant,
+
+    /// The number of clients that are currently connected.
     here: watch::Sender<u32>,
     tally: Mutex<Tally>,
 }
@@ -73,25 +77,24 @@ impl ReconnectPhase {
     }
 }
 
-/// Connects all clients, lets them lose their connections, and connects them again. Reports how long both took. `login` is a name, a colon
-/// and a password.
+/// Connects all clients, drops their connections, and waits for them to reconnect. Passes a report
+/// for each phase to `on_report`. `login` has the form `NAME:PASSWORD`.
 pub(super) async fn run(
     args: &ReconnectArgs,
     hosts: &[BenchHost],
     login: Option<String>,
-    tell: impl Fn(Report) -> Result<(), CliError>,
+    on_report: impl Fn(Report) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let args = Arc::new(args.clone());
     let phases = watch::Sender::new(ReconnectPhase::begin());
     for number in 0..args.clients {
-        let mut random = rand::rng();
-        // From the network for benchmarks (RFC 2544), in which nothing answers.
-        let host =
-            Ipv4Addr::new(198, random.random_range(18..20), random.random(), random.random());
+        let mut rng = rand::rng();
+        // Use the range reserved for benchmarks (RFC 2544), where no real host responds.
+        let host = Ipv4Addr::new(198, rng.random_range(18..20), rng.random(), rng.random());
         let client = BenchClient {
             args: args.clone(),
             number,
-            instance: SocketAddrV4::new(host, random.random_range(1..=u16::MAX)),
+            instance: SocketAddrV4::new(host, rng.random_range(1..=u16::MAX)),
             hosts: BenchHost::of_another_client(hosts),
             at: number as usize % hosts.len(),
             login: login.clone(),
@@ -101,32 +104,37 @@ pub(super) async fn run(
         };
         spawn(client.live(phases.subscribe()));
     }
-    tell(measure("connect", &args, &phases).await)?;
+
+    on_report(measure("connect", &args, &phases).await)?;
+
     if args.step {
         let read = BufReader::new(stdin()).read_line(&mut String::new()).await;
         if read.map_err(|err| local(format!("cannot read stdin: {err}")))? == 0 {
-            // Who would have sent the line has ended.
+            // The process that would have sent the line has exited.
             return Ok(());
         }
     } else {
         sleep(REST).await;
     }
+
+    // Starting a new phase makes every client drop its connection.
     phases.send_replace(ReconnectPhase::begin());
-    tell(measure("return", &args, &phases).await)
+    on_report(measure("return", &args, &phases).await)
 }
 
-/// Waits until all clients are connected, or the time is up.
+/// Waits until all clients are connected or the time limit is reached.
 async fn measure(
     load: &'static str,
     args: &ReconnectArgs,
     phases: &watch::Sender<Arc<ReconnectPhase>>,
 ) -> Report {
     let (phase, cpu_before) = (phases.borrow().clone(), cpu_time());
-    let mut here = phase.here.subscribe();
-    // If some are missing, the report says how many.
-    let _ = timeout(args.limit, here.wait_for(|here| *here >= args.clients)).await;
+    let mut progress = phase.here.subscribe();
+    // Ignore a timeout: the report shows how many clients connected.
+    let _ = timeout(args.limit, progress.wait_for(|count| *count >= args.clients)).await;
+
     let cpu = cpu_time().saturating_sub(cpu_before);
-    let connected = u64::from(*here.borrow());
+    let connected = u64::from(*progress.borrow());
     let mut report = Report::new(load, connected, phase.start.elapsed(), cpu);
     report.add("connected", &phase.tally.lock());
     report
@@ -134,50 +142,57 @@ async fn measure(
 
 struct BenchClient {
     args: Arc<ReconnectArgs>,
-    /// Clients with other numbers have other addresses and services.
+    /// Determines the client's source address and service.
     number: u32,
-    /// What it registers, at an address that does not exist.
+    /// The nonexistent address that the client registers.
     instance: SocketAddrV4,
     hosts: Vec<BenchHost>,
+
+    /// The index in `hosts` of the server that the client is using.
     at: usize,
     login: Option<String>,
     session: Option<ConnectResponse>,
     lease: Option<i64>,
-    /// How long the last server asked the client to wait.
+    /// The delay that the last server asked for in `Retry-After`.
     advised: Duration,
 }
 
 impl BenchClient {
+    /// Connects, and reconnects after every failure or new phase, forever.
     async fn live(mut self, mut phases: watch::Receiver<Arc<ReconnectPhase>>) {
         let servers = self.hosts.len();
-        let patience = self.args.patience.unwrap_or(self.timeout() / servers as u32);
+        let connect_timeout = self.args.patience.unwrap_or(self.timeout() / servers as u32);
+
         loop {
             let phase = phases.borrow_and_update().clone();
-            let code = match timeout(patience, self.connect()).await {
-                Ok(Ok(kept)) => {
-                    let took = phase.start.elapsed();
-                    phase.tally.lock().success(took, took);
-                    phase.here.send_modify(|here| *here += 1);
+            let code = match timeout(connect_timeout, self.connect()).await {
+                Ok(Ok(connection_loss)) => {
+                    let elapsed = phase.start.elapsed();
+                    phase.tally.lock().success(elapsed, elapsed);
+                    phase.here.send_modify(|count| *count += 1);
                     tokio::select! {
                         biased;
-                        // It returns to the same server.
+                        // A new phase has started. Reconnect to the same server.
                         _ = phases.changed() => continue,
-                        () = kept => phase.here.send_modify(|here| *here -= 1),
+                        () = connection_loss => phase.here.send_modify(|count| *count -= 1),
                     }
                     CONNECTION_LOST.to_owned()
                 }
                 Ok(Err(code)) => code,
                 Err(_) => "client_timeout".to_owned(),
             };
+
+            // Try the next server after a jittered delay.
             phase.tally.lock().failure(&code);
             self.at = (self.at + 1) % servers;
-            let part: f64 = rand::rng().random();
-            let advised = std::mem::take(&mut self.advised).mul_f64(1.0 + part / 2.0);
-            sleep(PAUSE_MAX.mul_f64(part).max(advised)).await;
+            let jitter: f64 = rand::rng().random();
+            let retry_after = std::mem::take(&mut self.advised).mul_f64(1.0 + jitter / 2.0);
+            sleep(PAUSE_MAX.mul_f64(jitter).max(retry_after)).await;
         }
     }
 
-    /// Connects to the present server and does what clients of the protocol begin with. Error: the code of the refusal.
+    /// Connects to the current server and performs the protocol's initial requests. Fails with an
+    /// error code.
     async fn connect(&mut self) -> Result<ConnectionLoss, String> {
         let service = format!("bench-{}", self.number % SERVICES);
         let (host, port) = (self.instance.ip().to_string(), self.instance.port());
@@ -229,7 +244,7 @@ impl BenchClient {
         connection::secure(host, socket, protocols).await
     }
 
-    /// Opens a session of ZooKeeper or continues it, and logs in.
+    /// Opens or resumes a ZooKeeper session, and authenticates.
     async fn open_session(&mut self) -> Result<ConnectionLoss, String> {
         let hello = match &self.session {
             Some(session) => session.again(0),
@@ -242,21 +257,23 @@ impl BenchClient {
             return Err(EXPIRED.to_owned());
         }
         self.session = Some(connection.session.clone());
+
         if let Some(login) = &self.login {
             let auth = Some(Data::new(login.as_bytes()));
             let login = Auth { kind: 0, scheme: "digest".to_owned(), auth };
-            let (_, answer) = connection.ask(&jute::Request::Auth(login)).await.map_err(lost)?;
-            answer.map_err(|code| format!("zk{code}"))?;
+            let (_, response) = connection.ask(&jute::Request::Auth(login)).await.map_err(lost)?;
+            response.map_err(|code| format!("zk{code}"))?;
         }
         if self.args.protocol == Protocol::Curator {
             self.announce(&mut connection).await?;
         }
-        let pause = self.timeout() / 3;
+
+        let ping_interval = self.timeout() / 3;
         Ok(Box::pin(async move {
             loop {
                 tokio::select! {
                     message = connection.next() => if message.is_err() { return },
-                    () = sleep(pause) => {
+                    () = sleep(ping_interval) => {
                         connection.push(&jute::Request::Ping);
                     }
                 }
@@ -264,33 +281,35 @@ impl BenchClient {
         }))
     }
 
-    /// Registers as Apache Curator does: it deletes the znode of the former session.
+    /// Registers like Apache Curator, which deletes the znode of its previous session.
     async fn announce(&self, connection: &mut Connection) -> Result<(), String> {
         let service = format!("/services/bench-{}", self.number % SERVICES);
         let path = format!("{service}/{}", self.instance);
         let (host, port) = (self.instance.ip(), self.instance.port());
         let data = json!({"id": self.instance, "address": host, "port": port}).to_string();
+
         loop {
             let register = WriteOp::Create(Create::open(&path, data.as_bytes(), EPHEMERAL));
             let register = jute::Request::Write(register);
-            let (_, answer) = connection.ask(&register).await.map_err(lost)?;
-            let missing = match answer {
+            let (_, response) = connection.ask(&register).await.map_err(lost)?;
+            let repairs = match response {
                 Ok(_) => return Ok(()),
                 Err(code) if code == Code::NodeExists.number() => vec![WriteOp::delete(&path)],
                 Err(code) if code == Code::NoNode.number() => {
-                    let above = ["/services", &service];
-                    above.map(|path| WriteOp::Create(Create::open(path, b"", 0))).into()
+                    let parents = ["/services", &service];
+                    parents.map(|path| WriteOp::Create(Create::open(path, b"", 0))).into()
                 }
                 Err(code) => return Err(format!("zk{code}")),
             };
-            for op in missing {
-                // Others may have done it meanwhile.
+
+            for op in repairs {
+                // Ignore the result: another client may have done the same already.
                 let _ = connection.ask(&jute::Request::Write(op)).await.map_err(lost)?;
             }
         }
     }
 
-    /// Registers over HTTP. If the answer ends, the client needs no connection.
+    /// Registers over HTTP. Only roost's own protocol keeps the connection open afterwards.
     async fn register(
         &mut self,
         method: Method,
@@ -301,26 +320,28 @@ impl BenchClient {
         let request = request
             .header(CONTENT_TYPE, "application/json")
             .header("idempotency-key", self.instance.to_string());
-        let own = self.hosts[self.at].headers.iter();
-        let request = own.fold(request, |request, (name, value)| request.header(name, value));
+        let headers = self.hosts[self.at].headers.iter();
+        let request = headers.fold(request, |request, (name, value)| request.header(name, value));
         let request = request.body(whole(body.to_string())).expect("a path is a URI");
+
         let socket = self.dial(&[]).await.map_err(lost)?;
         let mut connection = HttpConnection::open(socket, false).await.map_err(lost)?;
-        let answer = connection.send(request).await.map_err(lost)?;
-        if !answer.status().is_success() {
-            let seconds = answer.headers().get(RETRY_AFTER).and_then(|it| it.to_str().ok());
-            let seconds: Option<u32> = seconds.and_then(|it| it.parse().ok());
+        let response = connection.send(request).await.map_err(lost)?;
+        if !response.status().is_success() {
+            let seconds = response.headers().get(RETRY_AFTER).and_then(|text| text.to_str().ok());
+            let seconds: Option<u32> = seconds.and_then(|text| text.parse().ok());
             self.advised = Duration::from_secs(seconds.unwrap_or_default().into());
-            let status = answer.status();
-            let body = answer.into_body().collect().await.map_err(lost)?.to_bytes();
+            let status = response.status();
+            let body = response.into_body().collect().await.map_err(lost)?.to_bytes();
             return Err(connection::code_in(status, &body));
         }
+
         if self.args.protocol != Protocol::Http {
             return Ok(Box::pin(pending()));
         }
         Ok(Box::pin(async move {
             let _open = connection;
-            read_to_end(answer.into_body()).await;
+            read_to_end(response.into_body()).await;
         }))
     }
 
@@ -329,52 +350,52 @@ impl BenchClient {
         let request = Follow { services: vec![service], kind: kind.to_owned() }.encode_to_vec();
         let method =
             "envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
-        let mut line = self.dial_grpc().await?;
-        // The stream ends when the client has no further messages.
-        let (_, lists) = line.call(method, request, stream::pending().boxed()).await?;
+        let mut grpc = self.dial_grpc().await?;
+        // Keep the request stream open, because the call ends when it closes.
+        let (_, responses) = grpc.call(method, request, stream::pending().boxed()).await?;
         Ok(Box::pin(async move {
-            let _open = line;
-            read_to_end(lists).await;
+            let _open = grpc;
+            read_to_end(responses).await;
         }))
     }
 
-    /// Grants an etcd lease unless the client has one, and keeps it alive. Like etcd's Go client, it
-    /// sends all keep-alives on one stream.
+    /// Grants an etcd lease unless the client has one, and keeps it alive. Like etcd's Go client,
+    /// it sends all keep-alives on one stream.
     async fn take_lease(&mut self) -> Result<ConnectionLoss, String> {
-        let mut line = self.dial_grpc().await?;
+        let mut grpc = self.dial_grpc().await?;
         let id = match self.lease {
             Some(id) => id,
-            None => self.grant_lease(&mut line).await?,
+            None => self.grant_lease(&mut grpc).await?,
         };
         self.lease = Some(id);
 
         let request = LeaseId { id }.encode_to_vec();
         let frame = grpc_frame(&request);
-        let pause = self.timeout() / 3;
+        let keep_alive_interval = self.timeout() / 3;
         let keep_alives = stream::repeat(frame).then(move |frame| async move {
-            sleep(pause).await;
+            sleep(keep_alive_interval).await;
             Ok(Frame::data(frame))
         });
 
         let method = "etcdserverpb.Lease/LeaseKeepAlive";
-        let (first, mut responses) = line.call(method, request, keep_alives.boxed()).await?;
+        let (first, mut responses) = grpc.call(method, request, keep_alives.boxed()).await?;
         if !is_alive(first) {
             self.lease = None;
             return Err(EXPIRED.to_owned());
         }
 
-        // If the lease expires, the client reconnects and then counts the expiry.
+        // If the lease expires, the client reconnects, and counts the expiry then.
         Ok(Box::pin(async move {
-            let _open = line;
+            let _open = grpc;
             while next_message(&mut responses).await.is_some_and(is_alive) {}
         }))
     }
 
-    async fn grant_lease(&self, line: &mut Grpc) -> Result<i64, String> {
-        // In roost, sessions have the greater ids.
+    async fn grant_lease(&self, grpc: &mut Grpc) -> Result<i64, String> {
+        // Stay below 2^56, because roost uses the higher ids for sessions.
         let id = rand::rng().random_range(1..1 << 56);
         let request = NewLease { ttl_s: self.timeout().as_secs() as i64, id }.encode_to_vec();
-        let response = line.call("etcdserverpb.Lease/LeaseGrant", request, stream::empty().boxed());
+        let response = grpc.call("etcdserverpb.Lease/LeaseGrant", request, stream::empty().boxed());
         response.await.map(|_| id)
     }
 
@@ -388,14 +409,15 @@ impl BenchClient {
 /// The frames that a client sends.
 type Frames = BoxStream<'static, io::Result<Frame<Bytes>>>;
 
-/// A connection for gRPC, closed when this is dropped.
+/// A gRPC connection, which is closed on drop.
 struct Grpc {
     host: String,
     connection: HttpConnection,
 }
 
 impl Grpc {
-    /// Calls a method. Returns the first message of the answer, and the rest.
+    /// Calls `method` with `message`, followed by the frames in `rest`. Returns the first response
+    /// message and the remaining body.
     async fn call(
         &mut self,
         method: &str,
@@ -408,9 +430,10 @@ impl Grpc {
             .header(TE, "trailers")
             .body(StreamBody::new(frames).boxed_unsync())
             .expect("a host and a method are a URL");
-        let mut answer = self.connection.send(request).await.map_err(lost)?.into_body();
-        let first = next_message(&mut answer).await.ok_or("refused")?;
-        Ok((first, answer))
+
+        let mut response = self.connection.send(request).await.map_err(lost)?.into_body();
+        let first = next_message(&mut response).await.ok_or("refused")?;
+        Ok((first, response))
     }
 }
 
@@ -432,8 +455,8 @@ fn is_alive(keep_alive_response: Bytes) -> bool {
     Lease::decode(keep_alive_response).is_ok_and(|lease| lease.ttl_s > 0)
 }
 
-async fn read_to_end(mut answer: Incoming) {
-    while let Some(Ok(_)) = answer.frame().await {}
+async fn read_to_end(mut response: Incoming) {
+    while let Some(Ok(_)) = response.frame().await {}
 }
 
 fn lost(_: impl Error) -> String {
@@ -481,10 +504,10 @@ mod tests {
 
     use super::*;
 
-    /// How often each instance has registered.
+    /// The number of requests, and how often each instance has registered.
     type Registered = Arc<Mutex<(u32, BTreeMap<String, u32>)>>;
 
-    /// Refuses every third request.
+    /// Rejects every third request.
     async fn registry(registered: State<Registered>, headers: HeaderMap) -> StatusCode {
         let mut registered = registered.lock();
         registered.0 += 1;
@@ -497,7 +520,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_client_registers_and_returns_however_often_it_is_refused() {
+    async fn every_client_registers_and_reconnects_despite_rejections() {
         let registered = Registered::default();
         let router = axum::Router::new().fallback(registry).with_state(registered.clone());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -513,12 +536,13 @@ mod tests {
             step: false,
         };
         let reports = Mutex::new(Vec::new());
-        let tell = |report| {
+        let on_report = |report| {
             reports.lock().push(report);
             Ok(())
         };
-        run(&args, &hosts, None, tell).await.unwrap();
+        run(&args, &hosts, None, on_report).await.unwrap();
         server.abort();
+
         let registered = registered.lock();
         assert_eq!(registered.1.values().copied().collect::<Vec<_>>(), [2; 10]);
         for report in reports.into_inner() {

@@ -7,20 +7,22 @@ use serde::Serialize;
 
 use crate::cli::output::headed;
 
-/// Latencies beyond this are recorded as this.
+/// Longer latencies are clamped to this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
 
-/// What one client has measured.
+/// The latencies and errors that one client has measured.
 #[derive(Clone, Debug)]
 pub(super) struct Tally {
     latencies_us: Histogram<u32>,
+
+    /// The number of successes in each second of the measurement.
     seconds: Vec<u32>,
     errors: BTreeMap<String, u64>,
 }
 
 impl Default for Tally {
     fn default() -> Tally {
-        // Three digits: percentiles are exact to a thousandth.
+        // With three significant digits, percentiles are accurate to 0.1%.
         let latencies_us =
             Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("constant bounds");
         Tally { latencies_us, seconds: Vec::new(), errors: BTreeMap::new() }
@@ -28,7 +30,7 @@ impl Default for Tally {
 }
 
 impl Tally {
-    /// Counts a success: how long it took, and how long after the start of the measurement it ended.
+    /// Records a success that took `latency` and completed at `since_start` into the measurement.
     pub(super) fn success(&mut self, latency: Duration, since_start: Duration) {
         self.latencies_us.saturating_record(micros(latency));
         let second = since_start.as_secs() as usize;
@@ -44,12 +46,14 @@ impl Tally {
 
     pub(super) fn add(&mut self, other: &Tally) {
         self.latencies_us.add(&other.latencies_us).expect("all tallies have the same bounds");
+
         if self.seconds.len() < other.seconds.len() {
             self.seconds.resize(other.seconds.len(), 0);
         }
         for (sum, count) in self.seconds.iter_mut().zip(&other.seconds) {
             *sum += count;
         }
+
         for (code, count) in &other.errors {
             *self.errors.entry(code.clone()).or_default() += count;
         }
@@ -63,7 +67,8 @@ impl Tally {
         &self.errors
     }
 
-    /// Returns the successes of the slowest whole second within this time. `None` if it is shorter than a second.
+    /// Returns the fewest successes in any whole second of `elapsed`, or `None` if `elapsed` is
+    /// less than a second.
     pub(super) fn slowest_second(&self, elapsed: Duration) -> Option<u32> {
         (0..elapsed.as_secs() as usize)
             .map(|second| self.seconds.get(second).copied().unwrap_or(0))
@@ -71,8 +76,8 @@ impl Tally {
     }
 
     fn latency(&self) -> Latency {
-        let at = |(name, quantile)| (name, self.latencies_us.value_at_quantile(quantile));
-        QUANTILES.into_iter().map(at).collect()
+        let value_at = |(name, quantile)| (name, self.latencies_us.value_at_quantile(quantile));
+        QUANTILES.into_iter().map(value_at).collect()
     }
 }
 
@@ -80,35 +85,35 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// The names and the quantiles of a latency, µs.
+/// The reported latency quantiles, with their JSON keys. Values are in microseconds.
 const QUANTILES: [(&str, f64); 5] =
     [("p50_us", 0.5), ("p90_us", 0.9), ("p99_us", 0.99), ("p999_us", 0.999), ("max_us", 1.0)];
 
 type Latency = BTreeMap<&'static str, u64>;
 
-/// What a run has measured.
+/// The results of a benchmark run.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Report {
     pub(super) load: &'static str,
-    /// What happened so often: requests, sessions, deliveries.
+    /// The number of completed operations: requests, sessions or deliveries.
     pub(super) ops: u64,
     pub(super) elapsed_ms: u64,
     pub(super) ops_per_s: f64,
-    /// Operations in the slowest whole second.
+    /// The number of operations in the slowest whole second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) ops_slowest_second: Option<u32>,
-    /// By the name of what was timed.
+    /// The latency quantiles of each timed step, by name.
     latencies: Vec<(&'static str, Latency)>,
-    /// Snapshots that were taken meanwhile, over all nodes.
+    /// The number of snapshots taken during the run, across all nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) snapshots: Option<u32>,
     pub(super) errors: BTreeMap<String, u64>,
-    /// CPU time of this process per operation, µs.
+    /// This process's CPU time per operation, in microseconds.
     pub(super) client_cpu_us_per_op: f64,
 }
 
 impl Report {
-    /// Puts a report together; `cpu` is what this process used while `ops` happened.
+    /// Creates a report. `cpu` is the CPU time that this process used for the `ops` operations.
     pub(super) fn new(load: &'static str, ops: u64, elapsed: Duration, cpu: Duration) -> Report {
         let per_op = |value: f64| if ops == 0 { 0.0 } else { value / ops as f64 };
         let elapsed_s = elapsed.as_secs_f64().max(f64::EPSILON);
@@ -125,7 +130,7 @@ impl Report {
         }
     }
 
-    /// Adds what was timed under this name, and its failures.
+    /// Adds the latencies and errors of the step `name`.
     pub(super) fn add(&mut self, name: &'static str, tally: &Tally) {
         self.latencies.push((name, tally.latency()));
         for (code, count) in &tally.errors {
@@ -139,12 +144,14 @@ impl Report {
         let slowest = self.ops_slowest_second.map(|ops| format!(", slowest second {ops}"));
         let snapshots = self.snapshots.map(|count| format!(", {count} snapshots"));
         let more = slowest.into_iter().chain(snapshots).collect::<String>();
+
         let rows = self.latencies.iter().map(|(name, latency)| {
             let ms = |(name, _): (&str, f64)| format!("{:.2}", latency[name] as f64 / 1_000.0);
             let cells = QUANTILES.map(ms);
             std::iter::once((*name).to_owned()).chain(cells).collect()
         });
         let table = headed(["LATENCY ms", "p50", "p90", "p99", "p99.9", "max"], rows);
+
         let errors: Vec<_> =
             self.errors.iter().map(|(code, count)| format!("{code} {count}")).collect();
         let errors = if errors.is_empty() { "none".to_owned() } else { errors.join(", ") };
@@ -155,8 +162,8 @@ impl Report {
     }
 }
 
-/// Returns the CPU time that this process has used so far, user and system; zero where the system does not
-/// say.
+/// Returns the user and system CPU time that this process has used so far, or zero if it is
+/// unavailable.
 pub(super) fn cpu_time() -> Duration {
     let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return Duration::ZERO };
     let micros = |time: nix::sys::time::TimeVal| time.tv_sec() * 1_000_000 + time.tv_usec();
@@ -175,19 +182,22 @@ mod tests {
 
     #[test]
     fn tallies_add_up() {
-        let (mut all, mut one, mut two) = (Tally::default(), Tally::default(), Tally::default());
-        for at in [0, 10, 1_500] {
-            one.success(MS(1), MS(at));
+        let (mut all, mut first, mut second) =
+            (Tally::default(), Tally::default(), Tally::default());
+        for offset_ms in [0, 10, 1_500] {
+            first.success(MS(1), MS(offset_ms));
         }
-        two.success(MS(9), MS(2_500));
-        two.failure("busy");
-        two.failure("busy");
-        all.add(&one);
-        all.add(&two);
+        second.success(MS(9), MS(2_500));
+        second.failure("busy");
+        second.failure("busy");
+        all.add(&first);
+        all.add(&second);
+
         assert_eq!((all.count(), all.errors()["busy"]), (4, 2));
         assert_eq!(all.slowest_second(MS(2_999)), Some(1), "the third second is not whole");
         assert_eq!(all.slowest_second(MS(4_000)), Some(0), "a second without success counts");
         assert_eq!(all.slowest_second(MS(900)), None);
+
         let latency = all.latency();
         assert!(
             latency["p50_us"].abs_diff(1_000) <= 1 && latency["max_us"].abs_diff(9_000) <= 9,
@@ -196,16 +206,18 @@ mod tests {
     }
 
     #[test]
-    fn a_report_says_rates_percentiles_and_errors() {
+    fn a_report_shows_rates_percentiles_and_errors() {
         let mut tally = Tally::default();
         tally.success(MS(2), MS(0));
         let mut report = Report::new("write", 1_000, MS(500), Duration::from_micros(7_500));
         report.add("write", &tally);
         report.errors.insert("busy".to_owned(), 3);
+
         let text = report.to_text();
         assert!(text.starts_with("write: 1000 ops in 0.50 s, 2000 ops/s\n"), "{text}");
         assert!(text.ends_with("errors: busy 3; client 7.5 µs/op\n"), "{text}");
         assert!(text.contains("\nwrite       2.00"), "{text}");
+
         let empty = Report::new("write", 0, Duration::ZERO, Duration::ZERO);
         assert!(empty.client_cpu_us_per_op == 0.0 && empty.ops_per_s == 0.0);
     }

@@ -15,9 +15,9 @@ use crate::client::model::{Create, Mode};
 use crate::client::{Client, Error, jittered};
 use crate::threads::boxed;
 
-/// How often one request is refused before its session is given up.
+/// The number of attempts for one request before its session is abandoned.
 const ATTEMPTS_MAX: u32 = 60;
-/// Refusals after which the same request may succeed.
+/// The error codes after which a retry may succeed.
 const PASSING: [&str; 7] = [
     "busy",
     "no_leader",
@@ -28,9 +28,9 @@ const PASSING: [&str; 7] = [
     "client_timeout",
 ];
 
-/// What the connections share.
+/// The state shared between the connections.
 struct Storm {
-    /// The path of the ephemerals, without their number.
+    /// The path prefix of the ephemeral znodes. Each session appends its number.
     path: String,
     data: Vec<u8>,
     sessions: u32,
@@ -38,19 +38,19 @@ struct Storm {
     next: AtomicU32,
     start: Instant,
     bar: ProgressBar,
-    /// What all connections have measured, by its name.
+    /// The measurements of all connections, by step name.
     tallies: Mutex<HashMap<&'static str, Tally>>,
 }
 
-/// Opens all sessions and registers an ephemeral in each, then closes them.
+/// Opens all sessions, creates an ephemeral znode in each, and then closes them.
 pub(super) async fn run(
     args: &StormArgs,
-    field: &Field,
+    workspace: &Field,
     bar: impl Fn(u64) -> ProgressBar,
 ) -> Result<Report, CliError> {
     let cpu_before = cpu_time();
     let storm = Arc::new(Storm {
-        path: format!("{}/e", field.path),
+        path: format!("{}/e", workspace.path),
         data: vec![b'x'; args.size as usize],
         sessions: args.sessions,
         timeout_ms: args.timeout_ms,
@@ -59,17 +59,20 @@ pub(super) async fn run(
         bar: bar(u64::from(args.sessions)),
         tallies: Mutex::default(),
     });
-    let mut entering = JoinSet::new();
+
+    let mut opening = JoinSet::new();
     for index in 0..args.clients.min(args.sessions) as usize {
-        entering.spawn(storm.clone().enter(field.client_from(index)?.impatient()));
+        opening.spawn(storm.clone().enter(workspace.client_from(index)?.impatient()));
     }
-    let entered = entering.join_all().await;
+    let opened = opening.join_all().await;
     let elapsed = storm.start.elapsed();
     let cpu = cpu_time().saturating_sub(cpu_before);
     storm.bar.finish_and_clear();
+
     let close = |(client, tokens)| boxed(storm.clone().close(client, tokens));
-    let closing: JoinSet<()> = entered.into_iter().map(close).collect();
+    let closing: JoinSet<()> = opened.into_iter().map(close).collect();
     closing.join_all().await;
+
     let mut tallies = storm.tallies.lock();
     let both = tallies.entry("both").or_default();
     let mut report = Report::new("storm", both.count(), elapsed, cpu);
@@ -82,16 +85,16 @@ pub(super) async fn run(
 
 impl Storm {
     fn succeed(&self, name: &'static str, started: Instant) {
-        let (took, since_start) = (started.elapsed(), self.start.elapsed());
-        self.tallies.lock().entry(name).or_default().success(took, since_start);
+        let (latency, since_start) = (started.elapsed(), self.start.elapsed());
+        self.tallies.lock().entry(name).or_default().success(latency, since_start);
     }
 
     fn fail(&self, name: &'static str, code: &str) {
         self.tallies.lock().entry(name).or_default().failure(code);
     }
 
-    /// Repeats a request until it is carried out, and waits while it is refused. Measures how long that takes, and counts every refusal.
-    /// `None` after too many, or one that is final.
+    /// Retries a request with backoff until it succeeds. Records the total latency and every error.
+    /// Returns `None` after a permanent error or too many attempts.
     async fn insist<T, F: Future<Output = Result<T, Error>>>(
         &self,
         name: &'static str,
@@ -100,9 +103,9 @@ impl Storm {
         let started = Instant::now();
         for failures in 1..=ATTEMPTS_MAX {
             match request().await {
-                Ok(answer) => {
+                Ok(response) => {
                     self.succeed(name, started);
-                    return Some(answer);
+                    return Some(response);
                 }
                 Err(error) => {
                     self.fail(name, error.code());
@@ -113,11 +116,13 @@ impl Storm {
             }
             sleep(jittered(failures)).await;
         }
+
         self.fail(name, "gave_up");
         None
     }
 
-    /// Opens one session after the other until there are enough, and registers an ephemeral in each. Returns their tokens.
+    /// Opens sessions until the target count is reached, and creates an ephemeral znode in each.
+    /// Returns the client and the session tokens.
     async fn enter(self: Arc<Storm>, client: Client) -> (Client, Vec<String>) {
         let mut tokens = Vec::new();
         loop {
@@ -125,15 +130,17 @@ impl Storm {
             if number >= self.sessions {
                 return (client, tokens);
             }
+
             let started = Instant::now();
             let open = || client.open_session(self.timeout_ms);
             if let Some(session) = self.insist("open", open).await {
                 let (path, data) = (format!("{}{number:07}", self.path), self.data.clone());
-                let own = Create { path, data, mode: Mode::Ephemeral, ..Create::default() };
+                let create = Create { path, data, mode: Mode::Ephemeral, ..Create::default() };
                 let client = client.with_session(&session.token);
                 let register = || async {
-                    match client.create(&own).await {
-                        // The answer to an earlier attempt was lost.
+                    match client.create(&create).await {
+                        // `node_exists` means that an earlier attempt succeeded but its response
+                        // was lost.
                         Err(error) if !error.is("node_exists") => Err(error),
                         _ => Ok(()),
                     }
@@ -170,10 +177,10 @@ mod tests {
     use crate::client::Client;
     use crate::client::model::Stat;
 
-    /// How many requests came, and which of them were carried out.
+    /// The number of requests received, and the requests that were executed.
     type Calls = Arc<Mutex<(u32, Vec<String>)>>;
 
-    /// Refuses every third request as busy.
+    /// Rejects every third request as busy.
     async fn registry(
         calls: State<Calls>,
         method: Method,
@@ -187,10 +194,11 @@ mod tests {
             let busy = r#"{"code":"busy","message":"full","retry_after_ms":1}"#;
             return (StatusCode::TOO_MANY_REQUESTS, busy.to_owned());
         }
+
         let token = headers.get("roost-session").map_or("", |token| token.to_str().unwrap());
         calls.1.push(format!("{method} {} {token}", uri.path()));
         let (session, stat) = (format!("0x{number}"), Stat::default());
-        // The answers to all requests at once.
+        // One body that is a valid response to every kind of request.
         let body = json!({
             "session": &session, "token": format!("{session}.s"), "timeout_ms": 1_000, "zxid": 1,
             "path": "/", "stat": stat, "removed": 1,
@@ -199,7 +207,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_session_gets_in_registers_and_is_closed_however_often_it_is_refused() {
+    async fn every_session_opens_registers_and_closes_despite_rejections() {
         let calls = Calls::default();
         let router = axum::Router::new().fallback(registry).with_state(calls.clone());
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -207,23 +215,23 @@ mod tests {
         let server = tokio::spawn(async move { axum::serve(listener, router).await });
 
         let client = Client::new(vec![endpoint]).unwrap();
-        let field = Field { client, path: "/bench/x".to_owned() };
+        let workspace = Field { client, path: "/bench/x".to_owned() };
         let args = StormArgs { sessions: 10, clients: 4, size: 8, timeout_ms: 1_000 };
-        let report = run(&args, &field, |_| ProgressBar::hidden()).await.unwrap();
+        let report = run(&args, &workspace, |_| ProgressBar::hidden()).await.unwrap();
         server.abort();
 
         assert_eq!(report.ops, 10);
-        let carried_out = &calls.lock().1;
+        let executed = &calls.lock().1;
         let distinct = |start: &str| {
             let mut found: Vec<_> =
-                carried_out.iter().filter(|call| call.starts_with(start)).collect();
+                executed.iter().filter(|call| call.starts_with(start)).collect();
             found.sort();
             found.dedup();
             found.len()
         };
         assert_eq!(distinct("POST /v1/znodes/bench/x/e"), 10);
         assert_eq!(distinct("DELETE /v1/sessions/"), 10);
-        // Thirty requests are carried out: of the 44 sent, the 3rd, 6th … 42nd are refused.
+        // Thirty requests succeed. Of the 44 that are sent, the 3rd, 6th … 42nd are rejected.
         assert_eq!(report.errors["busy"], 14);
     }
 }
