@@ -1,4 +1,5 @@
-//! What a node keeps is for its user alone, and what everybody can read is no secret to begin with.
+//! Tests that a node's files are private to its user, that well-known secrets are not accepted, and
+//! that the cluster secret can be rotated.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -15,21 +16,21 @@ use crate::harness::{Cluster, Node, PATIENCE, Ports, Shell, roost, roost_with};
 
 const MANUAL: &str = include_str!("../../docs/SECURITY.md");
 
-/// As the example configurations have it.
+/// The placeholder secret from the example configurations.
 const PUBLISHED: &str = "replace me by a random text";
 const REMEDY: &str = "openssl rand -hex 32";
 
-/// Returns a directory and all that is below it.
+/// Returns `dir` and everything under it, recursively.
 pub(crate) fn all_in(dir: &Path) -> Vec<PathBuf> {
-    let mut found = vec![dir.to_owned()];
+    let mut paths = vec![dir.to_owned()];
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        found.extend(if path.is_dir() { all_in(&path) } else { vec![path] });
+        paths.extend(if path.is_dir() { all_in(&path) } else { vec![path] });
     }
-    found
+    paths
 }
 
-/// Fails if anybody but the owner has any access to anything there.
+/// Asserts that only the owner has access to `dir` and everything under it.
 #[track_caller]
 pub(crate) fn assert_private(dir: &Path) {
     for path in all_in(dir) {
@@ -46,7 +47,7 @@ async fn others_cannot_read_what_a_node_keeps() {
     assert!(["raft/log/1", "snap", "audit.log"].iter().all(|name| data.join(name).exists()));
     assert_private(&data);
 
-    // As an earlier version left it.
+    // Reset the permissions to what older versions used.
     node.stop().await;
     for path in all_in(&data) {
         let mode = if path.is_dir() { 0o755 } else { 0o644 };
@@ -58,7 +59,7 @@ async fn others_cannot_read_what_a_node_keeps() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_does_not_begin_with_a_published_secret_and_a_running_one_only_warns() {
+async fn placeholder_secret_blocks_init_but_only_warns_in_an_existing_cluster() {
     let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
     let mut first = Node::new(1, dir.path(), &ports);
     let member = format!("--member=1=127.0.0.1:{},{}", first.peer, first.endpoint());
@@ -66,8 +67,8 @@ async fn a_cluster_does_not_begin_with_a_published_secret_and_a_running_one_only
         first.secret = secret.into();
         first.spawn();
         first.up().await;
-        let ran = roost(&first.endpoint(), &["init", &member]).await;
-        ran.fails_in_one_line(1, &["cluster.secret", REMEDY]);
+        let outcome = roost(&first.endpoint(), &["init", &member]).await;
+        outcome.fails_in_one_line(1, &["cluster.secret", REMEDY]);
         assert_eq!(first.client().cluster().await.unwrap().cluster_id, None);
         first.stop().await;
     }
@@ -75,12 +76,13 @@ async fn a_cluster_does_not_begin_with_a_published_secret_and_a_running_one_only
     first.secret = "a secret of this test".into();
     first.spawn();
     first.up().await;
-    let ran = roost(&first.endpoint(), &["init", &member]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let outcome = roost(&first.endpoint(), &["init", &member]).await;
+    assert_eq!(outcome.code, 0, "{outcome:?}");
     first.ready().await;
     first.stop().await;
 
-    // A cluster from the time when this was accepted, and a node that joins it.
+    // Simulate a cluster that was created when this secret was still accepted, and add a node to
+    // it.
     let mut second = Node::new(2, dir.path(), &ports);
     for node in [&mut first, &mut second] {
         node.secret = PUBLISHED.into();
@@ -88,19 +90,22 @@ async fn a_cluster_does_not_begin_with_a_published_secret_and_a_running_one_only
         node.up().await;
         node.process().says(REMEDY).await;
     }
+
     first.ready().await;
     let peer = format!("127.0.0.1:{}", second.peer);
     let args = ["join", "--node", "2", "--peer", &peer, "--http", &second.endpoint()];
-    let ran = roost(&first.endpoint(), &args).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let outcome = roost(&first.endpoint(), &args).await;
+    assert_eq!(outcome.code, 0, "{outcome:?}");
 }
 
-/// Returns the steps of the manual: each with `cluster.secret`, and `cluster.other_secret` if there is one.
+/// Parses the rotation steps from the manual. Each step is the value of `cluster.secret`, and of
+/// `cluster.other_secret` if it is set.
 fn steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
     let (_, section) = MANUAL.split_once("**The cluster's secret.**").unwrap();
     assert!(
         section.contains("Before step 3, copy `metrics-credential` and `backup-credential` again")
     );
+
     let value = |cell: &str| match cell.trim() {
         "old" => Some(old),
         "new" => Some(new),
@@ -111,6 +116,7 @@ fn steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
         let cells: Vec<&str> = row.split('|').collect();
         (value(cells[2]).unwrap(), value(cells[3]))
     };
+
     (1..=3)
         .map(|number| {
             let row = section.lines().find(|line| line.starts_with(&format!("| {number} |")));
@@ -119,21 +125,23 @@ fn steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
         .collect()
 }
 
-/// Reads the metrics of all nodes again and again, as Prometheus does. A node that restarts does not answer, but none may refuse the credential.
+/// Scrapes the metrics of all nodes until `stop` is set, as Prometheus does. A node may be down
+/// while it restarts, but none may reject the credential.
 async fn scrape(credential: PathBuf, urls: Vec<String>, stop: Arc<AtomicBool>) {
     let http = reqwest::Client::new();
     while !stop.load(Ordering::Relaxed) {
         for url in &urls {
             let token = fs::read_to_string(&credential).unwrap();
-            if let Ok(answer) = http.get(url).bearer_auth(token.trim()).send().await {
-                assert!(![401, 403].contains(&answer.status().as_u16()), "{url}: {answer:?}");
+            if let Ok(response) = http.get(url).bearer_auth(token.trim()).send().await {
+                assert!(![401, 403].contains(&response.status().as_u16()), "{url}: {response:?}");
             }
         }
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Writes again and again, each time on the condition that the last time counted once. Returns how often.
+/// Writes until `stop` is set, and returns the number of writes. Each write is conditional on the
+/// previous one having been applied exactly once.
 async fn write(client: Client, stop: Arc<AtomicBool>) -> i32 {
     client.create(&Create { path: "/used".into(), ..Create::default() }).await.unwrap();
     let mut version = 0;
@@ -146,33 +154,35 @@ async fn write(client: Client, stop: Arc<AtomicBool>) -> i32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_secret_is_replaced_as_the_manual_says_while_clients_use_the_cluster() {
+async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
     let mut cluster = Cluster::start(3).await;
     let shell = Shell { endpoints: cluster.endpoints() };
-    let login = shell.ok("access user admin").await.trim().to_owned();
+    let admin_auth = shell.ok("access user admin").await.trim().to_owned();
     shell.ok("access grant administer '/**' --to user:admin").await;
     let as_admin = async |args: &[&str]| {
-        let ran = roost_with(&shell.endpoints, &[("ROOST_AUTH", &login)], args).await;
-        assert_eq!(ran.code, 0, "{args:?}: {ran:?}");
+        let outcome = roost_with(&shell.endpoints, &[("ROOST_AUTH", &admin_auth)], args).await;
+        assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
     };
     as_admin(&["access", "require", "--force"]).await;
 
-    // Copies of credentials, as Prometheus and machines for backups have them.
+    // Keep copies of the credentials, as Prometheus and backup hosts would.
     let (copies, data) = (cluster.dir.path().to_owned(), cluster.nodes[0].data_dir());
     let copy = |name: &str| {
         fs::copy(data.join(name), copies.join("new")).unwrap();
         fs::rename(copies.join("new"), copies.join(name)).unwrap();
     };
-    let may_save = async |node: &Node, credential: &str| {
+    let can_back_up = async |node: &Node, credential: &str| {
         let [credential, file] =
             [credential, "saved"].map(|name| copies.join(name).display().to_string());
         roost(&node.endpoint(), &["--auth-file", &credential, "backup", &file]).await.code == 0
     };
     let credentials = ["metrics-credential", "backup-credential"];
-    credentials.into_iter().for_each(copy);
+    for name in credentials {
+        copy(name);
+    }
     fs::copy(copies.join("backup-credential"), copies.join("outdated")).unwrap();
 
-    let (name, password) = login.split_once(':').unwrap();
+    let (name, password) = admin_auth.split_once(':').unwrap();
     let client = cluster.client_from(0).with_credentials(name, password).with_timeout(PATIENCE);
     let urls = cluster.nodes.iter().map(|node| node.url("/metrics")).collect();
     let stop = Arc::new(AtomicBool::new(false));
@@ -180,30 +190,34 @@ async fn the_secret_is_replaced_as_the_manual_says_while_clients_use_the_cluster
     let prometheus = tokio::spawn(scrape(copies.join(credentials[0]), urls, stop.clone()));
 
     let (old, new) = (cluster.nodes[0].secret.clone(), "the new secret of this test");
-    for (at, (secret, other)) in steps(&old, new).into_iter().enumerate() {
-        if at == 2 {
-            credentials.into_iter().for_each(copy);
+    for (step, (secret, other)) in steps(&old, new).into_iter().enumerate() {
+        if step == 2 {
+            for name in credentials {
+                copy(name);
+            }
         }
         for node in &mut cluster.nodes {
             node.stop().await;
             node.secret = secret.to_owned();
-            node.more = other.map_or_else(String::new, |it| format!("other_secret = {it:?}\n"));
+            node.more =
+                other.map_or_else(String::new, |value| format!("other_secret = {value:?}\n"));
             node.spawn();
             node.ready().await;
             assert!(!writer.is_finished() && !prometheus.is_finished(), "a client was refused");
         }
         for node in &cluster.nodes {
-            assert!(may_save(node, credentials[1]).await, "step {}, node {}", at + 1, node.id);
+            assert!(can_back_up(node, credentials[1]).await, "step {}, node {}", step + 1, node.id);
         }
     }
-    assert!(!may_save(&cluster.nodes[1], "outdated").await, "its secret is removed");
+
+    assert!(!can_back_up(&cluster.nodes[1], "outdated").await, "its secret is removed");
     stop.store(true, Ordering::Relaxed);
     prometheus.await.unwrap();
     assert!(writer.await.unwrap() > 0);
     as_admin(&["access", "open"]).await;
     cluster.agree().await;
 
-    // The old secret is of no use any more.
+    // The old secret no longer works.
     let node = &mut cluster.nodes[2];
     node.stop().await;
     (node.secret, node.more) = (old.clone(), String::new());

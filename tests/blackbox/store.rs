@@ -1,4 +1,5 @@
-//! A data directory that is not what it should be: one line that names it, and no start.
+//! Tests that a node refuses to start from a corrupt or incompatible data directory, with a
+//! one-line error that names it.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -10,7 +11,7 @@ use roost::client::model::Create;
 
 use crate::harness::{Cluster, Node, eventually, roost, seed};
 
-/// A node that has stored something and is stopped.
+/// Returns a stopped single-node cluster that has stored some data.
 async fn stopped() -> Cluster {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
@@ -23,7 +24,7 @@ async fn stopped() -> Cluster {
     cluster
 }
 
-/// Copies a data directory.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -38,22 +39,24 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_of_a_newer_format_is_left_to_the_newer_version() {
+async fn store_with_a_newer_format_is_rejected_and_left_untouched() {
     let mut cluster = stopped().await;
     let node = &mut cluster.nodes[0];
     let log = node.data_dir().join("raft/log/1");
-    // The format follows seven bytes that identify the kind of file.
-    let write = |format: u8| {
+    // The format version follows the seven magic bytes.
+    let set_format = |format: u8| {
         let log = OpenOptions::new().write(true).open(&log).unwrap();
         log.write_all_at(&[format], 7).unwrap();
     };
-    write(6);
-    let ran = node.refuses(&node.config()).await;
-    ran.fails_in_one_line(1, &["format 6", "up to 5", "newer version"]);
+
+    set_format(6);
+    let outcome = node.refuses(&node.config()).await;
+    outcome.fails_in_one_line(1, &["format 6", "up to 5", "newer version"]);
     let dump = roost("", &["dump", &node.data_dir().display().to_string()]).await;
     dump.fails_in_one_line(1, &["format 6"]);
-    // Nothing was touched: back in its own format it is all there.
-    write(5);
+
+    // Nothing was modified, so all data is back once the version is restored.
+    set_format(5);
     node.spawn();
     node.ready().await;
     assert_eq!(
@@ -62,19 +65,20 @@ async fn a_store_of_a_newer_format_is_left_to_the_newer_version() {
     );
 }
 
-/// Starts the node where it must refuse, or where it may start because what was damaged did not matter: then all must
-/// be there. Returns whether it refused.
+/// Starts a node whose store may be corrupt. It must either refuse to start, or start with all its
+/// data because the damage was harmless. Returns whether it refused.
 async fn refuses_or_has_all(node: &mut Node) -> bool {
     node.spawn();
-    let ended = eventually("a start or a refusal", async || {
+    let exit_status = eventually("a start or a refusal", async || {
         if let Some(status) = node.process().ended() {
             return Some(Some(status));
         }
         node.client().impatient().ready().await.ok().map(|()| None)
     })
     .await;
+
     let log = node.dir.join("log");
-    if let Some(status) = ended {
+    if let Some(status) = exit_status {
         let output = node.process().output();
         let errors: Vec<&str> = output.lines().filter(|line| line.starts_with("roost: ")).collect();
         assert_eq!((status.code(), errors.len()), (Some(1), 1), "{output}");
@@ -87,13 +91,14 @@ async fn refuses_or_has_all(node: &mut Node) -> bool {
         }
         node.kill9();
     }
+
     node.process = None;
     fs::remove_file(log).unwrap();
-    ended.is_some()
+    exit_status.is_some()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_store_is_refused_by_name_or_was_not_damaged_where_it_matters() {
+async fn corrupt_store_is_rejected_by_name_unless_the_damage_is_harmless() {
     let mut cluster = stopped().await;
     let node = &mut cluster.nodes[0];
     let mut random = StdRng::seed_from_u64(seed());
@@ -101,6 +106,7 @@ async fn a_damaged_store_is_refused_by_name_or_was_not_damaged_where_it_matters(
     fs::rename(node.data_dir(), &good).unwrap();
     let bytes = fs::read(good.join("raft/log/1")).unwrap();
     let length = bytes.iter().rposition(|byte| *byte != 0).unwrap() as u64;
+
     let mut refused = 0;
     for round in 0..10 {
         copy(&good, &node.data_dir());
@@ -111,56 +117,63 @@ async fn a_damaged_store_is_refused_by_name_or_was_not_damaged_where_it_matters(
             2 => fs::remove_file(&log).unwrap(),
             3 => fs::write(log.with_file_name("mark"), b"garbage").unwrap(),
             _ => {
-                // A run of bytes somewhere in what has been written.
+                // Corrupt a run of bytes somewhere in the written part of the log.
                 let mut bytes = vec![0; 4096];
-                let at = random.random_range(0..length);
-                let count = file.read_at(&mut bytes, at).unwrap();
-                bytes[..count].iter_mut().for_each(|byte| *byte ^= 0x55);
-                file.write_at(&bytes[..count], at).unwrap();
+                let offset = random.random_range(0..length);
+                let count = file.read_at(&mut bytes, offset).unwrap();
+                for byte in &mut bytes[..count] {
+                    *byte ^= 0x55;
+                }
+                file.write_at(&bytes[..count], offset).unwrap();
             }
         }
         drop(file);
+
         refused += u32::from(refuses_or_has_all(node).await);
         fs::remove_dir_all(node.data_dir()).unwrap();
     }
     assert!(refused >= 5, "only {refused} of 10 damages were noticed");
 
-    // The good copy was never touched.
+    // The intact copy still starts.
     copy(&good, &node.data_dir());
     assert!(!refuses_or_has_all(node).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_data_have_disappeared_says_so_and_returns_with_them() {
+async fn node_reports_missing_data_and_recovers_when_it_is_back() {
     let mut cluster = Cluster::start(3).await;
     let lost = cluster.leader().await;
     let (endpoints, client) =
         (cluster.endpoints_from(lost + 1).join(","), cluster.client_from(lost + 1));
     let node = &mut cluster.nodes[lost];
     let (id, aside) = (node.id, node.dir.join("aside"));
-    // As if the volume was unmounted.
+
+    // Simulate unmounting the volume.
     fs::rename(node.data_dir(), &aside).unwrap();
-    let why = format!("node {id} is not ready: this node cannot go on: its data have disappeared");
+    let expected =
+        format!("node {id} is not ready: this node cannot go on: its data have disappeared");
     eventually("the reason in the status", async || {
-        let ran = roost(&endpoints, &["status"]).await;
-        ran.out.contains(&why).then_some(())
+        let outcome = roost(&endpoints, &["status"]).await;
+        outcome.out.contains(&expected).then_some(())
     })
     .await;
-    let ran = roost(&endpoints, &["doctor"]).await;
-    let first = ran.out.lines().next().unwrap_or_default();
+
+    let outcome = roost(&endpoints, &["doctor"]).await;
+    let first_line = outcome.out.lines().next().unwrap_or_default();
     assert!(
-        first.starts_with(&format!("CRITICAL  node {id} cannot go on: its data have")),
-        "{ran:?}"
+        first_line.starts_with(&format!("CRITICAL  node {id} cannot go on: its data have")),
+        "{outcome:?}"
     );
     let metrics = reqwest::get(node.url("/metrics")).await.unwrap().text().await.unwrap();
     assert!(metrics.contains("\nroost_data_missing 1"), "{metrics}");
     assert!(node.process().output().contains("so it acknowledges nothing more"));
 
-    // The others go on, and this node returns with its data.
+    // The other nodes keep working, and this node recovers once its data is back.
     let create = Create { path: "/later".to_owned(), ..Create::default() };
     eventually("a write", async || client.create(&create).await.ok()).await;
-    let nothing = || Create { path: "/lost".to_owned(), ..Create::default() };
-    assert!(node.client().impatient().create(&nothing()).await.is_err());
+    let rejected_write = || Create { path: "/lost".to_owned(), ..Create::default() };
+    assert!(node.client().impatient().create(&rejected_write()).await.is_err());
+
     fs::rename(&aside, node.data_dir()).unwrap();
     assert_eq!(node.process().exit().await.code(), Some(1));
     node.spawn();

@@ -1,4 +1,4 @@
-//! Encryption, as operators switch it on and clients see it.
+//! Tests TLS end to end, as operators enable it and as clients see it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -12,28 +12,34 @@ async fn certificates_are_created_once_and_their_keys_are_secret() {
     let shell = Shell { endpoints: String::new() };
     let dir = tempfile::tempdir().unwrap();
     let certs = dir.path().join("certs");
-    let at = format!("--dir {}", certs.display());
-    shell.fails(1, &format!("cert node {at} a"), &["ca.crt does not exist", "roost cert ca"]).await;
-    shell.ok(&format!("cert ca {at}")).await;
-    let told: Value = shell.json(&format!("cert node {at} roost-1 127.0.0.1")).await;
-    assert!(told["expires"].as_str().unwrap().ends_with(" GMT"), "{told}");
-    assert_eq!(told["key"], certs.join("roost-1.key").display().to_string());
-    shell.ok(&format!("cert client {at} ann")).await;
+    let dir_flag = format!("--dir {}", certs.display());
+
+    shell
+        .fails(1, &format!("cert node {dir_flag} a"), &["ca.crt does not exist", "roost cert ca"])
+        .await;
+    shell.ok(&format!("cert ca {dir_flag}")).await;
+    let issued: Value = shell.json(&format!("cert node {dir_flag} roost-1 127.0.0.1")).await;
+    assert!(issued["expires"].as_str().unwrap().ends_with(" GMT"), "{issued}");
+    assert_eq!(issued["key"], certs.join("roost-1.key").display().to_string());
+    shell.ok(&format!("cert client {dir_flag} ann")).await;
+
     let mode = |name: &str| fs::metadata(certs.join(name)).unwrap().permissions().mode() & 0o777;
     for name in ["ca", "roost-1", "ann"] {
         assert_eq!(mode(&format!("{name}.key")), 0o600, "{name}");
     }
 
     let before = fs::read(certs.join("ca.key")).unwrap();
-    shell.fails(1, &format!("cert ca {at}"), &["ca.key exists", "--dir"]).await;
+    shell.fails(1, &format!("cert ca {dir_flag}"), &["ca.key exists", "--dir"]).await;
     assert_eq!(fs::read(certs.join("ca.key")).unwrap(), before);
-    // No key is left behind for a certificate that was there.
+
+    // If the certificate already exists, no new key is left behind.
     fs::remove_file(certs.join("ann.key")).unwrap();
-    shell.fails(1, &format!("cert client {at} ann"), &["ann.crt exists"]).await;
+    shell.fails(1, &format!("cert client {dir_flag} ann"), &["ann.crt exists"]).await;
     assert!(!certs.join("ann.key").exists());
 }
 
-/// A directory with an authority, the certificate of the nodes of this machine, and one of a client.
+/// Creates a directory with a CA, a certificate for the nodes on this machine, and a client
+/// certificate. Also returns its path.
 pub(crate) async fn certificates() -> (tempfile::TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display().to_string();
@@ -44,7 +50,7 @@ pub(crate) async fn certificates() -> (tempfile::TempDir, String) {
     (dir, path)
 }
 
-/// Returns the sections of a configuration that `keys` continues.
+/// Returns a `[tls]` configuration section, followed by `keys`.
 pub(crate) fn sections(certs: &str, keys: &str) -> String {
     format!(
         "[tls]\ncertificate = \"{certs}/127.0.0.1.crt\"\nkey = \"{certs}/127.0.0.1.key\"\nca = \"{certs}/ca.crt\"\n{keys}"
@@ -59,12 +65,13 @@ async fn clients_with_and_without_tls_use_one_port_until_tls_is_required() {
     let mut cluster = Cluster::planned(1..=1, plan).await;
 
     let (plain, secure) = (cluster.endpoints(), format!("https://{}", cluster.endpoints()));
-    let (open, shell) = (Shell { endpoints: plain }, Shell { endpoints: secure });
+    let (plain_shell, shell) = (Shell { endpoints: plain }, Shell { endpoints: secure });
     let ca = format!("--ca {certs}/ca.crt");
-    open.ok("create /a x").await;
+    plain_shell.ok("create /a x").await;
     assert_eq!(shell.ok(&format!("{ca} get /a")).await, "x\n");
     shell.ok(&format!("{ca} status")).await;
-    open.ok(&format!("cert ca --dir {certs}/other")).await;
+
+    plain_shell.ok(&format!("cert ca --dir {certs}/other")).await;
     let other = format!("--ca {certs}/other/ca.crt get /a");
     shell.fails(3, &other, &["unknown authority", "ROOST_CA"]).await;
     shell.fails(2, "--ca /none get /a", &["/none", "No such file"]).await;
@@ -84,38 +91,40 @@ async fn clients_with_and_without_tls_use_one_port_until_tls_is_required() {
     node.more = sections(&certs, &format!("client_certificate_required = true\n{required}"));
     node.http_keys = "tls = \"required\"\n".to_owned();
     node.spawn();
+
     let ann = format!("{ca} --cert {certs}/ann.crt --key {certs}/ann.key");
     eventually("a leader", async || {
         (shell.run(&format!("{ann} get /a")).await.code == 0).then_some(())
     })
     .await;
     shell.fails(3, &format!("{ca} get /a"), &["requires a client certificate"]).await;
-    open.fails(1, "get /a", &["requires TLS", "https://"]).await;
+    plain_shell.fails(1, "get /a", &["requires TLS", "https://"]).await;
     node.process().says("tls.client_certificate_required is set").await;
     node.process().says("the client does not use TLS").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_change_to_tls_one_after_the_other() {
+async fn peer_tls_is_enabled_by_a_rolling_restart() {
     let (_dir, certs) = certificates().await;
     let mut cluster = Cluster::start(3).await;
     let shell = Shell { endpoints: cluster.endpoints() };
     for mode in ["optional", "required"] {
-        for place in 0..3 {
-            let node = &mut cluster.nodes[place];
+        for index in 0..3 {
+            let node = &mut cluster.nodes[index];
             node.stop().await;
             node.peer_keys = format!("tls = \"{mode}\"\n");
             node.more = sections(&certs, "");
             node.spawn();
             node.ready().await;
-            shell.ok(&format!("create /{mode}-{place}")).await;
+            shell.ok(&format!("create /{mode}-{index}")).await;
         }
     }
+
     cluster.agree().await;
     let swapped = format!("address --node 3 --peer {}", cluster.nodes[0].endpoint());
     shell.fails(1, &swapped, &["node 3", "peer.listen"]).await;
 
-    // A node without a certificate is kept out.
+    // A node without a certificate is rejected.
     let node = &mut cluster.nodes[2];
     node.stop().await;
     (node.peer_keys, node.more) = (String::new(), String::new());

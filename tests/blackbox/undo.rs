@@ -1,14 +1,15 @@
-//! Deletions by mistake, and how to undo them with and without a backup.
+//! Tests undoing accidental deletions, with and without a backup.
 
 use crate::harness::{Cluster, Shell, roost_with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_deleted_by_mistake_returns_with_the_instances_whose_sessions_live() {
+async fn undo_restores_deleted_data_and_the_instances_whose_sessions_are_alive() {
     let cluster = Cluster::start(1).await;
     let shell = Shell { endpoints: cluster.endpoints() };
     for line in ["create -p /config/db/url old", "create /config/other same"] {
         shell.ok(line).await;
     }
+
     let token = shell.ok("session open --timeout-ms 120000").await;
     let register = "service register web --addr 127.0.0.1:9001 --session";
     shell.ok(&format!("{register} {}", token.trim())).await;
@@ -17,20 +18,22 @@ async fn what_was_deleted_by_mistake_returns_with_the_instances_whose_sessions_l
         service.is_ok_and(|service| !service.providers.is_empty())
     };
     assert!(has_provider().await);
+
     let file = cluster.dir.path().join("saved").display().to_string();
     let data_dir = cluster.nodes[0].data_dir().display().to_string();
     let owner = [("ROOST_DATA_DIR", data_dir.as_str())];
-    let ran = roost_with(&shell.endpoints, &owner, &["backup", &file]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let outcome = roost_with(&shell.endpoints, &owner, &["backup", &file]).await;
+    assert_eq!(outcome.code, 0, "{outcome:?}");
 
-    // A script has to say that it means living instances. Other data need no such word.
-    let named = ["web loses 127.0.0.1:9001, and has no other instance", "--force"];
-    shell.fails(1, "rm -r /services/web", &named).await;
+    // A script needs `--force` to delete live instances, but not for other data.
+    let expected = ["web loses 127.0.0.1:9001, and has no other instance", "--force"];
+    shell.fails(1, "rm -r /services/web", &expected).await;
     assert!(has_provider().await);
     assert_eq!(shell.ok("rm -r --force /services/web").await, "");
     assert!(!has_provider().await);
     let history = shell.ok("history web").await;
     assert!(history.contains("removed") && history.contains("ip:127.0.0.1"), "{history}");
+
     assert!(shell.ok("undo").await.contains("/services/web"));
     let undone = shell.ok("undo /services/web --reason 'a typing mistake'").await;
     assert!(undone.contains("restored /services/web/providers/127.0.0.1:9001\n"), "{undone}");
@@ -42,26 +45,28 @@ async fn what_was_deleted_by_mistake_returns_with_the_instances_whose_sessions_l
         shell.ok(line).await;
     }
     shell.ok("create /config/newer x").await;
+
     let restore = format!("restore {file} --path /config");
-    let ran = shell.run(&restore).await;
-    assert_eq!(ran.code, 1, "{ran:?}");
+    let outcome = shell.run(&restore).await;
+    assert_eq!(outcome.code, 1, "{outcome:?}");
     for text in ["+ /config/db/url\n", "~ /config/other has changed", "newer", "--force"] {
-        assert!(ran.err.contains(text), "{text:?} is missing: {ran:?}");
+        assert!(outcome.err.contains(text), "{text:?} is missing: {outcome:?}");
     }
     shell.fails(4, "get /config/db/url", &["no_node"]).await;
+
     for (options, other) in [("--force", "new"), ("--force --overwrite", "same")] {
-        let ran = shell.run(&format!("{restore} {options}")).await;
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let outcome = shell.run(&format!("{restore} {options}")).await;
+        assert_eq!(outcome.code, 0, "{outcome:?}");
         assert_eq!(shell.ok("get /config/db/url").await.trim(), "old");
         assert_eq!(shell.ok("get /config/other").await.trim(), other);
     }
-    let ran = shell.run(&format!("restore {file} --path /services/web --force")).await;
-    assert!(ran.code == 0 && has_provider().await, "{ran:?}");
+    let outcome = shell.run(&format!("restore {file} --path /services/web --force")).await;
+    assert!(outcome.code == 0 && has_provider().await, "{outcome:?}");
 
-    // Only the program can bring it back.
+    // Once its session is closed, only the provider can bring an instance back.
     let instance = "/services/web/providers/127.0.0.1:9001";
     shell.ok(&format!("rm --force {instance}")).await;
     shell.ok(&format!("session close {}", token.trim())).await;
-    let refusal = format!("cannot restore {instance}");
-    shell.fails(1, &format!("undo {instance}"), &[&refusal, "has to register again"]).await;
+    let rejection = format!("cannot restore {instance}");
+    shell.fails(1, &format!("undo {instance}"), &[&rejection, "has to register again"]).await;
 }

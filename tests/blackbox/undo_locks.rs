@@ -5,7 +5,7 @@ use crate::harness::{Cluster, Shell, eventually};
 use crate::protocols::TestNode;
 use crate::zookeeper::{EPHEMERAL, SEQUENTIAL, ZooKeeper};
 
-/// The holder of a lock often stores its address in it.
+/// Lock data that looks like an instance, because a lock holder often stores its address.
 const HOLDER: &str = r#"{"host":"10.0.0.5","port":80}"#;
 
 /// Joins the queue of the lock `/app/lock`, and returns the new znode.
@@ -21,7 +21,7 @@ async fn use_lock(client: &mut ZooKeeper, count: usize) {
     }
 }
 
-/// Returns a node, and a client that holds a much-used lock through the returned znode.
+/// Returns a node, a client that holds a heavily used lock, and the client's lock znode.
 async fn hold_lock() -> (TestNode, ZooKeeper, String) {
     let node = TestNode::start().await;
     node.shell.ok("create -p /app/lock").await;
@@ -95,7 +95,8 @@ async fn a_restarted_node_restores_a_queue_with_its_counter() {
     shell.ok("rm /queue/n-0000000002").await;
     shell.ok("rm -r /queue").await;
 
-    // A node takes a snapshot when it stops, so it has to learn the deletion from the others.
+    // A node takes a snapshot when it stops, so after the restart it has to learn about the
+    // deletion from the others.
     cluster.nodes[0].stop().await;
     cluster.nodes[0].spawn();
     cluster.nodes[0].ready().await;
@@ -123,14 +124,14 @@ async fn a_backup_brings_back_data_and_counters_but_no_lock() {
     use_lock(&mut holder, 4).await;
     node.shell.ok("rm -r /app").await;
     node.etcd.delete_directory("election").await;
-    let ran = node.shell.run(&format!("restore {backup} --path / --force")).await;
+    let outcome = node.shell.run(&format!("restore {backup} --path / --force")).await;
 
-    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
     assert_eq!(node.shell.ok("get /app/config").await.trim(), "blue");
     assert_eq!(node.etcd.list("election").await, ["election/term"]);
     for lock in [held.as_str(), "/app/leader", &format!("/etcd/election/={lease}")] {
         assert!(!node.exists(lock).await, "{lock}");
-        assert!(ran.out.contains(&format!("cannot restore {lock}")), "{ran:?}");
+        assert!(outcome.out.contains(&format!("cannot restore {lock}")), "{outcome:?}");
     }
 
     // The counter had advanced since the backup.
@@ -146,9 +147,10 @@ async fn a_backup_does_not_overwrite_the_value_of_a_lock() {
     node.shell.ok("rm /app/leader").await;
     let mut holder = node.connect().await;
     holder.create_with("/app/leader", HOLDER, EPHEMERAL).await;
-    let ran = node.shell.run(&format!("restore {backup} --path /app --overwrite --force")).await;
+    let outcome =
+        node.shell.run(&format!("restore {backup} --path /app --overwrite --force")).await;
 
-    assert!(ran.code == 0 && ran.out.contains("cannot restore /app/leader"), "{ran:?}");
+    assert!(outcome.code == 0 && outcome.out.contains("cannot restore /app/leader"), "{outcome:?}");
     assert_eq!(node.shell.ok("get /app/leader").await.trim(), HOLDER);
 }
 

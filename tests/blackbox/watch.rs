@@ -1,4 +1,4 @@
-//! A subscriber whose node is killed continues at another node, and misses no change.
+//! Tests that a subscriber whose node is killed resumes on another node without missing a change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +11,19 @@ use crate::harness::{Cluster, eventually};
 
 const WRITERS: u64 = 3;
 const KILLS: u64 = 5;
-/// Changes of each writer that must have come between two kills.
+/// The number of changes per writer that must arrive between two kills.
 const CHANGES: u64 = 15;
 
-/// Each writer's counter goes 0, 1, 2, …: a change that is missed or doubled shows.
+/// Increments the counter at `path` until `stop` is set, so that a missed or duplicated change is
+/// detectable.
 async fn count(client: Client, path: String, stop: Arc<AtomicBool>) -> u64 {
     let mut value = 0;
     while !stop.load(Ordering::Relaxed) {
         value += 1;
         let data = value.to_string().into_bytes();
         client.set(&path, data, Some(value as i32 - 1)).await.unwrap();
-        // Something that comes and goes in between.
+
+        // Also create and delete a child in between.
         let child = format!("{path}/{value}");
         client.create(&Create { path: child.clone(), ..Create::default() }).await.unwrap();
         client.delete(&child, None).await.unwrap();
@@ -29,7 +31,7 @@ async fn count(client: Client, path: String, stop: Arc<AtomicBool>) -> u64 {
     value
 }
 
-/// The state according to the stream.
+/// The state as reconstructed from the stream.
 #[derive(Default)]
 struct Rebuilt {
     counters: BTreeMap<String, u64>,
@@ -93,7 +95,8 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
     for writer in 0..WRITERS {
         let path = format!("/w/{writer}");
         setup.create(&Create { path: path.clone(), ..Create::default() }).await.unwrap();
-        // Their own connections and endpoints: they shall survive what the subscriber survives.
+        // Each writer has its own connections and endpoints, and has to survive the same kills as
+        // the subscriber.
         let client = cluster.client_from(writer as usize % 3);
         writers.push(tokio::spawn(count(client, path, stop.clone())));
     }
@@ -106,46 +109,51 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
     let last = Arc::new(AtomicU64::new(u64::MAX));
     let end = last.clone();
     let reading = tokio::spawn(async move {
-        let mut rebuilt = Rebuilt::default();
-        while rebuilt.zxid < end.load(Ordering::Relaxed) {
+        let mut replica = Rebuilt::default();
+        while replica.zxid < end.load(Ordering::Relaxed) {
             let event = watch.next().await.unwrap();
-            rebuilt.take(event);
-            seen.store(rebuilt.zxid, Ordering::Relaxed);
+            replica.take(event);
+            seen.store(replica.zxid, Ordering::Relaxed);
         }
-        rebuilt
+        replica
     });
 
     for _ in 0..KILLS {
         let goal = zxid.load(Ordering::Relaxed) + 3 * WRITERS * CHANGES;
         eventually("more changes", async || {
-            let is_there = zxid.load(Ordering::Relaxed) >= goal;
-            (is_there || reading.is_finished()).then_some(())
+            let is_reached = zxid.load(Ordering::Relaxed) >= goal;
+            (is_reached || reading.is_finished()).then_some(())
         })
         .await;
+
         let endpoint = subscriber.endpoint();
-        let place = cluster.nodes.iter().position(|node| node.url("") == endpoint).unwrap();
-        cluster.nodes[place].kill9();
+        let index_to_kill = cluster.nodes.iter().position(|node| node.url("") == endpoint).unwrap();
+        cluster.nodes[index_to_kill].kill9();
         eventually("a connection elsewhere", async || {
             (subscriber.endpoint() != endpoint || reading.is_finished()).then_some(())
         })
         .await;
-        cluster.nodes[place].spawn();
-        cluster.nodes[place].ready().await;
+
+        cluster.nodes[index_to_kill].spawn();
+        cluster.nodes[index_to_kill].ready().await;
     }
+
     stop.store(true, Ordering::Relaxed);
     let mut counters = BTreeMap::from([("/w".to_owned(), 0)]);
     for (index, writer) in writers.into_iter().enumerate() {
         counters.insert(format!("/w/{index}"), writer.await.unwrap());
     }
-    // The last change of all, which ends the reading.
-    let done = setup.set("/w", b"1".to_vec(), None).await.unwrap();
+
+    // Make one final change, which tells the reader to stop.
+    let changed = setup.set("/w", b"1".to_vec(), None).await.unwrap();
     counters.insert("/w".to_owned(), 1);
-    last.store(done.zxid, Ordering::Relaxed);
-    let rebuilt = reading.await.unwrap();
-    assert_eq!(rebuilt.counters, counters);
-    assert_eq!(rebuilt.snapshots, 1, "everything after the first snapshot came as changes");
-    let found = setup.children("/w", true, false, ReadOptions::Linearizable).await.unwrap();
-    assert_eq!(found.children.len() as u64, WRITERS);
+    last.store(changed.zxid, Ordering::Relaxed);
+
+    let replica = reading.await.unwrap();
+    assert_eq!(replica.counters, counters);
+    assert_eq!(replica.snapshots, 1, "everything after the first snapshot came as changes");
+    let listing = setup.children("/w", true, false, ReadOptions::Linearizable).await.unwrap();
+    assert_eq!(listing.children.len() as u64, WRITERS);
 }
 
 #[tokio::test]
@@ -158,6 +166,7 @@ async fn the_first_list_of_a_stream_has_every_registration_that_was_acknowledged
         let mut registration = http.post(url).body(format!("port={port}")).send().await.unwrap();
         let registered = registration.chunk().await.unwrap().expect("the first event");
         assert!(registered.starts_with(b"event: registered"), "{registered:?}");
+
         for node in &cluster.nodes {
             let url = node.url(&format!("/v1/services/new-{port}?watch=true"));
             let mut stream = http.get(url).send().await.unwrap();

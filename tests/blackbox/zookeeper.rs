@@ -1,4 +1,4 @@
-//! A client of ZooKeeper's protocol that reconnects with its session, as ZooKeeper's own clients do.
+//! A ZooKeeper client that reconnects and resumes its session, as the official clients do.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use roost::types::SessionId;
 use roost::zk_client::Connection;
 use tokio::time::sleep;
 
-/// Time between two attempts to connect.
+/// The delay between connection attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Flags for [`ZooKeeper::create_with`].
@@ -15,11 +15,11 @@ pub(crate) const EPHEMERAL: i32 = 1;
 pub(crate) const SEQUENTIAL: i32 = 2;
 
 pub(crate) struct ZooKeeper {
-    /// The ports of the servers. The client is connected to the first.
+    /// The servers' ports. The client is connected to the first.
     servers: Vec<u16>,
     connection: Connection,
     last_zxid: i64,
-    /// Whether the session may end. Then the client opens another one.
+    /// Whether the session is allowed to expire, in which case the client opens a new one.
     pub(crate) may_expire: bool,
 }
 
@@ -33,19 +33,21 @@ impl ZooKeeper {
         self.connection.session.session
     }
 
-    /// Returns the answer. `None` if the connection was lost before; then there is a new one.
+    /// Sends `request` and returns its response. If the connection is lost first, reconnects and
+    /// returns `None`.
     async fn ask(&mut self, request: &Request) -> Option<Response> {
-        let Ok((zxid, answer)) = self.connection.ask(request).await else {
+        let Ok((zxid, result)) = self.connection.ask(request).await else {
             self.servers.rotate_left(1);
-            let again = self.connection.session.again(self.last_zxid);
-            self.connection = attach(&mut self.servers, again, self.may_expire).await;
+            let resume = self.connection.session.again(self.last_zxid);
+            self.connection = attach(&mut self.servers, resume, self.may_expire).await;
             return None;
         };
+
         self.last_zxid = zxid;
-        Some(answer.unwrap_or_else(|err| panic!("error {err}: {request:?}")))
+        Some(result.unwrap_or_else(|err| panic!("error {err}: {request:?}")))
     }
 
-    /// Returns the version of a znode that exists.
+    /// Returns the version of an existing znode.
     pub(crate) async fn version(&mut self, path: &str) -> i32 {
         let exists = Request::Exists(PathWatch { path: path.to_owned(), watch: false });
         loop {
@@ -60,8 +62,8 @@ impl ZooKeeper {
     /// Creates a znode. Panics if the connection is lost.
     pub(crate) async fn create(&mut self, path: &str, is_ephemeral: bool) {
         let create = Create::open(path, b"", i32::from(is_ephemeral));
-        let answer = self.ask(&Request::Write(WriteOp::Create(create))).await;
-        answer.expect("the connection lasts");
+        let response = self.ask(&Request::Write(WriteOp::Create(create))).await;
+        response.expect("the connection lasts");
     }
 
     /// Creates a znode with ZooKeeper's `flags`, and returns its path with any sequence number.
@@ -80,20 +82,22 @@ impl ZooKeeper {
         response.is_ok()
     }
 
-    /// Sets the data of a znode that has this version, once.
+    /// Sets the data of a znode that is at `version`, exactly once.
     pub(crate) async fn set(&mut self, path: &str, version: i32) {
         let set = Request::Write(WriteOp::set(path, version.to_string().as_bytes(), version));
         while self.ask(&set).await.is_none() {
-            // The session has moved, so the write through the lost connection is done by now or never.
+            // The session has moved, so the write on the lost connection has either been applied by
+            // now or never will be.
             match self.version(path).await {
-                now if now == version + 1 => return,
-                now => assert_eq!(now, version, "{path}"),
+                current if current == version + 1 => return,
+                current => assert_eq!(current, version, "{path}"),
             }
         }
     }
 }
 
-/// Connects to the first server that accepts the client. Tries until one does, because the test limits the time.
+/// Connects to the first server that accepts the session. Retries forever, because the test has its
+/// own timeout.
 async fn attach(servers: &mut [u16], mut hello: ConnectRequest, may_expire: bool) -> Connection {
     loop {
         match Connection::connect(("127.0.0.1", servers[0]), &hello).await {
@@ -106,8 +110,9 @@ async fn attach(servers: &mut [u16], mut hello: ConnectRequest, may_expire: bool
             Ok(_) => panic!("the session {} has ended", hello.session),
             Err(_) => {}
         }
+
         servers.rotate_left(1);
-        // Until the next server is tried, as clients do.
+        // Pause before trying the next server, as real clients do.
         sleep(RETRY_INTERVAL).await;
     }
 }

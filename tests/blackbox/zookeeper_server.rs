@@ -1,4 +1,4 @@
-//! A server of ZooKeeper.
+//! Runs a real ZooKeeper server.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,13 +9,13 @@ use crate::harness::{Process, log_in};
 const JAVA: &str = "/usr/bin/java";
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 
-/// Returns whether ZooKeeper is installed. If `CI` is set, it has to be.
+/// Returns whether ZooKeeper is installed. Panics if it is missing and `CI` is set.
 pub(crate) fn is_installed() -> bool {
     let is_installed = Path::new(JAVA).exists() && Path::new(JAR).exists();
     if !is_installed {
-        let why = "ZooKeeper is not installed; scripts/install-zookeeper.sh does it on Debian";
-        assert!(std::env::var_os("CI").is_none(), "{why}");
-        eprintln!("skipped: {why}");
+        let message = "ZooKeeper is not installed; scripts/install-zookeeper.sh does it on Debian";
+        assert!(std::env::var_os("CI").is_none(), "{message}");
+        eprintln!("skipped: {message}");
     }
     is_installed
 }
@@ -28,7 +28,7 @@ pub(crate) struct ZooKeeperServer {
 }
 
 impl ZooKeeperServer {
-    /// Starts a new server with everything that the tests need. It does not sync its disk.
+    /// Starts a new server with all the features that the tests need, and with fsync disabled.
     pub(crate) fn start(dir: &Path, port: u16) -> ZooKeeperServer {
         fs::create_dir_all(dir).unwrap();
         let (config, data) = (dir.join("zoo.cfg"), dir.join("data"));
@@ -38,6 +38,7 @@ impl ZooKeeperServer {
             data.display()
         );
         fs::write(&config, text).unwrap();
+
         let log = log_in(dir, "log");
         let process = run(&config, &log);
         ZooKeeperServer { config, log, address: format!("127.0.0.1:{port}"), process }
@@ -52,7 +53,7 @@ fn run(config: &Path, log: &Path) -> Process {
     let mut command = Command::new(JAVA);
     command
         .args(["-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"])
-        // Otherwise it deletes containers and znodes with a TTL at any moment.
+        // Otherwise, it could delete container and TTL znodes at any moment.
         .arg("-Dznode.container.checkIntervalMs=86400000")
         .args(["-cp", JAR, "org.apache.zookeeper.server.quorum.QuorumPeerMain"])
         .arg(config);

@@ -72,7 +72,7 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     });
 
     let found = nodes[1].watching().followers(&path(PROVIDERS)).await;
-    let count_on = |node: u64| found.all.iter().filter(|one| one.node == node).count();
+    let count_on = |node: u64| found.all.iter().filter(|entry| entry.node == node).count();
     // A watch on one provider does not count as a subscriber of the list, but a watch on the whole
     // subtree does.
     assert_eq!((count_on(1), count_on(2), count_on(3), found.unknown), (1, 2, 1, vec![]));
