@@ -5,89 +5,98 @@ use super::checks::CheckedService;
 use super::instance::Instance;
 use crate::types::{PathError, ZnodePath, escaped, table};
 
-/// The znode with notes about the health of instances: a folder for each list, with a note for each instance. Only the tree writes there.
+/// The root znode of the instances' health records. It has a folder per instance list, with one
+/// record per instance. Only the tree writes there.
 pub const HEALTH: &str = "/roost/health";
 
 table! {
-    /// The health of an instance, independent of its own status.
+    /// The health of an instance as the registry observes it, independent of the status that the
+    /// instance reports.
     #[derive(
         Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize,
     )]
     #[serde(rename_all = "lowercase")]
     pub enum Health {
-        /// No problem is known.
+        /// The instance has no known problem.
         #[default]
         Healthy = "healthy",
-        /// Its session is silent, but removal protection keeps it.
+        /// The instance's session is unresponsive, but is held by removal protection.
         Suspect = "suspect",
-        /// The registry's probes of it fail.
+        /// The instance is failing the registry's probes.
         Unhealthy = "unhealthy",
-        /// Its program is gone, see [`Absence`]. Lists leave it out. Clients of earlier versions know no other word for it.
+        /// The instance's provider is dead (see [`Absence`]), so lists omit it. It is reported as
+        /// `unhealthy`, because older clients know no other name for it.
         Gone = "unhealthy",
     }
 
-    /// Returns the word for it.
+    /// Returns the name of the health state, as used in the API.
     pub fn name(self) -> &'static str;
 }
 
 impl Health {
-    /// Returns whether no problem is known.
+    /// Returns whether the instance has no known problem.
     pub fn is_healthy(&self) -> bool {
         *self == Health::Healthy
     }
 }
 
-/// Removes the instances that are gone or whose probes fail. If the probes of all fail, the registry probably cannot reach them, and they
-/// stay.
-pub fn callable<T>(all: &mut Vec<T>, health: impl Fn(&T) -> Health) {
-    all.retain(|one| health(one) != Health::Gone);
-    let works = |one: &T| health(one) != Health::Unhealthy;
-    if all.iter().any(works) {
-        all.retain(works);
+/// Removes dead and unhealthy instances from `instances`.
+///
+/// If all remaining instances are unhealthy, they are kept, because the likely cause is that the
+/// registry cannot reach them.
+pub fn callable<T>(instances: &mut Vec<T>, health: impl Fn(&T) -> Health) {
+    instances.retain(|instance| health(instance) != Health::Gone);
+
+    let is_passing = |instance: &T| health(instance) != Health::Unhealthy;
+    if instances.iter().any(is_passing) {
+        instances.retain(is_passing);
     }
 }
 
 table! {
-    /// Whether the program of an instance is gone.
+    /// Whether an instance's provider is dead, and how that was detected.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]
     pub enum Absence {
-        /// Its port has accepted connections before, and refuses them now.
+        /// The provider's port used to accept connections and now refuses them.
         Refused = Some("its port refuses connections"),
-        /// It has not reported in time.
+        /// The provider did not report in time.
         Silent = Some("it has not reported in time"),
-        /// It was gone, and is back.
+        /// The provider was considered dead, but has come back.
         Back = None,
     }
 
-    /// Returns in words why the program is gone. `None` if it is back.
+    /// Returns a human-readable reason why the provider is considered dead, or `None` if it has
+    /// come back.
     pub fn reason(self) -> Option<&'static str>;
 }
 
-/// The note about an instance.
+/// The health record of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The zxid of its registration. The note does not apply to a later registration at the same path.
+    /// The zxid that created the registration. The record does not apply to a later registration at
+    /// the same path.
     pub czxid: u64,
-    /// Whether the registry's probes of it fail.
+    /// Whether the instance is failing the registry's probes.
     #[serde(default)]
     pub unhealthy: bool,
-    /// The transaction that has changed this. Unlike the last change of the note, it does not follow the others. Missing before feature level 4.
+    /// The zxid that last changed `unhealthy`. Unlike the record's modification zxid, it is not
+    /// affected by changes to the other fields. Absent before feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probed: Option<u64>,
-    /// Whether its session is silent, and removal protection keeps it.
+    /// Whether the instance's session is unresponsive and held by removal protection.
     #[serde(default)]
     pub suspect: bool,
-    /// Whether its program is gone. `None` if it never was.
+    /// Whether the provider is dead. `None` if it has never been.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub absence: Option<Absence>,
-    /// Since when it is gone, or back, in ms of the cluster clock.
+    /// When the provider died or came back, in ms on the cluster clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_ms: Option<u64>,
 }
 
 impl Finding {
-    /// Returns the health of the instance. A probe counts for more than silence.
+    /// Returns the instance's health. A probe result takes precedence over missed heartbeats.
     pub fn health(self) -> Health {
         match self {
             Finding { absence: Some(Absence::Refused | Absence::Silent), .. } => Health::Gone,
@@ -97,25 +106,29 @@ impl Finding {
         }
     }
 
-    /// Returns the same with another absence, at this time of the cluster clock, ms. An instance that was never gone cannot be back.
+    /// Returns a copy of the record with `absence` recorded at `cluster_ms`. `Back` is ignored
+    /// unless the provider is currently dead.
     pub fn with(self, absence: Absence, cluster_ms: u64) -> Finding {
         let was_gone = self.health() == Health::Gone;
         if absence == Absence::Back && !was_gone {
             return self;
         }
+
         let is_still_gone = was_gone && absence != Absence::Back;
         let since_ms = self.since_ms.filter(|_| is_still_gone).or(Some(cluster_ms));
         Finding { absence: Some(absence), since_ms, ..self }
     }
 
-    /// Returns since when the program is gone, in ms of the cluster clock.
+    /// Returns when the provider died, in ms on the cluster clock, or `None` if it is not dead.
     pub fn gone_since_ms(self) -> Option<u64> {
         self.since_ms.filter(|_| self.health() == Health::Gone)
     }
 
-    /// Returns whether another program may have taken the place of this one, at this time of the cluster clock, ms. A restarted program
-    /// listens on the port before it registers. If it does not do so within the timeout of the session, and the session is not silent, the
-    /// program itself was never dead.
+    /// Returns whether a new process may have replaced this provider as of `cluster_ms`.
+    ///
+    /// A restarted process listens on its port before it registers. If it does not register within
+    /// the session timeout (`timeout_ms`), and the session is still sending heartbeats, the
+    /// original process was never dead.
     pub fn may_have_successor(self, cluster_ms: u64, timeout_ms: u32) -> bool {
         match self.absence {
             None => false,
@@ -128,44 +141,60 @@ impl Finding {
     }
 }
 
-/// Returns the znode with the notes for a list. Error: the path would be too long.
+/// Returns the parent znode of the health records for `list`. Fails if the path would be too long.
 pub fn health_notes(list: &str) -> Result<ZnodePath, PathError> {
     ZnodePath::parse(&format!("{HEALTH}/{}", escaped(list)))
 }
 
-/// Returns the znode with the note for an instance. Error: the path would be too long, or is the root.
+/// Returns the path of the health record for `instance`. Fails if the path would be too long, or if
+/// `instance` is the root.
 pub fn health_note(instance: &ZnodePath) -> Result<ZnodePath, PathError> {
     health_notes(instance.parent_str().unwrap_or_default())?.child(instance.name())
 }
 
-/// Returns whether a path is below [`HEALTH`].
+/// Returns whether `path` is under [`HEALTH`].
 pub fn is_health_note(path: &str) -> bool {
     path.strip_prefix(HEALTH).is_some_and(|rest| rest.starts_with('/'))
 }
 
-/// Returns the instance whose note is at this path, or the list whose notes are below it. `None` for any other path.
+/// Maps the path of a health record to its instance, or the path of a health folder to its list.
+/// Returns `None` for any other path.
 pub fn noted_at(path: &str) -> Option<ZnodePath> {
     let rest = path.strip_prefix(HEALTH)?.strip_prefix('/')?;
-    let (list, name) = rest.split_once('/').map_or((rest, None), |(list, name)| (list, Some(name)));
+    let (list, name) = match rest.split_once('/') {
+        Some((list, name)) => (list, Some(name)),
+        None => (rest, None),
+    };
+
     let list = ZnodePath::parse(&percent_decode_str(list).decode_utf8().ok()?).ok()?;
-    name.map_or_else(|| Some(list.clone()), |name| list.child(name).ok())
+    match name {
+        Some(name) => list.child(name).ok(),
+        None => Some(list),
+    }
 }
 
-/// How an instance outlives the silence of its program. Other instances end with their session.
+/// Describes an instance that stays registered after its provider stops sending heartbeats. Other
+/// instances are removed with their session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stay {
-    /// Whether its program has to report within the timeout of its session.
+    /// Whether the provider must report within its session timeout.
     pub reports: bool,
-    /// Whether it gets no traffic any more: its program is gone, or a check fails.
+    /// Whether the instance no longer receives traffic, because its provider is dead or a check is
+    /// failing.
     pub is_critical: bool,
-    /// When it is removed, in ms of the cluster clock. `None` if it stays as it is.
+    /// When the instance will be removed, in ms on the cluster clock. `None` if no removal is
+    /// scheduled.
     pub removed_at_ms: Option<u64>,
 }
 
 impl Stay {
-    /// Reads the data of a registration in roost's own layout. `gone_since_ms` says since when its program is gone, if it is.
+    /// Derives the retention from the data of a registration in the native layout. `gone_since_ms`
+    /// is when its provider died, if it is dead.
+    ///
+    /// Returns `None` if the instance is removed with its session.
     pub fn of(data: &[u8], gone_since_ms: Option<u64>) -> Option<Stay> {
         let instance: Instance = serde_json::from_slice(data).ok()?;
+
         if let Some(service) = CheckedService::of(&instance.metadata) {
             return Some(Stay {
                 reports: service.has_ttl(),
@@ -173,6 +202,7 @@ impl Stay {
                 removed_at_ms: service.removed_at_ms(gone_since_ms),
             });
         }
+
         let after_ms = instance.removed_after_ms?;
         Some(Stay {
             reports: true,
@@ -187,8 +217,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_notes_of_a_list_are_together_and_each_names_its_instance() {
-        for (instance, note) in [
+    fn health_record_paths_are_grouped_by_list_and_map_back_to_their_instance() {
+        for (instance, record) in [
             ("/services/web/providers/a", "/roost/health/%2Fservices%2Fweb%2Fproviders/a"),
             (
                 "/dubbo/org%2FX/providers/d%3A",
@@ -197,10 +227,11 @@ mod tests {
             ("/10.0.0.1:80", "/roost/health/%2F/10.0.0.1:80"),
         ] {
             let instance = ZnodePath::parse(instance).unwrap();
-            assert_eq!(health_note(&instance).unwrap().as_str(), note);
-            assert_eq!(noted_at(note), Some(instance));
-            assert!(is_health_note(note));
+            assert_eq!(health_note(&instance).unwrap().as_str(), record);
+            assert_eq!(noted_at(record), Some(instance));
+            assert!(is_health_note(record));
         }
+
         assert_eq!(noted_at("/roost/health/%2Fa").unwrap().as_str(), "/a");
         for other in [HEALTH, "/roost/health/a", "/roost/healthx/%2Fa/b", "/a/b", "/"] {
             assert_eq!(noted_at(other), None, "{other}");
@@ -212,29 +243,33 @@ mod tests {
     }
 
     #[test]
-    fn what_a_probe_has_found_counts_for_more_than_silence() {
-        let of =
+    fn probe_result_takes_precedence_over_missed_heartbeats() {
+        let record =
             |unhealthy, suspect| Finding { czxid: 7, unhealthy, suspect, ..Finding::default() };
         for (finding, expected) in [
-            (of(false, false), Health::Healthy),
-            (of(false, true), Health::Suspect),
-            (of(true, false), Health::Unhealthy),
-            (of(true, true), Health::Unhealthy),
+            (record(false, false), Health::Healthy),
+            (record(false, true), Health::Suspect),
+            (record(true, false), Health::Unhealthy),
+            (record(true, true), Health::Unhealthy),
         ] {
             assert_eq!(finding.health(), expected);
             assert_eq!(Finding::read(&finding.to_data()), Some(finding));
         }
-        assert_eq!(Finding::read(br#"{"czxid":7}"#), Some(of(false, false)));
+
+        assert_eq!(Finding::read(br#"{"czxid":7}"#), Some(record(false, false)));
         assert!(Finding::read(b"{}").is_none() && Finding::read(b"7").is_none());
-        let gone = Finding { absence: Some(Absence::Silent), since_ms: Some(5), ..of(true, true) };
+
+        let gone =
+            Finding { absence: Some(Absence::Silent), since_ms: Some(5), ..record(true, true) };
         assert_eq!((gone.health(), Finding::read(&gone.to_data())), (Health::Gone, Some(gone)));
-        // Nodes of earlier versions write the same bytes.
-        assert!(!String::from_utf8(of(true, true).to_data()).unwrap().contains("since"));
+        // Unset fields are omitted, so that nodes running earlier versions write the same bytes.
+        assert!(!String::from_utf8(record(true, true).to_data()).unwrap().contains("since"));
     }
 
     #[test]
-    fn an_instance_stays_as_long_as_its_registration_says() {
+    fn instance_is_retained_for_removed_after_ms() {
         assert_eq!(Stay::of(br#"{"host":"h","port":80}"#, Some(7)), None);
+
         let data = br#"{"host":"h","port":80,"removed_after_ms":15000}"#;
         let stay = Stay { reports: true, is_critical: false, removed_at_ms: None };
         assert_eq!(Stay::of(data, None), Some(stay));
@@ -243,18 +278,20 @@ mod tests {
     }
 
     #[test]
-    fn what_an_earlier_version_has_stored_for_a_consul_client_counts_as_before() {
+    fn consul_checks_stored_by_earlier_versions_keep_their_retention() {
         let stored = |check: &str| {
             let service = format!(r#"{{"id":"web","node":"10.0.0.7","checks":[{check}]}}"#);
             let metadata = serde_json::json!({ "consul.service": service });
             serde_json::json!({"host": "h", "port": 80, "metadata": metadata}).to_string()
         };
+
         let ttl =
             stored(r#"{"id":"a","ttl_ms":9000,"deregister_after_ms":60000,"status":"passing"}"#);
         let alive = Stay { reports: true, is_critical: false, removed_at_ms: None };
         assert_eq!(Stay::of(ttl.as_bytes(), None), Some(alive));
         let gone = Stay { is_critical: true, removed_at_ms: Some(60_005), ..alive };
         assert_eq!(Stay::of(ttl.as_bytes(), Some(5)), Some(gone));
+
         let probe = stored(
             r#"{"id":"a","probe":"tcp://10.0.0.7:80","deregister_after_ms":60000,"status":"critical","failing_since_ms":9}"#,
         );

@@ -1,5 +1,5 @@
-//! The definition of an instance of a service, for all layouts and protocols. `src/core/api/described.rs` says how to add a
-//! field.
+//! The representation of a service instance that all layouts and protocols share. See
+//! `src/core/api/described.rs` for how to add a field.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -13,72 +13,83 @@ use super::edition::Edition;
 use crate::api::{Endpoint, describes_instance};
 use crate::types::ensure;
 
-/// The default weight.
+/// The weight of an instance that does not specify one.
 pub const WEIGHT_DEFAULT: u32 = 100;
-/// The default status.
+/// The status of an instance that does not specify one.
 pub const STATUS_DEFAULT: &str = "up";
-/// What an instance can say about itself. Consumers send traffic only to the first.
+/// The statuses that an instance can report. Consumers only send traffic to the first.
 pub const STATUSES: [&str; 4] = [STATUS_DEFAULT, "starting", "draining", "out_of_service"];
-/// The key of the metadata with what only Eureka's clients know, as JSON. Other instances do not have it.
+/// The metadata key that holds the Eureka-specific fields as JSON. Only instances registered
+/// through the Eureka API have it.
 pub const EUREKA: &str = "eureka-instance";
 
-/// The protocol by which an instance in roost's own layout was registered. A program can register the same address with several.
+/// The protocol through which an instance in the native layout was registered. A provider can
+/// register the same address through several protocols.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
-    /// roost's own, by HTTP or ZooKeeper's protocol.
+    /// roost's HTTP API or the ZooKeeper protocol.
     Roost,
-    /// That of Consul's clients.
+    /// The Consul API.
     Consul,
-    /// That of Eureka's clients.
+    /// The Eureka API.
     Eureka,
-    /// That of Nacos's clients.
+    /// The Nacos API.
     Nacos,
 }
 
 impl Protocol {
-    /// Returns the protocol of a registration with this name and these metadata.
+    /// Infers the protocol from a registration's znode `name` and `metadata`.
     pub fn of(name: &str, metadata: &BTreeMap<String, String>) -> Protocol {
-        // Address, port, cluster and group.
+        // A Nacos name consists of address, port, cluster and group, separated by `#`.
         let is_nacos = name.matches('#').count() >= 3;
-        match metadata {
-            _ if metadata.contains_key(EUREKA) => Protocol::Eureka,
-            // Nacos also has instances with checks.
-            _ if metadata.contains_key(CONSUL) && !(is_nacos && name.ends_with(PERSISTENT)) => {
-                Protocol::Consul
-            }
-            _ if is_nacos => Protocol::Nacos,
-            _ => Protocol::Roost,
+        // Persistent Nacos instances store their checks in the same way as Consul instances.
+        let is_persistent_nacos = is_nacos && name.ends_with(PERSISTENT);
+
+        if metadata.contains_key(EUREKA) {
+            Protocol::Eureka
+        } else if metadata.contains_key(CONSUL) && !is_persistent_nacos {
+            Protocol::Consul
+        } else if is_nacos {
+            Protocol::Nacos
+        } else {
+            Protocol::Roost
         }
     }
 }
 
-/// Returns whether the metadata with this key are of use only to clients of the protocol by which the instance was registered.
+/// Returns whether the metadata `key` is only meaningful to clients of the protocol through which
+/// the instance was registered.
 pub fn is_of_one_protocol(key: &str) -> bool {
     [CONSUL, EUREKA].contains(&key)
 }
 
 describes_instance! {
-/// An instance of a service as its registration describes it. Its JSON is the data of a registration in roost's own layout. Unknown
-/// fields are ignored there, because later versions may have written them.
+/// A service instance, as described by its registration.
+///
+/// Its JSON form is the data of a registration in the native layout. Unknown fields are ignored,
+/// because a later version may have written them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// The name or IP address at which it can be reached.
+    /// The host name or IP address.
     pub host: String,
-    /// Range: 1..=65535.
+    /// The port, from 1 to 65535.
     pub port: u16,
     /// The share of traffic relative to the other instances.
     #[serde(default = "default_weight")]
     pub weight: u32,
-    /// Further information, as texts.
+    /// Arbitrary key-value data.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
-    /// `up`, `starting`, `draining`, `out_of_service`, or what the owners of the service agree on.
+    /// `up`, `starting`, `draining`, `out_of_service`, or a custom value that the service's owners
+    /// have agreed on.
     #[serde(default = "default_status")]
     pub status: String,
-    /// The framework: the name of the layout, or `spring` or `dubbo_application` in Curator's layout.
+    /// The framework that registered the instance: the name of the layout, or `spring` or
+    /// `dubbo_application` in Curator's layout.
     #[serde(skip, default = "own_layout")]
     pub layout: Cow<'static, str>,
-    /// All its addresses, if it has several. Only other frameworks have this field and the next one.
+    /// All of the instance's addresses, if it has more than one. This field and `release` are not
+    /// used in the native layout.
     #[serde(skip)]
     pub endpoints: Vec<Endpoint>,
     /// The version of the service.
@@ -99,7 +110,7 @@ fn own_layout() -> Cow<'static, str> {
     Cow::Borrowed("roost")
 }
 
-/// Returns `host:port`, the host in brackets if it is an IPv6 address.
+/// Returns `host:port`, with brackets around an IPv6 address.
 pub fn addr(host: &str, port: u16) -> String {
     match host.contains(':') && !host.starts_with('[') {
         true => format!("[{host}]:{port}"),
@@ -108,13 +119,14 @@ pub fn addr(host: &str, port: u16) -> String {
 }
 
 impl Instance {
-    /// Yields its tags: the metadata `tags`, separated by commas.
+    /// Iterates over the instance's tags, which are the comma-separated values of the metadata key
+    /// `tags`.
     pub fn tags(&self) -> impl Iterator<Item = &str> {
         let tags = self.metadata.get("tags").map_or("", String::as_str);
         tags.split(',').map(str::trim).filter(|tag| !tag.is_empty())
     }
 
-    /// Returns an instance with the default values. Error: nobody could reach it.
+    /// Creates an instance with default values. Fails if `host` is empty or `port` is 0.
     pub fn at(
         layout: impl Into<Cow<'static, str>>,
         host: &str,
@@ -132,9 +144,11 @@ impl Instance {
         Ok(instance)
     }
 
-    /// Reads the data of a registration in roost's own layout.
+    /// Parses the data of a registration in the native layout.
     pub(super) fn own(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
         let mut object = object(data)?;
+
+        // Convert numbers written as `"80"` or `80.0`, which serde would reject.
         for name in ["port", "weight"] {
             if let Some(value) = object.get_mut(name)
                 && let Some(number) = edition.whole(value)
@@ -142,95 +156,104 @@ impl Instance {
                 *value = Value::from(number);
             }
         }
+
         let instance: Instance = parse(object)?;
         instance.check()?;
         Ok(instance)
     }
 
-    /// Returns the data of a registration in roost's own layout. `more` are fields that this version does not know.
+    /// Serializes the instance as a registration in the native layout. `more` contains fields that
+    /// this version does not recognize, which are preserved.
     pub fn to_data(&self, more: Map<String, Value>) -> Vec<u8> {
         let data = serde_json::to_vec(self).expect("texts and numbers always encode");
         if more.is_empty() {
             return data;
         }
-        let mut all: Map<String, Value> = serde_json::from_slice(&data).expect("it is an object");
+
+        let mut fields: Map<String, Value> =
+            serde_json::from_slice(&data).expect("it is an object");
         for (name, value) in more {
-            all.entry(name).or_insert(value);
+            fields.entry(name).or_insert(value);
         }
-        Value::Object(all).to_string().into_bytes()
+        Value::Object(fields).to_string().into_bytes()
     }
 
-    /// Checks that the instance can be reached. Error: why not.
+    /// Checks that the instance has a usable address.
     fn check(&self) -> Result<(), String> {
         ensure!(!self.host.is_empty(), "its host is empty");
         ensure!(self.port != 0, "its port is 0");
         Ok(())
     }
 
-    /// Returns whether consumers should call it, as far as the instance itself and operators decide that.
+    /// Returns whether the instance's status and weight allow traffic. This ignores its health.
     pub fn wants_traffic(&self) -> bool {
         self.status == STATUS_DEFAULT && self.weight > 0
     }
 
-    /// Returns its host and port as [`addr`] joins them.
+    /// Returns `host:port`, formatted by [`addr`].
     pub fn addr(&self) -> String {
         addr(&self.host, self.port)
     }
 
-    /// Returns the values that differ in another description of the same instance, by JSON pointer; null if this one has no value.
-    pub fn hidden_by(&self, shown: &Instance) -> BTreeMap<String, Value> {
-        let mut hidden = BTreeMap::new();
-        if self.weight != shown.weight {
-            hidden.insert("/weight".to_owned(), Value::from(self.weight));
+    /// Returns this instance's values for the fields that differ in `overridden`, keyed by JSON
+    /// pointer. A value is null if this instance does not have the field.
+    pub fn hidden_by(&self, overridden: &Instance) -> BTreeMap<String, Value> {
+        let mut originals = BTreeMap::new();
+        if self.weight != overridden.weight {
+            originals.insert("/weight".to_owned(), Value::from(self.weight));
         }
-        if self.status != shown.status {
-            hidden.insert("/status".to_owned(), Value::from(self.status.as_str()));
+        if self.status != overridden.status {
+            originals.insert("/status".to_owned(), Value::from(self.status.as_str()));
         }
-        for key in self.metadata.keys().chain(shown.metadata.keys()) {
-            let own = self.metadata.get(key);
-            if own != shown.metadata.get(key) {
+
+        for key in self.metadata.keys().chain(overridden.metadata.keys()) {
+            let original = self.metadata.get(key);
+            if original != overridden.metadata.get(key) {
                 let key = key.replace('~', "~0").replace('/', "~1");
-                let own = own.map_or(Value::Null, |own| Value::from(own.as_str()));
-                hidden.insert(format!("/metadata/{key}"), own);
+                let original =
+                    original.map_or(Value::Null, |original| Value::from(original.as_str()));
+                originals.insert(format!("/metadata/{key}"), original);
             }
         }
-        hidden
+
+        originals
     }
 }
 
-/// A consumer, as in the data of its znode.
+/// A consumer, as stored in its znode.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Consumer {
-    /// Its description.
+    /// Arbitrary key-value data that describes the consumer.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
 }
 
 impl Consumer {
-    /// Returns the data of its znode.
+    /// Serializes the consumer as the data of its znode.
     pub fn to_data(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("texts always encode")
     }
 
-    /// Parses the data of its znode. Error: the reason, as a sentence for people.
+    /// Parses the data of a consumer znode. Fails with a human-readable reason.
     pub fn from_data(data: Option<&[u8]>) -> Result<Consumer, String> {
         parse(object(data)?)
     }
 }
 
-/// Parses the JSON object in data. Error: the reason, as a sentence for people.
+/// Parses `data` as a JSON object. Fails with a human-readable reason.
 pub(super) fn object(data: Option<&[u8]>) -> Result<Map<String, Value>, String> {
     let data = data.filter(|data| !data.is_empty()).ok_or("it has no data")?;
     serde_json::from_slice(data).map_err(not_expected)
 }
 
-/// Reads the fields of a JSON object. It takes an object because serde would also accept a list of values.
+/// Deserializes a JSON object. Taking a `Map` rules out a JSON array of values, which serde would
+/// also accept for a struct.
 fn parse<T: DeserializeOwned>(object: Map<String, Value>) -> Result<T, String> {
     serde_json::from_value(Value::Object(object)).map_err(not_expected)
 }
 
-fn not_expected(why: serde_json::Error) -> String {
-    format!("its data is not the expected JSON: {why}")
+fn not_expected(err: serde_json::Error) -> String {
+    format!("its data is not the expected JSON: {err}")
 }
 
 #[cfg(test)]
@@ -242,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_host_stands_in_brackets_once() {
+    fn ipv6_host_is_bracketed_exactly_once() {
         for (host, expected) in [
             ("::1", "[::1]:80"),
             ("[::1]", "[::1]:80"),
@@ -258,6 +281,7 @@ mod tests {
         let data = br#"{"host":"h","port":80,"zone":{"a":1},"layout":1,"release":2,"endpoints":3}"#;
         let instance = own(Some(data)).unwrap();
         assert_eq!(instance, Instance::at("roost", "h", 80).unwrap());
+
         let more = serde_json::json!({"priority": 7, "port": 81}).as_object().unwrap().clone();
         for more in [Map::new(), more] {
             let is_kept = more.contains_key("priority");
@@ -268,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_describe_no_instance_have_a_reason() {
+    fn invalid_data_is_rejected_with_a_reason() {
         for (data, word) in [
             (None, "no data"),
             (Some(&b""[..]), "no data"),
@@ -287,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_may_say_nothing() {
+    fn consumer_metadata_is_optional() {
         assert_eq!(Consumer::from_data(Some(b"{}")), Ok(Consumer::default()));
         assert!(Consumer::from_data(None).is_err());
     }

@@ -1,4 +1,5 @@
-//! Where frameworks keep their instances: which znode is a list of a service, and which of its children are entries.
+//! Where each framework stores its instances: which znodes are a service's lists, and which of
+//! their children are entries.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -15,34 +16,38 @@ use crate::types::{KEYS, PathError, SessionId, ZnodePath};
 /// The roots of the built-in layouts.
 pub const ROOTS: [&str; 6] =
     ["/services", "/ns", "/dubbo", "/motan", "/microservices", "/serverset"];
-/// Children of `/services/<name>` that are directories of roost's own layout, not instances.
+/// The children of `/services/<name>` that are directories of the native layout rather than
+/// instances.
 pub const DIRECTORIES: [&str; 3] = [PROVIDERS, "consumers", "metadata"];
-/// The one with the providers.
+/// The directory that contains the providers.
 pub(super) const PROVIDERS: &str = "providers";
-/// The prefix of the names of a serverset's entries.
+/// The name prefix of serverset entries.
 const MEMBER: &str = "member_";
-/// Folders for services in the keys of etcd's clients, which are not part of the names.
+/// Conventional etcd key prefixes that are not part of the service name.
 const KEY_FOLDERS: [&str; 5] =
     ["service/", "services/", "microservices/", "kitex/registry-etcd/", "micro/registry/"];
 
 /// How a framework arranges a service in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LayoutKind<'a> {
-    /// `/services/<name>/{providers,consumers}/<id>`: roost's own.
+    /// `/services/<name>/{providers,consumers}/<id>`: roost's native layout.
     Roost,
-    /// `/dubbo/<interface>/{providers,consumers,configurators,routers}/<url>`: Dubbo by interface.
+    /// `/dubbo/<interface>/{providers,consumers,configurators,routers}/<url>`: Dubbo's
+    /// interface-level discovery.
     Dubbo,
-    /// `/services/<name>/<id>`: Curator, and frameworks that use it: Spring Cloud Zookeeper, Dubbo by application.
+    /// `/services/<name>/<id>`: Curator, and the frameworks built on it, such as Spring Cloud
+    /// Zookeeper and Dubbo's application-level discovery.
     Curator,
     /// `/motan/<group>/<name>/{server,unavailableServer,client}/<address>`.
     Motan,
     /// `/microservices/<name>/<id>`.
     Kratos,
-    /// `/serverset/<path>/member_<number>`; the path is the name.
+    /// `/serverset/<path>/member_<number>`, where the path is the service name.
     Serverset,
-    /// `/etcd/<path>/=<id>`: the keys of etcd's clients that are registrations. A directory without any is no list.
+    /// `/etcd/<path>/=<id>`: etcd keys that are registrations. A directory without any
+    /// registrations is not a list.
     Etcd,
-    /// A layout that a policy describes.
+    /// A layout defined by a policy.
     Custom(&'a CustomLayout),
 }
 
@@ -58,7 +63,7 @@ impl<'a> LayoutKind<'a> {
         LayoutKind::Etcd,
     ];
 
-    /// Returns its name in queries and answers.
+    /// Returns the name of the layout, as used in queries and responses.
     pub fn name(self) -> &'a str {
         match self {
             LayoutKind::Roost => "roost",
@@ -72,13 +77,15 @@ impl<'a> LayoutKind<'a> {
         }
     }
 
-    /// Returns the order of layouts if an instance is registered in several. The first one is shown.
+    /// Returns a sort key for layouts. If an instance is registered in several layouts, the one
+    /// with the lowest key is shown.
     pub fn rank(self) -> (usize, &'a str) {
         let built_in = LayoutKind::BUILT_IN.iter().position(|layout| *layout == self);
         (built_in.unwrap_or(LayoutKind::BUILT_IN.len()), self.name())
     }
 
-    /// Returns whether Dubbo's rules beside a list of this layout apply to its instances.
+    /// Returns whether instances in this layout are subject to the Dubbo rules stored next to their
+    /// list.
     pub fn has_rules(self) -> bool {
         match self {
             LayoutKind::Dubbo => true,
@@ -87,7 +94,7 @@ impl<'a> LayoutKind<'a> {
         }
     }
 
-    /// Returns whether the name of a child of a list is that of an entry.
+    /// Returns whether a child of a list could be an entry, judging by its `name` alone.
     pub fn is_entry(self, name: &str) -> bool {
         match self {
             LayoutKind::Curator => !DIRECTORIES.contains(&name),
@@ -98,7 +105,8 @@ impl<'a> LayoutKind<'a> {
         }
     }
 
-    /// Like [`LayoutKind::contains`], for a child that no conditional transaction has created.
+    /// Like [`LayoutKind::contains`], for a child that was not created by a conditional
+    /// transaction.
     pub fn has(self, name: &str, data: Option<&[u8]>, is_leased: bool) -> bool {
         self.is_entry(name)
             && (self != LayoutKind::Etcd || is_registration(name, data, is_leased, false))
@@ -120,12 +128,12 @@ impl<'a> LayoutKind<'a> {
     }
 }
 
-/// What the entries of a list are.
+/// The kind of entries that a list contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Category {
     /// Instances that accept requests.
     Provider,
-    /// Instances that are registered and do not accept requests yet.
+    /// Instances that are registered but do not accept requests yet.
     Unavailable,
     /// Consumers.
     Consumer,
@@ -133,12 +141,12 @@ pub enum Category {
     Configurator,
     /// Dubbo's rules about which consumers call which instances.
     Router,
-    /// No entries: the data of the znode name the applications that offer the service.
+    /// No entries. Instead, the znode's data lists the applications that provide the service.
     Mapping,
 }
 
 impl Category {
-    /// Returns whether its entries are instances.
+    /// Returns whether the entries are instances.
     pub fn is_instances(self) -> bool {
         matches!(self, Category::Provider | Category::Unavailable)
     }
@@ -147,25 +155,28 @@ impl Category {
 /// A znode whose children are entries of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct List<'a> {
-    /// The layout.
+    /// The layout that the list belongs to.
     pub layout: LayoutKind<'a>,
-    /// What the entries are.
+    /// The kind of entries in the list.
     pub category: Category,
-    /// The namespace. Its layouts begin at `/ns/<namespace>`. Empty for the default namespace, whose layouts begin at the root.
+    /// The namespace, whose layouts are rooted at `/ns/<namespace>`. Empty for the default
+    /// namespace, whose layouts are rooted at `/`.
     pub namespace: &'a str,
-    /// Name of the service, decoded.
+    /// The percent-decoded service name.
     pub service: Cow<'a, str>,
-    /// The group, where the layout has it in the path.
+    /// The group, for layouts that have one in the path.
     pub group: Option<&'a str>,
 }
 
-/// Returns the list at a path in a built-in layout, by the path alone. Cost: O(length), and very little for a path in none.
+/// Identifies the list at `path` in a built-in layout, based on the path alone. Runs in O(length),
+/// and returns early for paths outside of all layouts.
 pub(super) fn list_at(path: &str) -> Option<List<'_>> {
     let (namespace, path) = match path.strip_prefix("/ns/") {
         None => ("", path),
         Some(rest) => rest.split_at(rest.find('/')?),
     };
     let (root, rest) = path.strip_prefix('/')?.split_once('/')?;
+
     let mut group = None;
     let mut elements = rest.split('/');
     let (layout, service, category) = match root {
@@ -199,29 +210,41 @@ pub(super) fn list_at(path: &str) -> Option<List<'_>> {
         }
         "microservices" => (LayoutKind::Kratos, elements.next()?, Category::Provider),
         "serverset" => {
-            let is_entry = elements.next_back().is_some_and(|name| name.starts_with(MEMBER));
-            // Whatever its depth, all of the path is the name.
+            if elements.next_back().is_some_and(|name| name.starts_with(MEMBER)) {
+                // The path is an entry, not a list.
+                return None;
+            }
+            // The entire remaining path is the service name, so consume all of its segments.
             let _ = elements.by_ref().count();
-            (LayoutKind::Serverset, (!is_entry).then_some(rest)?, Category::Provider)
+            (LayoutKind::Serverset, rest, Category::Provider)
         }
         _ => return None,
     };
+
     if elements.next().is_some() {
         return None;
     }
     Some(List { layout, category, namespace, service: decoded(service), group })
 }
 
-/// Returns the list that a directory of etcd's keys is if it has registrations.
+/// Returns the list that the etcd key directory at `path` represents, assuming that it contains
+/// registrations.
 pub(super) fn list_of_keys(path: &str) -> Option<List<'_>> {
-    let below = path.strip_prefix(KEYS)?.strip_prefix('/')?;
-    // `^` stands for what comes before a slash at the beginning.
-    let below = below.strip_prefix("^/").unwrap_or(below);
-    let interface = below.strip_prefix("dubbo/").and_then(|rest| rest.strip_suffix("/providers"));
-    let folder = || KEY_FOLDERS.iter().find_map(|folder| below.strip_prefix(folder));
-    let service = interface.or_else(folder).unwrap_or(below);
-    let is_directory = !below.split('/').any(|part| part.starts_with('='));
-    (is_directory && !service.contains('^')).then(|| List {
+    let relative = path.strip_prefix(KEYS)?.strip_prefix('/')?;
+    // `^` encodes the empty segment before a key's leading slash.
+    let relative = relative.strip_prefix("^/").unwrap_or(relative);
+
+    let interface =
+        relative.strip_prefix("dubbo/").and_then(|rest| rest.strip_suffix("/providers"));
+    let folder = || KEY_FOLDERS.iter().find_map(|folder| relative.strip_prefix(folder));
+    let service = interface.or_else(folder).unwrap_or(relative);
+
+    let is_directory = !relative.split('/').any(|part| part.starts_with('='));
+    if !is_directory || service.contains('^') {
+        return None;
+    }
+
+    Some(List {
         layout: LayoutKind::Etcd,
         category: Category::Provider,
         namespace: "",
@@ -230,12 +253,12 @@ pub(super) fn list_of_keys(path: &str) -> Option<List<'_>> {
     })
 }
 
-/// Returns the decoded name of a service, or the name as it is if the result is not UTF-8.
+/// Percent-decodes a service name. Returns it unchanged if the result is not valid UTF-8.
 pub(super) fn decoded(service: &str) -> Cow<'_, str> {
     percent_decode_str(service).decode_utf8().unwrap_or(Cow::Borrowed(service))
 }
 
-/// Returns the applications that the data of a mapping contain, each once.
+/// Parses the data of a Dubbo mapping znode into a sorted list of distinct application names.
 pub fn mapped(data: &[u8]) -> Vec<String> {
     let text = std::str::from_utf8(data).unwrap_or_default();
     let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
@@ -243,19 +266,26 @@ pub fn mapped(data: &[u8]) -> Vec<String> {
     names.into_iter().map(str::to_owned).collect()
 }
 
-/// Returns whether the metadata of a revision of a Dubbo application name a service. `None` if they are none. They can be large and are
-/// asked for each instance, so it does not parse them.
+/// Returns whether the metadata of a Dubbo application revision lists `service`, or `None` if
+/// `metadata` is not revision metadata.
+///
+/// The metadata can be large and is checked for each instance, so this searches the text instead of
+/// parsing it.
 pub fn offers(metadata: &[u8], service: &str) -> Option<bool> {
     let text = std::str::from_utf8(metadata).ok()?;
-    text.contains("\"services\"").then_some(())?;
-    // As a name, or in `group/name:version:protocol`.
-    let is_whole = |(at, _): (usize, &str)| {
-        text[..at].ends_with(['"', '/']) && text[at + service.len()..].starts_with(['"', ':'])
+    if !text.contains("\"services\"") {
+        return None;
+    }
+
+    // The service appears either on its own or as part of `group/name:version:protocol`.
+    let is_full_match = |(index, _): (usize, &str)| {
+        text[..index].ends_with(['"', '/']) && text[index + service.len()..].starts_with(['"', ':'])
     };
-    Some(!service.is_empty() && text.match_indices(service).any(is_whole))
+    Some(!service.is_empty() && text.match_indices(service).any(is_full_match))
 }
 
-/// Returns a directory of a service in roost's own layout: `providers`, `consumers` or `metadata`. Error: a name is not valid in a path.
+/// Returns the path of one of a service's directories in the native layout: `providers`,
+/// `consumers` or `metadata`. Fails if a name is not valid in a path.
 pub fn own_directory(
     namespace: &str,
     service: &str,
@@ -265,7 +295,8 @@ pub fn own_directory(
     namespaced(namespace, &service.child(directory)?)
 }
 
-/// Returns a path of the default namespace, whose name is empty, as it is in another one. Error: the name is not valid in a path.
+/// Moves `path` from the default namespace, whose name is empty, into `namespace`. Fails if the
+/// name is not valid in a path.
 pub fn namespaced(namespace: &str, path: &ZnodePath) -> Result<ZnodePath, PathError> {
     match namespace {
         "" => Ok(path.clone()),
@@ -273,7 +304,8 @@ pub fn namespaced(namespace: &str, path: &ZnodePath) -> Result<ZnodePath, PathEr
     }
 }
 
-/// Returns the path of the metadata of a revision of a Dubbo application. Error: a name is not valid in a path.
+/// Returns the path of the metadata of a Dubbo application revision. Fails if a name is not valid
+/// in a path.
 pub fn revision_path(
     namespace: &str,
     application: &str,
@@ -283,26 +315,32 @@ pub fn revision_path(
     namespaced(namespace, &metadata.child(application)?.child(revision)?)
 }
 
-/// Returns the path of the znode with the applications that offer an interface. Error: the name is not valid in a path.
+/// Returns the path of the znode that lists the applications providing a Dubbo interface. Fails if
+/// a name is not valid in a path.
 pub fn mapping_path(namespace: &str, service: &str) -> Result<ZnodePath, PathError> {
     namespaced(namespace, &ZnodePath::parse("/dubbo/mapping")?.child(service)?)
 }
 
-/// Returns the lists of instances that a service of this name may have in the built-in layouts.
+/// Returns the paths of the instance lists that `service` can have in the built-in layouts.
 pub(super) fn instance_lists(namespace: &str, service: &str) -> Result<Vec<ZnodePath>, PathError> {
-    let at = |path: String| namespaced(namespace, &ZnodePath::parse(&path)?);
-    let mut lists = vec![at(format!("/serverset/{service}"))?];
+    let parse = |path: String| namespaced(namespace, &ZnodePath::parse(&path)?);
+
+    // Only serversets allow a slash in the service name.
+    let mut lists = vec![parse(format!("/serverset/{service}"))?];
     if !service.contains('/') {
-        lists.push(at(format!("/services/{service}/providers"))?);
-        lists.push(at(format!("/services/{service}"))?);
-        lists.push(at(format!("/dubbo/{service}/providers"))?);
-        lists.push(at(format!("/microservices/{service}"))?);
+        lists.push(parse(format!("/services/{service}/providers"))?);
+        lists.push(parse(format!("/services/{service}"))?);
+        lists.push(parse(format!("/dubbo/{service}/providers"))?);
+        lists.push(parse(format!("/microservices/{service}"))?);
     }
     Ok(lists)
 }
 
-/// Returns the part of an entry in the sign of its list: a hash of its name and of the zxids of its creation and last change. The
-/// sign is the wrapping sum of all parts. So it does not depend on the order, and can be updated for one entry.
+/// Returns an entry's contribution to the checksum of its list: a hash of its name and of the zxids
+/// that created and last modified it.
+///
+/// The checksum is the wrapping sum of all contributions, so it is independent of order and can be
+/// updated incrementally.
 pub fn sign(id: &str, created: u64, modified: u64) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(id.as_bytes());
@@ -344,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn services_of_etcds_clients_have_the_names_that_other_clients_ask_for() {
+    fn etcd_directories_map_to_conventional_service_names() {
         for (directory, service) in [
             ("user.rpc", Some("user.rpc")),
             ("service/interactive", Some("interactive")),
@@ -361,12 +399,13 @@ mod tests {
             let list = list_of_keys(&path);
             assert_eq!(list.as_ref().map(|list| &*list.service), service, "{directory}");
         }
+
         assert_eq!(list_of_keys("/etcd"), None);
         assert_eq!(list_of_keys("/etcdx/a"), None);
     }
 
     #[test]
-    fn what_no_layout_has_is_only_a_tree() {
+    fn paths_outside_of_all_layouts_are_not_lists() {
         for path in [
             "/",
             "/services",
@@ -390,28 +429,29 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_no_instance_of_the_service_that_it_belongs_to() {
+    fn service_directories_are_not_instances() {
         let entry = |path: &str| {
             let path = ZnodePath::parse(path).unwrap();
             let layouts = Layouts::default();
             let found = layouts.entry_at(&path);
             found.map(|(list, parent)| (list.layout.name().to_owned(), parent.to_owned()))
         };
-        let at = |layout: LayoutKind<'_>, parent: &str| {
+        let expected = |layout: LayoutKind<'_>, parent: &str| {
             Some((layout.name().to_owned(), parent.to_owned()))
         };
-        assert_eq!(entry("/services/web/i"), at(LayoutKind::Curator, "/services/web"));
+
+        assert_eq!(entry("/services/web/i"), expected(LayoutKind::Curator, "/services/web"));
         assert_eq!(entry("/services/web/metadata"), None);
         assert_eq!(
             entry("/services/web/providers/providers"),
-            at(LayoutKind::Roost, "/services/web/providers")
+            expected(LayoutKind::Roost, "/services/web/providers")
         );
-        assert_eq!(entry("/serverset/a/member_7"), at(LayoutKind::Serverset, "/serverset/a"));
+        assert_eq!(entry("/serverset/a/member_7"), expected(LayoutKind::Serverset, "/serverset/a"));
         assert_eq!(entry("/serverset/a/b"), None);
     }
 
     #[test]
-    fn a_mapping_names_applications_each_once() {
+    fn mapping_lists_each_application_once() {
         assert_eq!(mapped(b"shop, pay,,shop"), ["pay", "shop"]);
         assert_eq!(mapped(b""), [""; 0]);
         assert_eq!(mapped(b"\xff"), [""; 0]);
@@ -420,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lists_that_a_name_may_have_are_lists_of_that_name() {
+    fn instance_lists_of_a_service_resolve_back_to_that_service() {
         for namespace in ["", "red"] {
             let lists = instance_lists(namespace, "web").unwrap();
             assert_eq!(lists.len(), 5);
@@ -430,6 +470,7 @@ mod tests {
                 assert!(list.category.is_instances());
             }
         }
+
         assert_eq!(instance_lists("", "a/b").unwrap().len(), 1);
         for (namespace, service) in [("a/b", "web"), ("", ""), ("", "a//b"), ("", "..")] {
             assert!(instance_lists(namespace, service).is_err(), "{namespace:?} {service:?}");
@@ -437,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_says_what_it_offers() {
+    fn revision_metadata_lists_its_services() {
         let metadata = br#"{"app":"shop","revision":"r1","services":{"red/org.Pay:1.0:dubbo":{"name":"org.Pay",
             "group":"red","params":{"timeout":"3000"}},"org.Refund:tri":{"path":"org.Refund"}}}"#;
         for (service, expected) in [
@@ -449,12 +490,13 @@ mod tests {
         ] {
             assert_eq!(offers(metadata, service), Some(expected), "{service}");
         }
+
         assert_eq!(offers(br#"{"services":{}}"#, "org.Pay"), Some(false));
         assert_eq!((offers(b"org.Pay", "org.Pay"), offers(b"\xff", "org.Pay")), (None, None));
     }
 
     #[test]
-    fn a_service_lies_where_its_own_layout_says() {
+    fn native_directory_builds_and_validates_the_path() {
         let path = |namespace, service| own_directory(namespace, service, "consumers");
         assert_eq!(path("", "a.b:1").unwrap().as_str(), "/services/a.b:1/consumers");
         assert_eq!(path("x", "web").unwrap().as_str(), "/ns/x/services/web/consumers");

@@ -3,7 +3,8 @@
 //! This is the only definition. Service lists, removal protection, probes, drains, overrides,
 //! deregistration and undo all rely on it. Those features keep, hide, rewrite or delete an
 //! instance, and none of that may ever happen to a lock. The value of a lock is often the address
-//! of its holder, so an address alone proves nothing: **when in doubt, a znode is not an instance.**
+//! of its holder, so an address alone proves nothing: **when in doubt, a znode is not an
+//! instance.**
 
 use core::net::SocketAddr;
 
@@ -19,8 +20,8 @@ use crate::types::{Event, SessionId, is_below_keys};
 /// The number of digits that ZooKeeper appends to the name of a sequential znode.
 const SEQUENCE_DIGITS: usize = 10;
 
-/// What the recipes of ZooKeeper, Curator and kazoo put in front of the sequence number of a lock,
-/// a leader latch or a semaphore's lease.
+/// The prefixes that the ZooKeeper, Curator and kazoo recipes put before the sequence number of a
+/// lock, a leader latch or a semaphore lease.
 const RECIPE_NAMES: [&str; 7] =
     ["lock-", "latch-", "lease-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
 
@@ -29,9 +30,9 @@ const RECIPE_NAMES: [&str; 7] =
 pub struct StoredEntry<'a> {
     /// The path of the znode.
     pub path: &'a str,
-    /// Its data.
+    /// The znode's data.
     pub data: Option<&'a [u8]>,
-    /// The session or lease that owns it, or [`SessionId::NONE`].
+    /// The session or lease that owns the znode, or [`SessionId::NONE`].
     pub owner: SessionId,
     /// See [`KeyState::is_conditional`](crate::types::KeyState::is_conditional).
     pub is_conditional: bool,
@@ -59,7 +60,7 @@ pub enum EntryRole {
     /// It could be an instance or a lock. It counts as an instance only for an operator who names
     /// its folder, for example in the pattern of a policy.
     Unconfirmed,
-    /// The entry with which a consumer announces that it calls a service.
+    /// A consumer's registration with a service that it calls.
     Consumer,
     /// Anything else, including locks, election candidates and configuration.
     Other,
@@ -68,8 +69,8 @@ pub enum EntryRole {
 impl Layouts {
     /// Returns the role of a znode.
     ///
-    /// The tree calls this function while it applies transactions, so a change of the result needs
-    /// a new feature level.
+    /// The tree calls this function while it applies transactions, so any change to its result
+    /// requires a new feature level.
     pub fn role(&self, entry: &StoredEntry<'_>) -> EntryRole {
         let Some((parent, name)) = entry.path.rsplit_once('/') else {
             return EntryRole::Other;
@@ -100,9 +101,9 @@ impl Layouts {
             return EntryRole::Instance;
         }
 
-        // A registration can be incomplete, such as a Dubbo URL without a port. A folder named
-        // `providers` or `server` leaves no doubt about it. `/services/NAME` does, because
-        // applications also keep their locks there.
+        // A registration can be incomplete, such as a Dubbo URL without a port. In a folder named
+        // `providers` or `server`, it is clearly still an instance. Directly under `/services/NAME`
+        // it may not be, because applications also keep locks there.
         let holds_only_instances =
             matches!(list.layout, LayoutKind::Roost | LayoutKind::Dubbo | LayoutKind::Motan);
         if holds_only_instances && !has_sequence_number(name) && self.has_address(entry) {
@@ -116,8 +117,9 @@ impl Layouts {
         EntryRole::Other
     }
 
-    /// Frameworks can be configured with another root, which roost does not know without a `layout`
-    /// policy. Their registrations are still recognizable.
+    /// Classifies a znode that is not in any known list. A framework can be configured with a
+    /// different root, which roost does not know about without a `layout` policy, but its
+    /// registrations are still recognizable.
     fn role_outside_layouts(&self, parent: &str, name: &str, entry: &StoredEntry<'_>) -> EntryRole {
         if is_consumer_url(name) {
             return EntryRole::Consumer;
@@ -197,7 +199,7 @@ pub fn is_named_after_lease(name: &str, lease: SessionId) -> bool {
     id.parse() == Ok(number) || i64::from_str_radix(id, 16) == Ok(number)
 }
 
-/// Returns whether JSON describes the instance called `name` in the way that Curator and Kratos do.
+/// Returns whether `json` describes the instance `name` in the format of Curator or Kratos.
 fn is_service_instance(name: &str, json: &Map<String, Value>) -> bool {
     let has_address = json.contains_key("address") || json.contains_key("endpoints");
 
@@ -246,8 +248,8 @@ fn is_recipe_name(name: &str) -> bool {
     RECIPE_NAMES.iter().any(|recipe| prefix.ends_with(recipe))
 }
 
-/// Returns whether a sequential child of a list is a lock or a candidate, although its data can be
-/// read as an instance.
+/// Returns whether a sequential child of a list is a lock or an election candidate, even though its
+/// data may parse as an instance.
 pub(super) fn is_contender(layout: LayoutKind<'_>, name: &str, data: Option<&[u8]>) -> bool {
     if !has_sequence_number(name) {
         return false;

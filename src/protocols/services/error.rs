@@ -1,4 +1,5 @@
-//! Why a request failed, for every protocol. An interface turns it into an answer of its own.
+//! The protocol-independent error type of the services layer. Each protocol converts it into its
+//! own error response.
 
 use std::borrow::Cow;
 
@@ -6,29 +7,32 @@ use crate::access::Right;
 use crate::tree::Tree;
 use crate::types::{AclId, Code, Error, Failure, PathError, Zxid, shortened};
 
-/// When a client should retry to open a session if there are too many, ms.
+/// How long a client should wait before retrying when the session limit has been reached, in ms.
 const FULL_RETRY_MS: u64 = 1_000;
 
-/// Why a request failed, and what its client can do. It is boxed to keep results small.
+/// Describes why a request failed and what the client can do about it. It is boxed to keep
+/// `Result`s small.
 #[derive(Clone, Debug)]
 pub(crate) struct ServiceError(Box<ErrorDetails>);
 
-/// What is known about a failure.
+/// The details of a failed request.
 #[derive(Clone, Debug)]
 pub(crate) struct ErrorDetails {
-    /// By this an interface chooses its answer. `Ok`: the registry has refused the request with this code, and does so again until something
-    /// changes. `Err`: the node could not carry it out.
+    /// The cause, from which a protocol chooses its response.
+    ///
+    /// `Ok` means that the registry rejected the request with this code, and will keep doing so
+    /// until something changes. `Err` means that the node could not execute the request.
     pub(crate) cause: Result<Code, Error>,
-    /// The stable name of the reason.
+    /// The stable, machine-readable name of the error.
     pub(crate) name: &'static str,
     pub(crate) message: Cow<'static, str>,
-    /// The policy that forbids the request and, after a slash, its rule.
+    /// The policy that denied the request, followed by a slash and its rule.
     pub(crate) rule: Option<String>,
-    /// The index of the op in a multi, or of the item in a batch, from 0.
+    /// The zero-based index of the failed op in a multi, or of the failed item in a batch.
     pub(crate) multi_index: Option<u32>,
-    /// When to retry, in ms from now, if the node or the registry can say it.
+    /// How long to wait before retrying, in ms, if known.
     pub(crate) retry_after_ms: Option<u64>,
-    /// The state that was the reason for the refusal, if there is one.
+    /// The zxid of the state that caused the rejection, if any.
     pub(crate) zxid: Option<Zxid>,
 }
 
@@ -45,81 +49,83 @@ impl ServiceError {
         }))
     }
 
+    /// Creates a rejection with the default message for `code`.
     pub(crate) fn code(code: Code) -> ServiceError {
         ServiceError::because(code, code.to_string())
     }
 
-    /// Returns the refusal with a code of the tree and a more precise message.
+    /// Creates a rejection with `code` and a more specific `message`.
     pub(crate) fn because(code: Code, message: impl Into<Cow<'static, str>>) -> ServiceError {
         ServiceError::new(Ok(code), message)
     }
 
-    /// Returns the refusal of a transaction by the tree.
+    /// Creates the error for a transaction that the tree rejected at `zxid`.
     pub(crate) fn refused(failure: &Failure, zxid: Zxid) -> ServiceError {
-        let mut failed = ServiceError::code(failure.code).at(zxid);
-        failed.0.multi_index = failure.multi_index;
-        failed
+        let mut err = ServiceError::code(failure.code).at(zxid);
+        err.0.multi_index = failure.multi_index;
+        err
     }
 
-    /// Returns the refusal if a client cannot read a znode.
+    /// Creates the error for a client that failed to read the znode at `path`.
     pub(crate) fn unreadable(
         tree: &Tree,
         authority: &[AclId],
         path: &str,
         code: Code,
     ) -> ServiceError {
-        let failed = match code {
+        let err = match code {
             Code::NoNode => ServiceError::because(code, format!("{path} does not exist")),
             Code::NoAuth => ServiceError::not_permitted(tree, authority, path, Right::Read),
             _ => ServiceError::code(code),
         };
-        failed.at(tree.zxid())
+        err.at(tree.zxid())
     }
 
-    /// Returns the refusal if a client may not do something at a path. It says what would permit it.
+    /// Creates the error for a client that lacks `right` on `path`. The message explains what would
+    /// allow the request.
     pub(crate) fn not_permitted(
         tree: &Tree,
         authority: &[AclId],
         path: &str,
         right: Right,
     ) -> ServiceError {
-        let why = match tree.access().may(authority, path, right) {
+        let message = match tree.access().may(authority, path, right) {
             true => format!(
                 "you may not do this with {path}: its access control list does not allow it"
             ),
             false => tree.access().refusal(authority, path, right),
         };
-        ServiceError::because(Code::NoAuth, why)
+        ServiceError::because(Code::NoAuth, message)
     }
 
-    /// Returns the refusal of a malformed request. The message says what is wrong, and where.
+    /// Creates the error for a malformed request. `message` should say what is wrong and where.
     pub(crate) fn bad_request(message: impl Into<Cow<'static, str>>) -> ServiceError {
-        let mut failed = ServiceError::bad_arguments(message);
-        failed.0.name = "bad_request";
-        failed
+        let mut err = ServiceError::bad_arguments(message);
+        err.0.name = "bad_request";
+        err
     }
 
-    /// Returns the refusal of an invalid argument. The message names it.
+    /// Creates the error for an invalid argument. `message` should name the argument.
     pub(crate) fn bad_arguments(message: impl Into<Cow<'static, str>>) -> ServiceError {
         ServiceError::because(Code::BadArguments, message)
     }
 
-    /// Returns the failure of a node that is under load, and when to retry.
+    /// Creates the error for an overloaded node, with a hint for when to retry.
     pub(crate) fn busy(message: &'static str, retry_after_ms: u64) -> ServiceError {
-        let mut failed = ServiceError::from(Error::Busy { what: "the node", retry_after_ms });
-        failed.0.message = message.into();
-        failed
+        let mut err = ServiceError::from(Error::Busy { what: "the node", retry_after_ms });
+        err.0.message = message.into();
+        err
     }
 
-    /// Returns the failure of a node that is not ready for requests, and why.
-    pub(crate) fn not_ready(why: String) -> ServiceError {
-        let mut failed = ServiceError::new(Err(Error::NotInitialized), why);
-        failed.0.name = "not_ready";
-        failed
+    /// Creates the error for a node that is not ready to serve requests.
+    pub(crate) fn not_ready(reason: String) -> ServiceError {
+        let mut err = ServiceError::new(Err(Error::NotInitialized), reason);
+        err.0.name = "not_ready";
+        err
     }
 
-    /// Returns the error for a new session if the cluster has the maximum number. Unlike an exceeded quota, this is temporary, because
-    /// other sessions end.
+    /// Turns this into the error for a new session when the cluster has reached its session limit.
+    /// Unlike an exceeded quota, this is temporary, because other sessions will end.
     pub(crate) fn full(mut self) -> ServiceError {
         self.0.message = "the cluster has the maximum number of sessions: retry".into();
         self.retry_after(FULL_RETRY_MS)
@@ -130,20 +136,20 @@ impl ServiceError {
         self
     }
 
-    /// Returns the same failure for this item of a batch.
+    /// Attributes the error to item `index` of a batch.
     pub(crate) fn in_item(mut self, index: usize) -> ServiceError {
         self.0.multi_index = u32::try_from(index).ok();
         self
     }
 
-    /// Returns the same failure without an index, for ops that the client did not number.
+    /// Removes the index, for a multi that the client did not build itself.
     pub(crate) fn into_one(mut self) -> ServiceError {
         self.0.multi_index = None;
         self
     }
 
-    /// Returns the same failure for a field of the request if it is about an op that follows the items of the client's list: this
-    /// field has added that op.
+    /// Attributes the error to the request's `field` if the failed op comes after the client's own
+    /// `items`, which means that the field added it.
     pub(crate) fn of_field_beyond(mut self, items: usize, field: &str) -> ServiceError {
         if self.0.multi_index.is_some_and(|index| index as usize >= items) {
             self.0.multi_index = None;
@@ -152,30 +158,35 @@ impl ServiceError {
         self
     }
 
-    /// Returns the same failure with the zxid of the state that it refers to.
+    /// Records the zxid of the state that the error refers to.
     pub(crate) fn at(mut self, zxid: Zxid) -> ServiceError {
         self.0.zxid = Some(zxid);
         self
     }
 
-    /// Returns the same failure, with a message that says more if it is the refusal with this code of the tree.
-    pub(crate) fn explained(mut self, code: Code, why: impl FnOnce() -> String) -> ServiceError {
+    /// Replaces the message with a more specific one if the error is a rejection with `code`.
+    pub(crate) fn explained(
+        mut self,
+        code: Code,
+        message: impl FnOnce() -> String,
+    ) -> ServiceError {
         if self.is(code) {
-            self.0.message = shortened(why());
+            self.0.message = shortened(message());
         }
         self
     }
 
-    pub(crate) fn adding(mut self, more: &str) -> ServiceError {
-        self.0.message = format!("{}{more}", self.0.message).into();
+    pub(crate) fn adding(mut self, suffix: &str) -> ServiceError {
+        self.0.message = format!("{}{suffix}", self.0.message).into();
         self
     }
 
+    /// Returns whether the error is a rejection with `code`.
     pub(crate) fn is(&self, code: Code) -> bool {
         self.0.cause == Ok(code)
     }
 
-    /// Returns whether the same request may succeed later.
+    /// Returns whether retrying the same request may succeed.
     pub(crate) fn is_temporary(&self) -> bool {
         match &self.0.cause {
             Ok(_) => self.0.retry_after_ms.is_some(),
@@ -208,14 +219,16 @@ impl From<Error> for ServiceError {
                     Error::Busy { retry_after_ms, .. } => Some(*retry_after_ms),
                     _ => None,
                 };
-                let mut failed = ServiceError::new(Err(error), message);
-                failed.0.retry_after_ms = retry_after_ms;
-                return failed;
+                let mut service_error = ServiceError::new(Err(error), message);
+                service_error.0.retry_after_ms = retry_after_ms;
+                return service_error;
             }
         };
-        let mut failed = ServiceError::because(code, message);
-        (failed.0.multi_index, failed.0.rule) = (multi_index, rule);
-        failed
+
+        let mut service_error = ServiceError::because(code, message);
+        service_error.0.multi_index = multi_index;
+        service_error.0.rule = rule;
+        service_error
     }
 }
 

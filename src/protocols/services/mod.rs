@@ -1,29 +1,33 @@
-//! The rules of the registry that all protocols for services share. A protocol uses at most 12 of these names, which `tests/tidy.rs` counts:
+//! The registry logic that all service protocols share.
 //!
-//! | to | it uses | |
+//! A protocol may use at most 12 of the names below, which `tests/tidy.rs` enforces.
+//!
+//! | task | names | notes |
 //! |---|---|---|
-//! | know who asks | [`Caller`] | [`Caller::log_in`] takes the client of the connection and its credentials, which `http_server` reads |
-//! | refuse a request | [`ServiceError`] | Its `reason().cause` is a `Code` or an `Error`, by which the protocol chooses an answer |
-//! | register an instance, keep it alive and remove it | [`register`], [`renew`], [`remove`] | Clients need no session. If they name an instance by its id, [`find`] returns its path. [`renewable`] is enough for most heartbeats |
-//! | take reports about checks | [`change_checks`], [`report`] | |
-//! | pass on what operators say about an instance | [`set_status`], [`set_values`] | |
-//! | show services | [`Catalogue`], [`Projection`], [`Registered`] | A projection says how the protocol shows an instance, and keeps what it needs of all. The catalogue follows the tree by itself, so only what has changed is read. It returns all services as a [`ServiceIndex`] |
-//! | wait for changes | [`Follower`] | Drains wait for all clients that follow a service, and operators see them |
-//! | say what a client has missed | [`ServiceFollower`], [`Selection`], [`ServiceView`] | |
+//! | identify the caller | [`Caller`] | `Caller::authenticate` takes the connection's peer and its credentials, which `http_server` extracts |
+//! | reject a request | [`ServiceError`] | `details().cause` is a `Code` or an `Error`, from which the protocol chooses its response |
+//! | register, renew and remove an instance | [`register`], [`renew`], [`remove`] | Clients need no session. [`find`] returns the path of an instance given by ID. [`renewable`] is sufficient for most heartbeats |
+//! | update health checks | [`change_checks`], [`report`] | |
+//! | override an instance's values | [`set_status`], [`set_values`] | |
+//! | list services | [`Catalogue`], [`Projection`], [`Registered`] | A projection defines how the protocol represents an instance, and maintains its data about all services. The catalogue keeps itself in sync with the tree, so only changes are parsed. It returns all services as a [`ServiceIndex`] |
+//! | wait for changes | `Subscriber` | Drains wait for all of a service's subscribers, and operators can see them |
+//! | tell a client what it has missed | `ServiceSubscriber`, [`Selection`], [`ServiceView`] | |
 //! | write other znodes | [`change`] | |
-//! | end streams and sessions | [`Login`], [`check_endable`] | A stream ends with the login of its client. A session can belong to another client |
+//! | close streams and sessions | [`Login`], `check_may_close` | A stream ends when its client's credentials do. A session can belong to another client |
 //!
 //! | folder | task |
 //! |---|---|
-//! | `who` | who sends a request |
-//! | `offer` | registrations: what programs say about their instances |
-//! | `follow` | services as clients see them, and their changes |
-//! | `operate` | what operators do with instances, and how all services are |
+//! | `who` | identifies the sender of a request |
+//! | `offer` | registration of instances by their providers |
+//! | `follow` | the services as clients see them, and subscriptions to their changes |
+//! | `operate` | operator actions on instances, and the health of all services |
 //!
-//! What the registry shows of an instance is made in one place: [`effective`](crate::registry::effective()) lays the words of operators over
-//! those of the program, and takes the results of checks into account.
+//! The instance that clients see is computed in one place:
+//! [`effective`](crate::registry::effective()) applies operator overrides to the registered values,
+//! and takes check results into account.
 //!
-//! Everything takes and returns values. Reads take a tree, so that everything in an answer belongs to one zxid. This module knows no protocol.
+//! All functions take and return plain values. Reads take a tree, so that an entire response
+//! reflects a single zxid. This module does not depend on any protocol.
 
 pub(crate) mod error;
 pub(crate) mod follow;

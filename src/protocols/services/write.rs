@@ -1,4 +1,5 @@
-//! Writes of clients: they are planned for the present state, and planned again if other clients have changed it meanwhile.
+//! Submits client writes. A write is planned against the node's current state, and planned again if
+//! another client changes that state first.
 
 use std::collections::BTreeMap;
 
@@ -8,47 +9,49 @@ use crate::services::{Caller, ServiceError};
 use crate::tree::{Tree, permits};
 use crate::types::{Code, Failure, Op, Perms, Reply, ZnodePath, Zxid};
 
-/// How often a request is tried if other clients create or delete the same znodes at the same time.
+/// The maximum number of attempts when other clients concurrently create or delete the same znodes.
 const ATTEMPTS_MAX: usize = 6;
-/// When a client should retry after that, ms.
+/// How long a client should wait before retrying after the last attempt has failed, in ms.
 const RETRY_AFTER_MS: u64 = 50;
 
-/// Submits one op. Returns its reply and its zxid. Error: the tree refuses it.
+/// Submits a single op and returns its reply and zxid. Fails if the tree rejects it.
 pub(crate) async fn submit(
     node: &Node,
     caller: Caller,
     op: Op,
 ) -> Result<(Reply, Zxid), ServiceError> {
-    // Cheap: paths and data are shared.
-    let asked = op.clone();
-    let answer = node.submit(caller.request(0, op)).await?;
-    match answer.result {
-        Ok(reply) => Ok((reply, answer.zxid)),
+    // Keep a copy for the error message. Cloning is cheap, because paths and data are shared.
+    let requested = op.clone();
+    let outcome = node.submit(caller.request(0, op)).await?;
+
+    match outcome.result {
+        Ok(reply) => Ok((reply, outcome.zxid)),
         Err(failure) => {
-            let failed = ServiceError::refused(&failure, answer.zxid);
-            if is_full(asked.opens_session(), &failure) {
-                return Err(failed.full());
+            let err = ServiceError::refused(&failure, outcome.zxid);
+            if is_full(requested.opens_session(), &failure) {
+                return Err(err.full());
             }
-            Err(match reason(&asked, &failure) {
-                Some(why) => failed.explained(failure.code, || why),
-                None => failed,
+            Err(match reason(&requested, &failure) {
+                Some(message) => err.explained(failure.code, || message),
+                None => err,
             })
         }
     }
 }
 
-/// Returns whether a request was refused because the cluster has the maximum number of sessions, and not because of a quota.
+/// Returns whether a request was rejected because the cluster has reached its session limit, rather
+/// than because of a quota.
 fn is_full(opens_session: bool, failure: &Failure) -> bool {
     opens_session && failure.code == Code::QuotaExceeded && failure.multi_index.unwrap_or(0) == 0
 }
 
-/// Returns why the tree refuses an op, with the znode and what the client can do. `None` if the usual message of the code says
-/// enough.
+/// Explains why the tree rejected `op`, naming the znode and what the client can do. Returns `None`
+/// if the code's default message is sufficient.
 fn reason(op: &Op, failure: &Failure) -> Option<String> {
-    let (path, is_new) = match op {
+    let (path, is_create) = match op {
         Op::Multi(ops) => {
-            let failed = ops.get(failure.multi_index? as usize)?;
-            return reason(failed, &Failure::from(failure.code));
+            let failed_op = ops.get(failure.multi_index? as usize)?;
+            return reason(failed_op, &Failure::from(failure.code));
         }
         Op::Create { parent, .. } => (parent, true),
         Op::Delete { path, .. }
@@ -57,8 +60,9 @@ fn reason(op: &Op, failure: &Failure) -> Option<String> {
         | Op::Check { path, .. } => (path, false),
         _ => return None,
     };
+
     Some(match (failure.code, op) {
-        (Code::NoNode, _) if is_new => {
+        (Code::NoNode, _) if is_create => {
             format!("the parent {path} does not exist: create it first")
         }
         (Code::NoNode, _) => format!("{path} does not exist"),
@@ -75,7 +79,7 @@ fn reason(op: &Op, failure: &Failure) -> Option<String> {
                 "you may not delete {path}: the access control list of its parent does not allow it"
             )
         }
-        (Code::NoAuth, _) if is_new => {
+        (Code::NoAuth, _) if is_create => {
             format!(
                 "you may not create children of {path}: its access control list does not allow it"
             )
@@ -93,12 +97,15 @@ fn reason(op: &Op, failure: &Failure) -> Option<String> {
     })
 }
 
-/// Submits the op that `plan` makes for this node's present state. If the tree refuses it, `settle` gets the refusal and a state
-/// that contains its reason. It returns the answer to the client, or `None` if a new plan may succeed because the state has
-/// changed.
+/// Submits the op that `plan` builds from this node's current state, retrying on conflicts.
 ///
-/// With an idempotency key, the cluster remembers the replies of all attempts. If the client repeats its request, it may get the
-/// reply to an earlier plan. So neither `settle` nor the code that reads the reply may depend on the plan.
+/// If the tree rejects the op, `settle` is called with the failure and a state that reflects its
+/// cause. It returns the error for the client, or `None` if the state has changed and a new plan
+/// may succeed.
+///
+/// With an idempotency key, the cluster remembers the replies to all attempts, so a client that
+/// repeats its request may get the reply to an earlier plan. Neither `settle` nor the code that
+/// reads the reply may therefore depend on the plan.
 pub(crate) async fn submit_planned(
     node: &Node,
     caller: &Caller,
@@ -109,25 +116,28 @@ pub(crate) async fn submit_planned(
         let op = plan(&node.local())?;
         let opens_session = op.opens_session();
         let submitted = node.submit(caller.request(attempt, op)).await;
-        let answer = submitted.map_err(|error| ServiceError::from(error).into_one())?;
-        match answer.result {
-            Ok(reply) => return Ok((reply, answer.zxid)),
+        let outcome = submitted.map_err(|error| ServiceError::from(error).into_one())?;
+
+        match outcome.result {
+            Ok(reply) => return Ok((reply, outcome.zxid)),
             Err(failure) => {
                 if is_full(opens_session, &failure) {
-                    return Err(ServiceError::code(failure.code).full().at(answer.zxid));
+                    return Err(ServiceError::code(failure.code).full().at(outcome.zxid));
                 }
-                if let Some(failed) = settle(&failure, &node.local()) {
-                    return Err(failed.at(answer.zxid));
+                if let Some(err) = settle(&failure, &node.local()) {
+                    return Err(err.at(outcome.zxid));
                 }
             }
         }
     }
-    let why = "other clients keep changing the same znodes: retry";
-    Err(ServiceError::busy(why, RETRY_AFTER_MS))
+
+    let message = "other clients keep changing the same znodes: retry";
+    Err(ServiceError::busy(message, RETRY_AFTER_MS))
 }
 
-/// Submits the ops that `plan` makes for this node's present state, all or none. If other clients have created, changed or deleted the same
-/// znodes meanwhile, it makes new ones. Returns the zxid.
+/// Atomically submits the ops that `plan` builds from this node's current state, and returns the
+/// zxid. The ops are planned again if other clients have concurrently created, modified or deleted
+/// the same znodes.
 pub(crate) async fn change(
     node: &Node,
     caller: &Caller,
@@ -138,10 +148,11 @@ pub(crate) async fn change(
     Ok(zxid)
 }
 
-/// For how many lists a refusal names grants of their own.
+/// The maximum number of lists for which an error message suggests separate grants.
 const GRANTS_NAMED_MAX: usize = 5;
 
-/// Checks that the caller may delete all these registrations, by the same rules as the tree. Error: `no_auth`, with the grants that permit it.
+/// Checks that the caller may delete all registrations in `paths`, using the same rules as the
+/// tree. Fails with `no_auth` and a message that suggests the required grants.
 pub(crate) fn check_deletable<'a>(
     tree: &Tree,
     caller: &Caller,
@@ -152,30 +163,35 @@ pub(crate) fn check_deletable<'a>(
         parent.is_some_and(|parent| permits(parent.acl(), &caller.authority, Perms::DELETE))
             && tree.may(&caller.authority, path.as_str(), Right::Register)
     };
+
+    // Group the denied paths by their list.
     let mut denied: BTreeMap<&str, Vec<&ZnodePath>> = BTreeMap::new();
     for path in paths.filter(|path| !may_delete(path)) {
         let authority = &caller.authority;
-        // No grant helps against an access control list, and what it hides must not be named.
+        // A grant cannot override an ACL, and the message must not reveal paths that an ACL hides.
         if !tree.is_found(path, authority) || tree.may(authority, path.as_str(), Right::Register) {
             return Err(ServiceError::code(Code::NoAuth).at(tree.zxid()));
         }
         denied.entry(path.parent_str().unwrap_or_default()).or_default().push(path);
     }
+
+    // Suggest one grant per list, or a single grant if there are too many lists.
     if denied.len() > GRANTS_NAMED_MAX {
         denied = [("", denied.into_values().flatten().collect())].into();
     }
-    let refusals = denied.into_values().map(|some| {
-        let top = ZnodePath::common(some.into_iter());
-        ServiceError::not_permitted(tree, &caller.authority, top, Right::Register).into_message()
+    let messages = denied.into_values().map(|group| {
+        let ancestor = ZnodePath::common(group.into_iter());
+        ServiceError::not_permitted(tree, &caller.authority, ancestor, Right::Register)
+            .into_message()
     });
-    match refusals.reduce(|all, one| format!("{all}; {one}")) {
+    match messages.reduce(|joined, next| format!("{joined}; {next}")) {
         None => Ok(()),
-        Some(why) => Err(ServiceError::because(Code::NoAuth, why).at(tree.zxid())),
+        Some(message) => Err(ServiceError::because(Code::NoAuth, message).at(tree.zxid())),
     }
 }
 
-/// Settles the refusal to write a znode that is created if it does not exist. If another client has created, changed or deleted it or a
-/// parent in the meantime, a new plan is needed.
+/// The `settle` function for writing a znode that is created if missing. A concurrent creation,
+/// modification or deletion of the znode or a parent calls for a new plan.
 pub(crate) fn settle_put(failure: &Failure, _: &Tree) -> Option<ServiceError> {
     match failure.code {
         Code::NoNode | Code::NodeExists | Code::BadVersion => None,
@@ -183,18 +199,18 @@ pub(crate) fn settle_put(failure: &Failure, _: &Tree) -> Option<ServiceError> {
     }
 }
 
-/// Settles the refusal to create a znode with its missing parents. If another client has created or deleted a parent in the
-/// meantime, a new plan is needed. If the znode itself exists, the refusal is final.
+/// The `settle` function for creating a znode along with its missing parents. A concurrent creation
+/// or deletion of a parent calls for a new plan. If the znode itself exists, the failure is final.
 pub(crate) fn settle_create(failure: &Failure, _: &Tree) -> Option<ServiceError> {
     match failure.code {
         Code::NoNode => None,
         Code::NodeExists if failure.multi_index.is_some() => None,
-        // The client sent a single op, so it gets no index.
+        // The client sent a single op, so the error must not have an index.
         code => Some(ServiceError::code(code)),
     }
 }
 
-/// Returns a single op as it is, and several ops as a multi.
+/// Combines `ops` into a multi, unless there is exactly one.
 pub(crate) fn together(mut ops: Vec<Op>) -> Op {
     match ops.len() {
         1 => ops.remove(0),
@@ -213,7 +229,8 @@ pub(crate) fn last(reply: Reply) -> Reply {
     }
 }
 
-/// Returns the refusal of a request whose idempotency key was first used for a request of another kind.
+/// Creates the error for a request whose idempotency key was already used for a different kind of
+/// request.
 pub(crate) fn other_kind(zxid: Zxid) -> ServiceError {
     ServiceError::bad_arguments(
         "this Idempotency-Key was used for another kind of request: use a new key for each request",
@@ -231,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_znode_and_the_way_out() {
+    fn error_message_names_the_znode_and_the_fix() {
         let create = |parent, name: &str| Op::Create {
             parent: path(parent),
             name: name.to_owned(),
@@ -239,7 +256,8 @@ mod tests {
             acl: Vec::new(),
             mode: CreateMode::Persistent,
         };
-        let delete = |at| Op::Delete { path: path(at), version: None };
+        let delete = |target| Op::Delete { path: path(target), version: None };
+
         for (op, code, expected) in [
             (create("/a", "b"), Code::NoNode, "the parent /a does not exist: create it first"),
             (create("/a", "b"), Code::NodeExists, "/a/b exists already"),
@@ -251,19 +269,21 @@ mod tests {
             let failure = Failure { code, multi_index: Some(1) };
             assert_eq!(reason(&multi, &failure).as_deref(), Some(expected));
         }
-        // The reply to an earlier request with the same idempotency key.
+
+        // The failure may be the cached reply to an earlier request with the same idempotency key.
         assert_eq!(reason(&create("/a", "b"), &Failure::from(Code::SessionExpired)), None);
     }
 
     #[test]
-    fn only_what_a_new_plan_can_change_is_tried_again() {
+    fn only_failures_that_a_new_plan_can_fix_are_retried() {
         let (tree, failure) = (Tree::new(), |code, multi_index| Failure { code, multi_index });
-        for moved in [failure(Code::NodeExists, Some(0)), failure(Code::NoNode, None)] {
-            assert!(settle_create(&moved, &tree).is_none(), "{moved:?}");
+        for conflict in [failure(Code::NodeExists, Some(0)), failure(Code::NoNode, None)] {
+            assert!(settle_create(&conflict, &tree).is_none(), "{conflict:?}");
         }
-        for last in [failure(Code::NodeExists, None), failure(Code::NoAuth, Some(0))] {
-            let failed = settle_create(&last, &tree).unwrap();
-            assert!(failed.is(last.code) && failed.reason().multi_index.is_none());
+
+        for permanent in [failure(Code::NodeExists, None), failure(Code::NoAuth, Some(0))] {
+            let err = settle_create(&permanent, &tree).unwrap();
+            assert!(err.is(permanent.code) && err.reason().multi_index.is_none());
         }
     }
 }

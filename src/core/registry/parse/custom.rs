@@ -10,23 +10,23 @@ use crate::registry::edition::Edition;
 use crate::registry::instance::object;
 use crate::types::{normal_host, parse_address};
 
-/// The part of an entry with the value.
+/// The part of an entry that contains the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueSource {
-    /// In its name, which may be percent-encoded.
+    /// The znode name, which may be percent-encoded.
     Name,
-    /// In its data, as text.
+    /// The znode data, as text.
     Data,
 }
 
 /// The format of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reading {
-    /// A URL: its parameters are the metadata.
+    /// A URL, whose parameters become the metadata.
     Url(ValueSource),
     /// `host:port`.
     Address(ValueSource),
-    /// JSON with fields of these names.
+    /// JSON with the given field names.
     Json(FieldNames),
     Curator,
     Kratos,
@@ -36,10 +36,11 @@ pub enum Reading {
 /// The path of a JSON field: nested keys, or indexes into arrays.
 pub type Keys = Vec<String>;
 
-/// The names of JSON fields. All are optional except the host and port, or the address.
+/// The JSON fields from which an instance's attributes are read. An entry must have either the host
+/// and port or the address. The other fields are optional.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FieldNames {
-    /// `host:port`, instead of the next two.
+    /// A field that contains `host:port`. If set, it is used instead of `host` and `port`.
     pub address: Option<Keys>,
     pub host: Keys,
     pub port: Keys,
@@ -66,7 +67,8 @@ impl Default for FieldNames {
     }
 }
 
-/// Reads an entry. Error: why it is not an instance.
+/// Parses an entry of the custom layout named `layout`. Fails with the reason if it is not an
+/// instance.
 pub(super) fn instance(
     edition: Edition,
     layout: &str,
@@ -89,64 +91,77 @@ pub(super) fn instance(
         Reading::Kratos => json::kratos(data)?,
         Reading::Serverset => json::serverset(edition, data)?,
     };
+
     layout.clone_into(instance.layout.to_mut());
     Ok(instance)
 }
 
-/// Returns an instance at `host:port`.
+/// Creates an instance from the address `host:port` in `text`.
 pub(super) fn at(layout: &str, text: &str) -> Result<Instance, String> {
-    let shown = || text.chars().take(80).collect::<String>();
+    let excerpt = || text.chars().take(80).collect::<String>();
     match parse_address(text) {
         Some((host, Some(port))) => Instance::at(layout.to_owned(), &host, port),
-        _ => Err(format!("{:?} is not host:port", shown())),
+        _ => Err(format!("{:?} is not host:port", excerpt())),
     }
 }
 
+/// Creates an instance from the given `fields` of a JSON object.
 pub(super) fn of_json(
     edition: Edition,
     layout: &str,
     fields: &FieldNames,
     json: &Map<String, Value>,
 ) -> Result<Instance, String> {
-    let find = |keys: &Keys| {
-        let (first, rest) = keys.split_first()?;
-        rest.iter().try_fold(json.get(first)?, |value, key| match value {
-            Value::Array(items) if edition == Edition::Present => {
-                items.get(key.parse::<usize>().ok()?)
-            }
-            _ => value.get(key),
-        })
-    };
+    let find = |keys: &Keys| lookup(edition, json, keys);
     let text = |keys: &Keys| find(keys).and_then(Value::as_str).filter(|text| !text.is_empty());
-    let said = |keys: &Keys| keys.join("/");
+    let label = |keys: &Keys| keys.join("/");
+
     let mut instance = match &fields.address {
-        Some(keys) => at(layout, text(keys).ok_or_else(|| format!("it has no {}", said(keys)))?)?,
+        Some(keys) => at(layout, text(keys).ok_or_else(|| format!("it has no {}", label(keys)))?)?,
         None => {
             let host = text(&fields.host);
-            let host = host.ok_or_else(|| format!("it has no {}", said(&fields.host)))?;
+            let host = host.ok_or_else(|| format!("it has no {}", label(&fields.host)))?;
             let port = find(&fields.port).and_then(|value| {
-                // Here a text was accepted as a port from the first version on.
+                // Unlike the built-in formats, this one has accepted a string as the port since the
+                // first edition.
                 let port = edition.whole(value).or_else(|| value.as_str()?.parse().ok())?;
                 u16::try_from(port).ok()
             });
-            let port = port.ok_or_else(|| format!("it has no {}", said(&fields.port)))?;
+            let port = port.ok_or_else(|| format!("it has no {}", label(&fields.port)))?;
             Instance::at(layout.to_owned(), &normal_host(host), port)?
         }
     };
-    if let Some(said_weight) = find(&fields.weight).filter(|weight| !weight.is_null()) {
-        let weight = edition.whole(said_weight).and_then(|weight| u32::try_from(weight).ok());
+
+    if let Some(raw_weight) = find(&fields.weight).filter(|weight| !weight.is_null()) {
+        let weight = edition.whole(raw_weight).and_then(|weight| u32::try_from(weight).ok());
         instance.weight = weight.ok_or_else(|| {
-            format!("{} is {said_weight}, not a whole number", said(&fields.weight))
+            format!("{} is {raw_weight}, not a whole number", label(&fields.weight))
         })?;
     }
+
     if let Some(status) = text(&fields.status) {
         instance.status = status.to_ascii_lowercase();
     }
     instance.group = text(&fields.group).map(str::to_owned);
     instance.release = text(&fields.release).map(str::to_owned);
     instance.metadata =
-        find(&fields.metadata).map_or_else(BTreeMap::new, |it| json::texts(Some(it)));
+        find(&fields.metadata).map_or_else(BTreeMap::new, |metadata| json::texts(Some(metadata)));
     Ok(instance)
+}
+
+/// Follows the path `keys` through nested objects and, in the current edition, arrays.
+fn lookup<'a>(edition: Edition, json: &'a Map<String, Value>, keys: &Keys) -> Option<&'a Value> {
+    let (first, rest) = keys.split_first()?;
+    let mut current = json.get(first)?;
+    for key in rest {
+        current = match current {
+            Value::Array(items) if edition == Edition::Present => {
+                items.get(key.parse::<usize>().ok()?)?
+            }
+            _ => current.get(key)?,
+        };
+    }
+    Some(current)
 }
 
 #[cfg(test)]
@@ -163,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_read_as_its_layout_says() {
+    fn entry_is_parsed_in_the_format_of_its_layout() {
         let url = "tri%3A%2F%2F10.0.0.1%3A80%2Fs%3Fweight%3D7%26zone%3Db";
         for (reading, name, data) in [
             (Reading::Url(ValueSource::Name), url, ""),
@@ -175,13 +190,13 @@ mod tests {
             (Reading::Kratos, "x", r#"{"endpoints":["grpc://10.0.0.1:80"]}"#),
             (Reading::Serverset, "x", r#"{"serviceEndpoint":{"host":"10.0.0.1","port":80}}"#),
         ] {
-            let read = read(&reading, name, data).unwrap_or_else(|why| panic!("{data}: {why}"));
+            let read = read(&reading, name, data).unwrap_or_else(|err| panic!("{data}: {err}"));
             assert_eq!(address(read), ("10.0.0.1".to_owned(), 80), "{reading:?}");
         }
     }
 
     #[test]
-    fn json_is_read_by_the_names_that_its_people_gave() {
+    fn json_is_parsed_with_the_configured_field_names() {
         let keys = |text: &str| text.split('/').map(str::to_owned).collect::<Keys>();
         let named = Reading::Json(FieldNames {
             address: Some(keys("net/addr")),
@@ -190,11 +205,16 @@ mod tests {
             metadata: keys("tags"),
             ..FieldNames::default()
         });
+
         let data = r#"{"net":{"addr":"[2001:DB8::1]:80"},"w":3,"state":"UP","tags":{"a":"b","n":1},"version":"2"}"#;
-        let one = read(&named, "x", data).unwrap();
-        assert_eq!((one.weight, one.status.as_str(), one.release.as_deref()), (3, "up", Some("2")));
-        assert_eq!((one.metadata["a"].as_str(), one.metadata["n"].as_str()), ("b", "1"));
-        assert_eq!(address(one), ("2001:db8::1".to_owned(), 80));
+        let parsed = read(&named, "x", data).unwrap();
+        assert_eq!(
+            (parsed.weight, parsed.status.as_str(), parsed.release.as_deref()),
+            (3, "up", Some("2"))
+        );
+        assert_eq!((parsed.metadata["a"].as_str(), parsed.metadata["n"].as_str()), ("b", "1"));
+        assert_eq!(address(parsed), ("2001:db8::1".to_owned(), 80));
+
         for (data, word) in [
             ("", "no data"),
             ("[]", "JSON"),
@@ -202,9 +222,10 @@ mod tests {
             (r#"{"net":"x"}"#, "net/addr"),
             (r#"{"net":{"addr":"h"}}"#, "host:port"),
         ] {
-            let why = read(&named, "x", data).unwrap_err();
-            assert!(why.contains(word), "{data}: {why}");
+            let err = read(&named, "x", data).unwrap_err();
+            assert!(err.contains(word), "{data}: {err}");
         }
+
         let plain = Reading::Json(FieldNames::default());
         for (data, word) in [
             (r#"{"port":1}"#, "host"),
@@ -213,9 +234,10 @@ mod tests {
             (r#"{"host":"h","port":0}"#, "port is 0"),
             (r#"{"host":"h","port":1,"weight":-3}"#, "weight is -3"),
         ] {
-            let why = read(&plain, "x", data).unwrap_err();
-            assert!(why.contains(word), "{data}: {why}");
+            let err = read(&plain, "x", data).unwrap_err();
+            assert!(err.contains(word), "{data}: {err}");
         }
+
         assert!(read(&Reading::Address(ValueSource::Name), "leader", "").is_err());
     }
 }

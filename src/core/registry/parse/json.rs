@@ -1,4 +1,5 @@
-//! Reads entries with JSON data: of Curator and frameworks that use it, of Kratos, and of serversets.
+//! Parses entries with JSON data: those of Curator and the frameworks built on it, of Kratos, and
+//! of serversets.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +11,28 @@ use crate::registry::edition::Edition;
 use crate::registry::instance::{WEIGHT_DEFAULT, object};
 use crate::types::{map_of, normal_host};
 
-/// The framework of instances that are applications of Dubbo, which offer interfaces.
+/// The layout name of instances registered through Dubbo's application-level discovery. Each
+/// application provides one or more interfaces.
 pub const DUBBO_APPLICATION: &str = "dubbo_application";
 
-/// The weight that corresponds to 1 in Spring, so that its instances and others can share the traffic of a service.
+/// The weight that corresponds to a Spring weight of 1, so that Spring instances can share a
+/// service's traffic with other instances.
 const SPRING_WEIGHT: u32 = WEIGHT_DEFAULT;
 
 type Object = Map<String, Value>;
 
-/// Returns the texts in an object, with numbers and truth values as texts. Nested values are skipped.
+/// Converts a JSON object to a string map. Numbers and booleans are converted to strings, and
+/// nested values are skipped.
 pub(super) fn texts(object: Option<&Value>) -> BTreeMap<String, String> {
-    let text = |(key, value): (&String, &Value)| {
-        let text = match value {
-            Value::String(text) => text.clone(),
-            Value::Number(_) | Value::Bool(_) => value.to_string(),
-            _ => return None,
-        };
-        Some((key.clone(), text))
+    let to_entry = |(key, value): (&String, &Value)| match value {
+        Value::String(string) => Some((key.clone(), string.clone())),
+        Value::Number(_) | Value::Bool(_) => Some((key.clone(), value.to_string())),
+        _ => None,
     };
-    map_of(object.and_then(Value::as_object).into_iter().flatten().filter_map(text))
+    map_of(object.and_then(Value::as_object).into_iter().flatten().filter_map(to_entry))
 }
 
-/// Returns the port under this name; `None` where it is null or missing.
+/// Parses the port in the field `name`. Returns `None` if the field is null or missing.
 fn port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, String> {
     match object.get(name) {
         None | Some(Value::Null) => Ok(None),
@@ -43,6 +44,8 @@ fn port(edition: Edition, object: &Object, name: &str) -> Result<Option<u16>, St
     }
 }
 
+/// Parses the host in the field `name` and its port. A non-zero `sslPort` takes precedence over
+/// `port`.
 fn address(edition: Edition, object: &Object, name: &str) -> Result<(String, u16), String> {
     let host =
         object.get(name).and_then(Value::as_str).ok_or_else(|| format!("it has no {name}"))?;
@@ -53,12 +56,13 @@ fn address(edition: Edition, object: &Object, name: &str) -> Result<(String, u16
     Ok((normal_host(host), port.ok_or("it has no port")?))
 }
 
-/// Reads an entry of Curator's service discovery, which several frameworks use.
+/// Parses a Curator service discovery entry, a format that several frameworks use.
 pub(super) fn curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
     let json = object(data)?;
     let (host, port) = address(edition, &json, "address")?;
     let payload = json.get("payload").and_then(Value::as_object);
     let metadata = texts(payload.and_then(|payload| payload.get("metadata")));
+
     let class = payload.and_then(|payload| payload.get("@class")).and_then(Value::as_str);
     let is_dubbo = metadata.keys().any(|key| key.starts_with("dubbo."));
     let layout = match class {
@@ -67,17 +71,19 @@ pub(super) fn curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance,
         _ => "curator",
     };
     let mut instance = Instance::at(layout, &host, port)?;
-    let is_off = match json.get("enabled") {
+
+    let is_disabled = match json.get("enabled") {
         Some(Value::Bool(enabled)) => !enabled,
         Some(Value::String(enabled)) => enabled.eq_ignore_ascii_case("false"),
         _ => false,
     };
     match metadata.get("instance_status").map(String::as_str) {
-        _ if is_off => instance.status = "out_of_service".to_owned(),
+        _ if is_disabled => instance.status = "out_of_service".to_owned(),
         None | Some("UP") => {}
         Some("DOWN") => instance.status = "out_of_service".to_owned(),
         Some(status) => instance.status = status.to_ascii_lowercase(),
     }
+
     instance.metadata_revision = metadata.get("dubbo.metadata.revision").cloned();
     if let Some(endpoints) = metadata.get("dubbo.endpoints") {
         instance.endpoints = dubbo_endpoints(edition, &host, endpoints);
@@ -86,23 +92,25 @@ pub(super) fn curator(edition: Edition, data: Option<&[u8]>) -> Result<Instance,
         let scale = if layout == "spring" { SPRING_WEIGHT } else { 1 };
         instance.weight = weight.saturating_mul(scale);
     }
+
     instance.group = metadata.get("group").cloned();
     instance.release = metadata.get("version").cloned();
     instance.metadata = metadata;
     Ok(instance)
 }
 
+/// Parses the JSON list in the metadata key `dubbo.endpoints`. Invalid endpoints are skipped.
 fn dubbo_endpoints(edition: Edition, host: &str, text: &str) -> Vec<Endpoint> {
-    let all: Vec<Object> = serde_json::from_slice(text.as_bytes()).unwrap_or_default();
+    let objects: Vec<Object> = serde_json::from_slice(text.as_bytes()).unwrap_or_default();
     let endpoint = |object: Object| {
         let protocol = object.get("protocol")?.as_str()?.to_owned();
         let port = port(edition, &object, "port").ok()??;
         Some(Endpoint { protocol, host: host.to_owned(), port })
     };
-    all.into_iter().filter_map(endpoint).collect()
+    objects.into_iter().filter_map(endpoint).collect()
 }
 
-/// Reads an entry of Kratos: the first of its endpoints is its address.
+/// Parses a Kratos entry. The first endpoint is used as the instance's address.
 pub(super) fn kratos(data: Option<&[u8]>) -> Result<Instance, String> {
     let json = object(data)?;
     let urls = json.get("endpoints").and_then(Value::as_array);
@@ -112,8 +120,10 @@ pub(super) fn kratos(data: Option<&[u8]>) -> Result<Instance, String> {
         let port = port.ok_or("an endpoint has no port")?;
         endpoints.push(Endpoint { protocol: scheme, host, port });
     }
+
     let first = endpoints.first().ok_or("it has no endpoints")?;
     let instance = Instance::at("kratos", &first.host, first.port)?;
+
     let release = json.get("version").and_then(Value::as_str).filter(|text| !text.is_empty());
     let release = release.map(str::to_owned);
     let metadata = texts(json.get("metadata"));
@@ -122,19 +132,21 @@ pub(super) fn kratos(data: Option<&[u8]>) -> Result<Instance, String> {
     Ok(Instance { endpoints, release, metadata, weight, ..instance })
 }
 
-/// Reads a member of a serverset.
+/// Parses a serverset member.
 pub(super) fn serverset(edition: Edition, data: Option<&[u8]>) -> Result<Instance, String> {
     let json = object(data)?;
     let service = json.get("serviceEndpoint").and_then(Value::as_object);
     let (host, port) = address(edition, service.ok_or("it has no serviceEndpoint")?, "host")?;
     let mut instance = Instance::at("serverset", &host, port)?;
     instance.endpoints.push(Endpoint { protocol: String::new(), host, port });
-    let others = json.get("additionalEndpoints").and_then(Value::as_object);
-    for (name, endpoint) in others.into_iter().flatten() {
+
+    let additional = json.get("additionalEndpoints").and_then(Value::as_object);
+    for (name, endpoint) in additional.into_iter().flatten() {
         let (host, port) =
             address(edition, endpoint.as_object().ok_or("an endpoint is not an object")?, "host")?;
         instance.endpoints.push(Endpoint { protocol: name.clone(), host, port });
     }
+
     instance.status = match json.get("status").and_then(Value::as_str).unwrap_or("ALIVE") {
         "ALIVE" => "up".to_owned(),
         "STARTING" => "starting".to_owned(),
@@ -142,6 +154,7 @@ pub(super) fn serverset(edition: Edition, data: Option<&[u8]>) -> Result<Instanc
         "STOPPED" | "DEAD" => "out_of_service".to_owned(),
         other => other.to_ascii_lowercase(),
     };
+
     instance.metadata = texts(json.get("metadata"));
     if let Some(shard) = json.get("shard").filter(|shard| shard.is_number()) {
         instance.metadata.insert("shard".to_owned(), shard.to_string());

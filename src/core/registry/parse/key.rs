@@ -1,4 +1,4 @@
-//! Reads the registrations that frameworks store as etcd keys.
+//! Parses the registrations that frameworks store as etcd keys.
 //!
 //! | framework | last part of the key | value |
 //! |---|---|---|
@@ -32,7 +32,7 @@ const FIELD_NAMES: [&str; 5] =
 /// Kitex's default weight, which corresponds to roost's default weight.
 const KITEX_WEIGHT_DEFAULT: u64 = 10;
 
-/// The fields of Go's `endpoints`.
+/// The JSON fields of Go's `endpoints` package.
 static ENDPOINT: LazyLock<FieldNames> = LazyLock::new(|| FieldNames {
     address: Some(vec!["Addr".to_owned()]),
     metadata: vec!["Metadata".to_owned()],
@@ -79,7 +79,8 @@ pub(in crate::registry) fn is_registration(
     }
 }
 
-/// Reads the key whose znode has this name. Fails if the key has none of the known formats.
+/// Parses the key whose znode is called `name`. Fails if the key is not in any of the known
+/// formats.
 pub(super) fn instance(
     edition: Edition,
     name: &str,
@@ -149,7 +150,8 @@ fn read_json(edition: Edition, name: &str, text: &str) -> Result<(Instance, KeyF
     Ok((instance, KeyFormat::Framework))
 }
 
-/// go-micro stores a copy of the service for each node, with only that node in `nodes`.
+/// Parses a go-micro registration. go-micro stores a copy of the service for each node, with only
+/// that node in `nodes`.
 fn read_go_micro(name: &str, service: &Map<String, Value>) -> Result<Instance, String> {
     let node = service.get("nodes").and_then(|nodes| nodes.get(0)).ok_or_else(unknown_format)?;
 
@@ -197,7 +199,7 @@ mod tests {
     const GO_MICRO: &str = r#"{"name":"shop","version":"v2","metadata":null,"endpoints":[],"nodes":[{"id":"shop/1","address":"10.0.0.7:80","metadata":{"a":"b"}}]}"#;
 
     #[test]
-    fn what_each_framework_registers_is_an_instance() {
+    fn registrations_of_every_framework_are_instances() {
         for (name, value, needs_lease) in [
             ("=any", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":{"a":"b"}}"#, false),
             ("=any", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#, false),

@@ -1,4 +1,4 @@
-//! Reads the entries of lists, in the formats of all frameworks.
+//! Parses list entries in the formats of all supported frameworks.
 
 mod custom;
 mod json;
@@ -20,12 +20,13 @@ pub(super) use key::is_registration;
 pub use rule::{DubboRule, DubboRules, RULE_STATUS, is_of_rule, parameter, rule, rule_by};
 pub(super) use url::Url;
 
-/// Returns the instance in an entry of a list of instances. Error: why there is none, as a sentence for people. Cost: O(length).
+/// Parses an entry of an instance list. Fails with a human-readable reason if it is not an
+/// instance. Runs in O(length).
 pub fn instance(list: &List<'_>, name: &str, data: Option<&[u8]>) -> Result<Instance, String> {
     instance_by(Edition::Present, list, name, data)
 }
 
-/// Like [`instance`], by this edition.
+/// Like `parse_instance`, but parses according to `edition`.
 pub(super) fn instance_by(
     edition: Edition,
     list: &List<'_>,
@@ -49,6 +50,8 @@ pub(super) fn instance_by(
             custom::instance(edition, &layout.name, &layout.reading, name, data)?
         }
     };
+
+    // The list's path overrides what the entry itself says.
     if let Some(group) = list.group {
         instance.group = Some(group.to_owned());
     }
@@ -58,7 +61,7 @@ pub(super) fn instance_by(
     Ok(instance)
 }
 
-/// Returns the metadata of an entry of a list of consumers. Error: like [`instance`].
+/// Parses an entry of a consumer list and returns its metadata. Fails with a human-readable reason.
 pub fn consumer(
     list: &List<'_>,
     name: &str,
@@ -93,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_of_every_framework_is_understood() {
+    fn instances_of_every_framework_are_parsed() {
         let dubbo =
             read(&format!("/dubbo/org.apache.dubbo.demo.DemoService/providers/{DUBBO}"), b"");
         let dubbo = dubbo.unwrap();
@@ -116,8 +119,11 @@ mod tests {
             (&*app.layout, app.metadata_revision.as_deref()),
             ("dubbo_application", Some("abc"))
         );
-        let endpoints: Vec<_> =
-            app.endpoints.iter().map(|it| (it.protocol.as_str(), it.port)).collect();
+        let endpoints: Vec<_> = app
+            .endpoints
+            .iter()
+            .map(|endpoint| (endpoint.protocol.as_str(), endpoint.port))
+            .collect();
         assert_eq!(endpoints, [("dubbo", 20880), ("tri", 50051)]);
 
         let curator =
@@ -153,16 +159,16 @@ mod tests {
             ("admin", "4")
         );
 
-        let own = br#"{"host":"h","port":80,"group":"red","metadata_revision":"r1"}"#;
-        let own = read("/services/web/providers/a", own).unwrap();
+        let native = br#"{"host":"h","port":80,"group":"red","metadata_revision":"r1"}"#;
+        let native = read("/services/web/providers/a", native).unwrap();
         assert_eq!(
-            (own.group.as_deref(), own.metadata_revision.as_deref()),
+            (native.group.as_deref(), native.metadata_revision.as_deref()),
             (Some("red"), Some("r1"))
         );
     }
 
     #[test]
-    fn registrations_are_read_as_leniently_as_by_their_own_frameworks() {
+    fn registrations_are_parsed_as_leniently_as_by_their_frameworks() {
         let motan = b"motan://10.0.0.8:8002/s?group=g&weight=3";
         let serialized = [&[0xAC, 0xED, 0, 5, 0x74, 0, motan.len() as u8][..], motan].concat();
         for (path, data, port) in [
@@ -172,13 +178,13 @@ mod tests {
             ("/services/web/providers/a", br#"{"host":"h","port":"8082","weight":"5"}"#, 8082),
             ("/serverset/a/member_1", br#"{"serviceEndpoint":{"host":"h","port":"8083"}}"#, 8083),
         ] {
-            let found = read(path, data).unwrap_or_else(|why| panic!("{path}: {why}"));
+            let found = read(path, data).unwrap_or_else(|err| panic!("{path}: {err}"));
             assert_eq!(found.port, port, "{path}");
         }
     }
 
     #[test]
-    fn weights_of_spring_have_the_scale_of_all_others() {
+    fn spring_weights_are_converted_to_the_common_scale() {
         let weight = |metadata: &str| {
             let class = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance";
             let data = format!(
@@ -186,7 +192,8 @@ mod tests {
             );
             read("/services/app/x", data.as_bytes()).unwrap().weight
         };
-        // In Spring an instance without a weight has 1.
+
+        // Spring's default weight is 1, which corresponds to roost's 100.
         assert_eq!(
             [weight(r#""weight":"5""#), weight(r#""weight":"1""#), weight("")],
             [500, 100, 100]
@@ -194,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_describes_no_instance_has_a_reason() {
+    fn invalid_entries_are_rejected_with_a_reason() {
         for (path, data, word) in [
             ("/dubbo/S/providers/nonsense", &b"x"[..], "URL"),
             ("/dubbo/S/providers/%ff", b"", "UTF-8"),
@@ -225,12 +232,13 @@ mod tests {
     }
 
     #[test]
-    fn who_subscribes_says_so_in_the_words_of_its_framework() {
+    fn consumers_are_parsed_in_their_frameworks_format() {
         let list = list_at("/dubbo/S/consumers").unwrap();
         let name = "consumer%3A%2F%2F10.0.0.5%2FS%3Fapplication%3Dshop%26check%3Dfalse";
         assert_eq!(consumer(&list, name, None).unwrap()["application"], "shop");
-        let own = list_at("/services/web/consumers").unwrap();
-        assert_eq!(consumer(&own, "c", Some(br#"{"metadata":{"a":"b"}}"#)).unwrap()["a"], "b");
-        assert!(consumer(&own, "c", None).is_err());
+
+        let native = list_at("/services/web/consumers").unwrap();
+        assert_eq!(consumer(&native, "c", Some(br#"{"metadata":{"a":"b"}}"#)).unwrap()["a"], "b");
+        assert!(consumer(&native, "c", None).is_err());
     }
 }

@@ -1,4 +1,5 @@
-//! Dubbo's rules that change the parameters of providers: the children of `configurators`.
+//! Dubbo's configurator rules, which change the parameters of providers. They are the children of a
+//! service's `configurators` znode.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,8 @@ use super::url::{address, decoded, dubbo};
 use crate::registry::edition::Edition;
 use crate::types::{ensure, map_of, normal_host};
 
-/// Parameters that say when a rule applies. The rule adds all others to the providers that it selects.
+/// The parameters that determine when a rule applies. All other parameters are added to the
+/// providers that the rule selects.
 const CONDITIONS: [&str; 14] = [
     "application",
     "category",
@@ -26,44 +28,50 @@ const CONDITIONS: [&str; 14] = [
     "side",
     "version",
 ];
-/// The parameter for a status that Dubbo does not know.
+/// The parameter that carries a status for which Dubbo has no equivalent.
 pub const RULE_STATUS: &str = "roost.status";
-/// The host of rules for all.
+/// The host of a rule that applies to all providers.
 const ANY_HOST: &str = "0.0.0.0";
 
-/// Returns whether a parameter is not a label: it says when a rule applies, or is the weight or the status.
+/// Returns whether the parameter `name` is a condition, the weight or the status, as opposed to a
+/// label.
 pub fn is_of_rule(name: &str) -> bool {
     CONDITIONS.contains(&name) || ["weight", "disabled", RULE_STATUS].contains(&name)
 }
 
-/// Characters that would end a parameter in Dubbo's URLs, which cannot escape them.
+/// The characters that would terminate a parameter in a Dubbo URL, which has no way to escape them,
+/// and the replacements that roost uses.
 const SEPARATORS: [(&str, &str); 3] = [("&", "%26"), (";", "%3B"), ("=", "%3D")];
 
-/// Returns a text as a parameter of a rule that the registry writes. Dubbo decodes the whole URL once.
+/// Escapes `text` for use as a parameter in a rule that the registry writes. Only separators are
+/// escaped, because Dubbo decodes the URL as a whole exactly once.
 pub fn parameter(text: &str) -> String {
-    SEPARATORS.iter().fold(text.to_owned(), |text, (plain, coded)| text.replace(plain, coded))
+    SEPARATORS.iter().fold(text.to_owned(), |text, (plain, escaped)| text.replace(plain, escaped))
 }
 
-/// Returns the text of a parameter of a rule that the registry wrote.
+/// Reverses `escape_parameter`.
 fn parameter_text(text: &str) -> String {
-    SEPARATORS.iter().fold(text.to_owned(), |text, (plain, coded)| text.replace(coded, plain))
+    SEPARATORS.iter().fold(text.to_owned(), |text, (plain, escaped)| text.replace(escaped, plain))
 }
 
-/// A rule of Dubbo.
+/// A parsed Dubbo configurator rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DubboRule {
     edition: Edition,
-    /// The host of the providers that it selects; `None` for all.
+    /// The host of the selected providers, or `None` for any host.
     host: Option<String>,
-    /// Their port; `None` for any.
+    /// The port of the selected providers, or `None` for any port.
     port: Option<u16>,
-    /// The group and the version of the providers, which may be none.
+    /// The group of the selected providers. As with `version`, `None` selects providers that have
+    /// none.
     group: Option<String>,
     version: Option<String>,
+
+    /// The parameters that a provider must have, written as `~key=value` in the rule.
     conditions: BTreeMap<String, String>,
-    /// Addresses of the providers, in Dubbo's notation; empty for all.
+    /// The addresses of the selected providers, in Dubbo's notation. Empty for all providers.
     addresses: Vec<String>,
-    /// Of two rules for one host, the one with the greater priority is applied last.
+    /// Among the rules for the same host, the one with the highest priority is applied last.
     priority: i32,
     weight: Option<u32>,
     disabled: Option<bool>,
@@ -72,7 +80,7 @@ pub struct DubboRule {
 }
 
 impl DubboRule {
-    /// Returns whether it changes nothing that the registry shows of an instance.
+    /// Returns whether the rule changes none of the instance fields that the registry exposes.
     pub fn is_empty(&self) -> bool {
         self.weight.is_none()
             && self.disabled.is_none()
@@ -80,24 +88,29 @@ impl DubboRule {
             && self.labels.is_empty()
     }
 
-    /// Returns whether it selects the Dubbo provider with this name. Cost: very little for a provider at another address.
+    /// Returns whether the rule selects the Dubbo provider whose znode is called `name`. This is
+    /// cheap for providers at other addresses.
     pub fn selects(&self, name: &str) -> bool {
         address_in(name).is_some_and(|(host, port)| self.is_at(&host, port))
             && dubbo(self.edition, name).is_ok_and(|instance| self.is_of(&instance))
     }
 
+    /// Returns whether `instance` meets the rule's conditions, apart from its host and port.
     fn is_of(&self, instance: &Instance) -> bool {
-        let has = |(key, value): (&String, &String)| instance.metadata.get(key) == Some(value);
+        let has_parameter =
+            |(key, value): (&String, &String)| instance.metadata.get(key) == Some(value);
         self.requires(&self.group, instance.group.as_ref())
             && self.requires(&self.version, instance.release.as_ref())
-            && self.conditions.iter().all(has)
+            && self.conditions.iter().all(has_parameter)
             && (self.addresses.is_empty() || self.names_address_of(instance))
     }
 
-    /// Returns whether a group or a version is the wanted one. In the first edition, none and `*` stand for any.
-    fn requires(&self, wanted: &Option<String>, found: Option<&String>) -> bool {
-        let is_any = self.edition == Edition::First && wanted.as_ref().is_none_or(|it| it == "*");
-        is_any || found.filter(|it| !it.is_empty()) == wanted.as_ref()
+    /// Returns whether a provider's group or version is the `expected` one. In the first edition, a
+    /// missing value and `*` match anything.
+    fn requires(&self, expected: &Option<String>, actual: Option<&String>) -> bool {
+        let is_any =
+            self.edition == Edition::First && expected.as_ref().is_none_or(|value| value == "*");
+        is_any || actual.filter(|value| !value.is_empty()) == expected.as_ref()
     }
 
     fn names_address_of(&self, instance: &Instance) -> bool {
@@ -113,8 +126,8 @@ impl DubboRule {
     }
 
     fn is_at(&self, host: &str, port: Option<u16>) -> bool {
-        self.host.as_ref().is_none_or(|its| its == host)
-            && self.port.is_none_or(|its| Some(its) == port)
+        self.host.as_ref().is_none_or(|expected| expected == host)
+            && self.port.is_none_or(|expected| Some(expected) == port)
     }
 
     fn apply(&self, instance: &mut Instance) {
@@ -124,6 +137,7 @@ impl DubboRule {
             Some(false) if instance.status == "out_of_service" => instance.status = "up".to_owned(),
             _ => {}
         }
+
         if let Some(status) = &self.status {
             instance.status.clone_from(status);
         }
@@ -132,41 +146,47 @@ impl DubboRule {
     }
 }
 
-/// Returns host and port of the URL that a name is. Decodes only its beginning, because a rule is compared with every provider.
+/// Extracts the host and port from the URL-encoded znode `name`. Only the start of the name is
+/// decoded, because each rule is compared with every provider.
 fn address_in(name: &str) -> Option<(String, Option<u16>)> {
     let mut bytes = percent_decode_str(name);
     let mut scheme = Vec::new();
     while !scheme.ends_with(b"://") {
         scheme.push(bytes.next()?);
     }
+
     let authority: Vec<u8> = bytes.take_while(|byte| !matches!(byte, b'/' | b'?')).collect();
     address(&String::from_utf8_lossy(&authority))
 }
 
-/// The rules of a Dubbo service.
+/// The configurator rules of a Dubbo service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DubboRules {
-    /// By the host that they select. Rules for all hosts come first.
+    /// The rules, keyed by the host that they select. Rules for all hosts sort first.
     by_host: BTreeMap<Option<String>, Vec<DubboRule>>,
 }
 
 impl DubboRules {
-    /// Returns these rules without the ones that change no visible field.
+    /// Indexes `rules`, dropping those that do not change any visible field.
     pub fn new(rules: impl IntoIterator<Item = DubboRule>) -> DubboRules {
         let mut by_host: BTreeMap<_, Vec<DubboRule>> = BTreeMap::new();
         for rule in rules.into_iter().filter(|rule| !rule.is_empty()) {
             by_host.entry(rule.host.clone()).or_default().push(rule);
         }
-        by_host.values_mut().for_each(|rules| rules.sort_by_key(|rule| rule.priority));
+
+        for rules in by_host.values_mut() {
+            rules.sort_by_key(|rule| rule.priority);
+        }
         DubboRules { by_host }
     }
 
-    /// Returns whether there are none.
+    /// Returns whether there are no rules.
     pub fn is_empty(&self) -> bool {
         self.by_host.is_empty()
     }
 
-    /// Applies the rules that select an instance in the order of Dubbo's consumers: by host, then by priority.
+    /// Applies the rules that select `instance`, in the same order as Dubbo's consumers do: by
+    /// host, then by priority.
     pub fn apply(&self, instance: &mut Instance) {
         let (host, port) = (normal_host(&instance.host), Some(instance.port));
         for key in [None, Some(host.clone())] {
@@ -180,53 +200,65 @@ impl DubboRules {
     }
 }
 
-/// Reads the name of a configurator. Error: why it is not one.
+/// Parses the znode name of a configurator. Fails with the reason if it is not one.
 pub fn rule(name: &str) -> Result<DubboRule, String> {
     rule_by(Edition::Present, name)
 }
 
-/// Like [`rule`], by this edition.
+/// Like `parse_rule`, but parses according to `edition`.
 ///
-/// Consumers apply the rules, and the registry shows the result. So a rule only for some consumers, or only for the providers
-/// themselves, changes nothing here.
+/// Consumers apply the rules, and the registry shows the result. A rule that applies only to some
+/// consumers, or only to the providers themselves, therefore changes nothing here.
 pub fn rule_by(edition: Edition, name: &str) -> Result<DubboRule, String> {
     let mut url = decoded(edition, name)?;
+
+    // Rules written by the registry have a `roost` parameter, and their separators are escaped.
     if edition != Edition::First && url.parameters.contains_key("roost") {
         let parameters = std::mem::take(&mut url.parameters).into_iter();
         url.parameters =
             map_of(parameters.map(|(key, value)| (parameter_text(&key), parameter_text(&value))));
     }
     ensure!(url.scheme == "override", "it is a {}:// URL, not a configurator", url.scheme);
+
     let param = |name: &str| url.parameters.get(name);
-    let given = |name: &str| param(name).filter(|it| !it.is_empty() && *it != "*");
+    let given = |name: &str| param(name).filter(|text| !text.is_empty() && *text != "*");
     let host = (url.host != ANY_HOST).then_some(&url.host);
     let port = url.port.filter(|port| *port != 0);
-    let is_off = param("enabled").is_some_and(|enabled| enabled == "false");
-    // Without a port, and in rules of Dubbo 2.7 and later, the host is that of a consumer.
+    let is_disabled = param("enabled").is_some_and(|enabled| enabled == "false");
+
+    // If the rule has no port, or comes from Dubbo 2.7 or later, its host identifies a consumer.
     let is_for_one_consumer =
         host.is_some() && (port.is_none() || given("configVersion").is_some());
-    let is_elsewhere =
+    let is_out_of_scope =
         || is_for_one_consumer || given("side").is_some_and(|side| side != "consumer");
-    let holds =
-        !is_off && given("application").is_none() && (edition == Edition::First || !is_elsewhere());
-    let changed = |name: &str| param(name).filter(|_| holds);
-    let labels =
-        url.parameters.iter().filter(|(key, _)| holds && !is_of_rule(key) && !key.starts_with('~'));
+    let applies = !is_disabled
+        && given("application").is_none()
+        && (edition == Edition::First || !is_out_of_scope());
+    let change = |name: &str| param(name).filter(|_| applies);
+
+    let labels = url
+        .parameters
+        .iter()
+        .filter(|(key, _)| applies && !is_of_rule(key) && !key.starts_with('~'));
     let conditions = url.parameters.iter().filter(|(_, value)| *value != "*");
     let conditions = conditions
         .filter_map(|(key, value)| Some((key.strip_prefix('~')?.to_owned(), value.clone())));
-    let addresses = given("providerAddresses").into_iter().flat_map(|all| all.split(','));
-    let is_present = edition != Edition::First;
+    let addresses = given("providerAddresses").into_iter().flat_map(|list| list.split(','));
+    let has_conditions = edition != Edition::First;
+
     Ok(DubboRule {
         edition,
-        group: param("group").filter(|it| !it.is_empty()).cloned(),
-        version: param("version").filter(|it| !it.is_empty()).cloned(),
-        conditions: map_of(conditions.filter(|_| is_present)),
-        addresses: addresses.filter(|_| is_present).map(|it| it.trim().to_owned()).collect(),
-        priority: param("priority").and_then(|it| it.parse().ok()).unwrap_or_default(),
-        weight: changed("weight").and_then(|weight| weight.parse().ok()),
-        disabled: changed("disabled").map(|disabled| disabled == "true"),
-        status: changed(RULE_STATUS).cloned(),
+        group: param("group").filter(|text| !text.is_empty()).cloned(),
+        version: param("version").filter(|text| !text.is_empty()).cloned(),
+        conditions: map_of(conditions.filter(|_| has_conditions)),
+        addresses: addresses
+            .filter(|_| has_conditions)
+            .map(|text| text.trim().to_owned())
+            .collect(),
+        priority: param("priority").and_then(|text| text.parse().ok()).unwrap_or_default(),
+        weight: change("weight").and_then(|weight| weight.parse().ok()),
+        disabled: change("disabled").map(|disabled| disabled == "true"),
+        status: change(RULE_STATUS).cloned(),
         labels: map_of(labels.map(|(key, value)| (key.clone(), value.clone()))),
         host: host.cloned(),
         port,
@@ -248,9 +280,10 @@ mod tests {
         dubbo(Edition::Present, &coded(&format!("dubbo://{url}"))).unwrap()
     }
 
-    /// Returns whether a rule changes what is shown of a provider, by each edition.
+    /// Returns whether a rule changes how a provider is shown, in the first and in the current
+    /// edition.
     fn changes(url: &str, provider: &str) -> (bool, bool) {
-        let by = |edition| {
+        let changes_in = |edition| {
             let rule = rule_by(edition, &coded(&format!("override://{url}"))).unwrap();
             let (name, before) = (coded(&format!("dubbo://{provider}")), self::provider(provider));
             let mut after = before.clone();
@@ -258,34 +291,35 @@ mod tests {
             assert_eq!(after != before, !rule.is_empty() && rule.selects(&name), "{url}");
             after != before
         };
-        (by(Edition::First), by(Edition::Present))
+        (changes_in(Edition::First), changes_in(Edition::Present))
     }
 
     #[test]
-    fn a_rule_selects_the_providers_that_it_selects_in_dubbo() {
+    fn rule_selects_the_same_providers_as_in_dubbo() {
         let plain = "10.0.0.1:20880/S";
         let (red, second) = ("10.0.0.1:20880/S?group=red", "10.0.0.1:20880/S?version=2");
-        let (always, never, no_more) = ((true, true), (false, false), (true, false));
+        let (always, never, first_edition_only) = ((true, true), (false, false), (true, false));
+
         for (rule, provider, expected) in [
             ("0.0.0.0/S?weight=5", plain, always),
             ("10.0.0.1:20880/S?weight=5", plain, always),
             ("10.0.0.1:20881/S?weight=5", plain, never),
-            // The version and the group have to be the same, also if one of them has none.
-            ("0.0.0.0/S?weight=5", second, no_more),
-            ("0.0.0.0/S?weight=5", red, no_more),
-            ("0.0.0.0/S?weight=5&version=*", second, no_more),
+            // The version and the group must be equal, even if one side has none.
+            ("0.0.0.0/S?weight=5", second, first_edition_only),
+            ("0.0.0.0/S?weight=5", red, first_edition_only),
+            ("0.0.0.0/S?weight=5&version=*", second, first_edition_only),
             ("0.0.0.0/S?weight=5&version=2", second, always),
             ("0.0.0.0/S?weight=5&version=2", plain, never),
             ("0.0.0.0/S?weight=5&group=red", red, always),
             ("0.0.0.0/S?weight=5&version=", plain, always),
-            // A host without a port is a consumer.
-            ("10.0.0.1/S?weight=5", plain, no_more),
-            ("10.0.0.1:20880/S?weight=5&configVersion=v2.7", plain, no_more),
-            ("0.0.0.0/S?weight=5&side=provider", plain, no_more),
-            // Further conditions.
-            ("0.0.0.0/S?weight=5&~zone=b", plain, no_more),
+            // A host without a port identifies a consumer.
+            ("10.0.0.1/S?weight=5", plain, first_edition_only),
+            ("10.0.0.1:20880/S?weight=5&configVersion=v2.7", plain, first_edition_only),
+            ("0.0.0.0/S?weight=5&side=provider", plain, first_edition_only),
+            // Additional conditions.
+            ("0.0.0.0/S?weight=5&~zone=b", plain, first_edition_only),
             ("0.0.0.0/S?weight=5&~zone=b", "10.0.0.1:20880/S?zone=b", always),
-            ("0.0.0.0/S?weight=5&providerAddresses=10.0.0.2:20880", plain, no_more),
+            ("0.0.0.0/S?weight=5&providerAddresses=10.0.0.2:20880", plain, first_edition_only),
             ("0.0.0.0/S?weight=5&providerAddresses=10.0.0.2,0.0.0.0:20880", plain, always),
         ] {
             assert_eq!(changes(rule, provider), expected, "{rule} and {provider}");
@@ -293,11 +327,12 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_of_the_registry_says_any_text() {
+    fn rule_written_by_the_registry_can_contain_any_text() {
         let (key, value) = ("a=b", "100% of x&y; 'z' %3D");
         let text = format!("override://0.0.0.0/S?{}={}&roost=o", parameter(key), parameter(value));
         let mut shown = provider("10.0.0.1:1/S");
         DubboRules::new([rule(&coded(&text)).unwrap()]).apply(&mut shown);
+
         assert_eq!(shown.metadata[key], "100% of x&y; 'z' =", "an escape of a separator is that");
         assert!(text.contains("100% of x%26y"), "Dubbo shows all but separators as they are");
     }
@@ -317,38 +352,46 @@ mod tests {
         let one = rule("override%3A%2F%2F10.0.0.1%3A20880%2FS%3Fdisabled%3Dtrue").unwrap();
         let other = rule("override%3A%2F%2F10.0.0.1%3A1%2FS%3Fdisabled%3Dtrue").unwrap();
         let off = rule("override%3A%2F%2F0.0.0.0%2FS%3Fweight%3D0%26enabled%3Dfalse").unwrap();
+
         let after = |rules: &[&DubboRule], host| {
             let mut instance = named(host);
             DubboRules::new(rules.iter().copied().cloned()).apply(&mut instance);
             (instance.weight, instance.status)
         };
+
         assert!(one.selects("dubbo%3A%2F%2Fu%4010.0.0.1%3A20880%2FS") && !off.selects("x"));
         assert!(
             !one.selects("dubbo%3A%2F%2F10.0.0.1%3A1%2FS")
                 && !one.selects("override%3A%2F%2F10.0.0.1%3A20880")
         );
         assert!(off.is_empty() && !one.is_empty());
+
         assert_eq!(after(&[&all, &one], "10.0.0.1"), (0, "out_of_service".to_owned()));
         assert_eq!(after(&[&all, &one], "10.0.0.2"), (0, "up".to_owned()));
         assert_eq!(after(&[&other, &off], "10.0.0.1"), (100, "up".to_owned()));
         assert!(rule("route%3A%2F%2F0.0.0.0%2FS").is_err() && rule("x").is_err());
 
-        // By host and then by priority, whatever their order; of another group, or for some consumers alone, none.
-        let of = |query: &str| {
+        // Rules are applied by host and then by priority, regardless of their order. Rules for
+        // another group, or only for some consumers, are ignored.
+        let with_query = |query: &str| {
             rule(&format!("override%3A%2F%2F10.0.0.1%3A20880%2FS%3F{query}")).unwrap()
         };
-        let (high, low) = (of("weight%3D5%26priority%3D2"), of("weight%3D6%26priority%3D1"));
+        let (high, low) =
+            (with_query("weight%3D5%26priority%3D2"), with_query("weight%3D6%26priority%3D1"));
         assert_eq!(after(&[&high, &low, &all], "10.0.0.1").0, 5);
-        let (other, some) = (of("group%3Dg%26weight%3D1"), of("application%3Da%26weight%3D1"));
+        let (other, some) =
+            (with_query("group%3Dg%26weight%3D1"), with_query("application%3Da%26weight%3D1"));
         assert_eq!(after(&[&other, &some], "10.0.0.1").0, 100);
         assert!(!other.selects("dubbo%3A%2F%2F10.0.0.1%3A1%2FS") && some.is_empty());
-        let own = named("10.0.0.1");
-        let mut shown = own.clone();
-        let status =
-            of("roost.status%3Ddraining%26zone%3Db%26category%3Dconfigurators%26side%3Dconsumer");
+
+        let original = named("10.0.0.1");
+        let mut shown = original.clone();
+        let status = with_query(
+            "roost.status%3Ddraining%26zone%3Db%26category%3Dconfigurators%26side%3Dconsumer",
+        );
         DubboRules::new([status]).apply(&mut shown);
         assert_eq!((shown.status.as_str(), shown.metadata["zone"].as_str()), ("draining", "b"));
-        let hidden = own.hidden_by(&shown);
+        let hidden = original.hidden_by(&shown);
         let expected = [("/metadata/zone", json!(null)), ("/status", json!("up"))];
         assert_eq!(hidden, expected.map(|(key, value)| (key.to_owned(), value)).into());
     }

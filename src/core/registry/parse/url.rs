@@ -1,4 +1,4 @@
-//! Reads entries that are URLs. Dubbo (by interface) and Motan write them.
+//! Parses entries that are URLs, as written by Motan and by Dubbo's interface-level discovery.
 
 use std::collections::BTreeMap;
 
@@ -17,32 +17,35 @@ pub(in crate::registry) struct Url {
 }
 
 impl Url {
-    /// Reads a URL whose parameters are percent-encoded.
+    /// Parses a URL whose parameters are percent-encoded.
     pub(in crate::registry) fn parse(text: &str) -> Result<Url, String> {
         Url::read(text, true)
     }
 
-    /// Reads a URL that was the name of a znode. Dubbo encodes a URL as a whole, and it is decoded already.
+    /// Parses a URL taken from a znode name. Dubbo encodes the URL as a whole, and `text` has
+    /// already been decoded, so only the first edition decodes the parameters again.
     pub(in crate::registry) fn of_name(edition: Edition, text: &str) -> Result<Url, String> {
         Url::read(text, edition == Edition::First)
     }
 
     fn read(text: &str, is_encoded: bool) -> Result<Url, String> {
-        let wrong = || format!("{:?} is not a URL", text.chars().take(80).collect::<String>());
+        let invalid = || format!("{:?} is not a URL", text.chars().take(80).collect::<String>());
         let is_scheme =
             |scheme: &str| scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c));
-        let (scheme, rest) = text.split_once("://").ok_or_else(wrong)?;
+        let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
         if scheme.is_empty() || !is_scheme(scheme) {
-            return Err(wrong());
+            return Err(invalid());
         }
+
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (host, port) = address(rest).ok_or_else(wrong)?;
-        let decoded = |text: &str| match is_encoded {
+        let (host, port) = address(rest).ok_or_else(invalid)?;
+
+        let decode = |text: &str| match is_encoded {
             true => percent_decode_str(text).decode_utf8_lossy().into_owned(),
             false => text.to_owned(),
         };
         let pair =
-            |pair: &str| pair.split_once('=').map(|(key, value)| (decoded(key), decoded(value)));
+            |pair: &str| pair.split_once('=').map(|(key, value)| (decode(key), decode(value)));
         let parameters = map_of(query.split('&').filter_map(pair));
         Ok(Url { scheme: scheme.to_owned(), host, port, parameters })
     }
@@ -51,34 +54,39 @@ impl Url {
         let port = self.port.ok_or("its URL has no port")?;
         let mut instance = Instance::at(layout, &self.host, port)?;
         instance.endpoints = vec![Endpoint { protocol: self.scheme, host: self.host, port }];
-        let said = |name: &str| self.parameters.get(name).cloned();
-        if let Some(weight) = said("weight").and_then(|weight| weight.parse().ok()) {
+
+        let param = |name: &str| self.parameters.get(name).cloned();
+        if let Some(weight) = param("weight").and_then(|weight| weight.parse().ok()) {
             instance.weight = weight;
         }
-        let is_off = |name: &str, off: &str| said(name).is_some_and(|value| value == off);
-        if is_off("disabled", "true") || is_off("enabled", "false") {
+
+        let has_value =
+            |name: &str, expected: &str| param(name).is_some_and(|value| value == expected);
+        if has_value("disabled", "true") || has_value("enabled", "false") {
             instance.status = "out_of_service".to_owned();
         }
-        instance.group = said("group").filter(|group| !group.is_empty());
-        instance.release = said("version");
-        instance.metadata_revision = said("revision");
+
+        instance.group = param("group").filter(|group| !group.is_empty());
+        instance.release = param("version");
+        instance.metadata_revision = param("revision");
         instance.metadata = self.parameters;
         Ok(instance)
     }
 }
 
-/// Returns host and port from the part of a URL after its scheme.
+/// Extracts the host and port from the part of a URL after its scheme.
 pub(super) fn address(rest: &str) -> Option<(String, Option<u16>)> {
     let authority = rest.split(['/', '?']).next().unwrap_or(rest);
     parse_address(authority.rsplit('@').next().unwrap_or(authority))
 }
 
+/// Percent-decodes the znode `name` and parses it as a URL.
 pub(super) fn decoded(edition: Edition, name: &str) -> Result<Url, String> {
     let decoded = percent_decode_str(name).decode_utf8();
     Url::of_name(edition, &decoded.map_err(|_| "its decoded name is not UTF-8".to_owned())?)
 }
 
-/// Reads the name of a provider of Dubbo.
+/// Parses the znode name of a Dubbo provider.
 pub(super) fn dubbo(edition: Edition, name: &str) -> Result<Instance, String> {
     let url = decoded(edition, name)?;
     let is_other = matches!(url.scheme.as_str(), "consumer" | "override" | "route" | "empty");
@@ -86,14 +94,14 @@ pub(super) fn dubbo(edition: Edition, name: &str) -> Result<Instance, String> {
     url.instance("dubbo")
 }
 
-/// Returns the parameters of a URL that is the name of a znode.
+/// Returns the parameters of the URL in the znode `name`, plus its host under the key `host`.
 pub(super) fn parameters(name: &str) -> Result<BTreeMap<String, String>, String> {
     let Url { host, mut parameters, .. } = decoded(Edition::Present, name)?;
     parameters.insert("host".to_owned(), host);
     Ok(parameters)
 }
 
-/// Reads the data of an entry of Motan.
+/// Parses the data of a Motan entry.
 pub(super) fn motan(data: Option<&[u8]>) -> Result<Instance, String> {
     let data = data.filter(|data| !data.is_empty()).ok_or("it has no data")?;
     let text = std::str::from_utf8(data).map_err(|_| "its data is not UTF-8".to_owned())?;
@@ -105,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_no_scheme_is_no_url() {
+    fn url_requires_a_valid_scheme() {
         assert!(Url::parse("service-discovery-registry://h:1").is_ok());
         for text in ["a_b://h:1", "://h:1", "see http://h:1", "h:1"] {
             assert!(Url::parse(text).is_err(), "{text}");

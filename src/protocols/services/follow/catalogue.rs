@@ -1,5 +1,7 @@
-//! The services as an interface shows them, for all its clients. It follows the tree by itself. Clients that wait for changes use a
-//! [`Follower`](super::follow::Follower).
+//! A protocol's cached view of the services, shared by all of its clients.
+//!
+//! The catalogue keeps itself in sync with the tree. Clients that wait for changes use a
+//! `Subscriber`.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -20,32 +22,36 @@ use crate::services::ServiceError;
 use crate::tree::{Tree, Visibility};
 use crate::types::AclId;
 
-/// What clients see is kept for so long after their last question, and for longer than they wait for an answer.
+/// How long a client group's index is kept after its last request. This is longer than any request
+/// waits for a response.
 const IDLE_MAX: Duration = Duration::from_secs(120);
-/// The time between two looks for changes. Questions do not wait for them.
+/// The interval between background refreshes. Requests do not wait for it, because they refresh the
+/// index themselves.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The services as an interface shows them.
+/// The services, as the projection `B` presents them to a protocol's clients.
 pub(crate) struct Catalogue<B: Projection>(Arc<Inner<B>>);
 
 struct Inner<B: Projection> {
     node: Node,
     groups: Mutex<Vec<ClientGroup<B>>>,
-    /// `None` until a client asks for one in any case.
+    /// The case-insensitive name index. It is built on the first case-insensitive lookup.
     names: Mutex<Option<Names>>,
-    /// The task that follows the tree. It begins with the first question.
+    /// The background task that keeps the catalogue in sync with the tree. It starts with the first
+    /// request.
     following: OnceLock<AbortOnDropHandle<()>>,
 }
 
-/// Clients that see the same in a namespace.
+/// The clients that have the same view of a namespace, and therefore share an index.
 struct ClientGroup<B: Projection> {
     namespace: Arc<str>,
     visibility: Visibility,
-    /// When one of them asked last.
+    /// The time of the group's last request.
     asked: Instant,
-    /// How many registrations are kept for it.
+    /// The number of registrations in the group's index.
     size: Arc<AtomicUsize>,
-    /// Clients that follow all services have a weak reference.
+    /// The group's index. Clients that subscribe to all services hold a weak reference to it, which
+    /// keeps the group from being evicted as idle.
     seen: Arc<tokio::sync::Mutex<ServiceIndex<B>>>,
 }
 
@@ -53,61 +59,71 @@ type Guard<B> = OwnedMutexGuard<ServiceIndex<B>>;
 
 impl<B: Projection> Catalogue<B> {
     pub(crate) fn new(node: Node) -> Catalogue<B> {
-        let (groups, names, following) = Default::default();
-        Catalogue(Arc::new(Inner { node, groups, names, following }))
+        Catalogue(Arc::new(Inner {
+            node,
+            groups: Mutex::default(),
+            names: Mutex::default(),
+            following: OnceLock::new(),
+        }))
     }
 
-    /// Returns a service in this node's latest state. `None` if it does not exist. Error: the client may not read or follow it.
+    /// Looks up a service in this node's latest state. Returns `None` if it does not exist. Fails
+    /// if the client may not read it or subscribe to it.
     pub(crate) async fn service(
         &self,
         authority: &[AclId],
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<IndexedService<B>>>, ServiceError> {
+        // Do not create a client group for a namespace without services.
         if self.0.node.local().services().named(namespace, "", "").next().is_none() {
             return Ok(None);
         }
         self.seen(authority, namespace).await.service(name)
     }
 
-    /// Returns all services of a namespace in this node's latest state. The first call reads all instances.
+    /// Returns all services of `namespace` in this node's latest state. The first call parses every
+    /// instance.
     pub(crate) async fn all(&self, authority: &[AclId], namespace: &str) -> Guard<B> {
-        let mut seen = self.seen(authority, namespace).await;
-        seen.read_all();
-        seen
+        let mut index = self.seen(authority, namespace).await;
+        index.read_all();
+        index
     }
 
-    /// Returns whether any client has asked for services.
+    /// Returns whether any client has requested services.
     pub(crate) fn is_used(&self) -> bool {
         !self.0.groups.lock().is_empty()
     }
 
-    /// Returns the names of the services in the default namespace that differ from this one at most in case, if the client finds them in
-    /// the list of all services.
+    /// Returns the services in the default namespace whose name equals `name`, ignoring case, and
+    /// that the client can see in the service list.
     pub(crate) fn spelled_like(&self, authority: &[AclId], name: &str) -> Vec<Arc<str>> {
         let (mut names, tree) = (self.with_names(|names| names.like(name)), self.0.node.local());
         names.retain(|name| is_listed::<B>(&tree, authority, "", name));
         names
     }
 
-    /// Returns whether services in the default namespace have names that end with this one after a dot, in any case.
+    /// Returns whether the name of any service in the default namespace ends with a dot followed by
+    /// `name`, ignoring case.
     pub(crate) fn is_end_of_names(&self, name: &str) -> bool {
         self.with_names(|names| names.has_below(name))
     }
 
     fn with_names<T>(&self, find: impl FnOnce(&Names) -> T) -> T {
         self.begin();
+
         let mut names = self.0.names.lock();
         let names = names.get_or_insert_default();
         names.follow(self.0.node.local().services());
         find(names)
     }
 
-    /// Follows the tree from now on, so that no earlier state stays in memory.
+    /// Starts the background refresh, unless it is already running. Without it, an idle index would
+    /// keep an old version of the tree in memory.
     fn begin(&self) {
         self.0.following.get_or_init(|| {
             let (mut zxids, inner) = (self.0.node.watching().zxids(), Arc::downgrade(&self.0));
-            let following = async move {
+            let task = async move {
                 while zxids.next().await.is_some() {
                     let Some(catalogue) = inner.upgrade().map(Catalogue) else { return };
                     catalogue.follow().await;
@@ -115,51 +131,59 @@ impl<B: Projection> Catalogue<B> {
                     tokio::time::sleep(PAUSE).await;
                 }
             };
-            // Boxed: tokio's code for a task is compiled for each type of future.
-            AbortOnDropHandle::new(tokio::spawn(following.boxed()))
+
+            // Box the future, because tokio's task code is instantiated for each future type.
+            AbortOnDropHandle::new(tokio::spawn(task.boxed()))
         });
     }
 
-    /// Shows the latest state to all groups, and forgets those without clients.
+    /// Brings all groups up to date with the latest state, and evicts idle ones.
     async fn follow(&self) {
         let tree = self.0.node.local();
         if let Some(names) = &mut *self.0.names.lock() {
             names.follow(tree.services());
         }
+
         let groups: Vec<_> = {
             let mut groups = self.0.groups.lock();
             let latest = groups.iter().map(|group| group.asked).max();
-            // The latest group stays, so that a client that seldom asks gets its answer at once. So does each group that a stream follows.
+            // Always keep the most recently used group, so that a client that rarely polls still
+            // gets a fast response. Also keep each group that a stream subscribes to.
             groups.retain(|group| {
-                let is_followed = Arc::weak_count(&group.seen) > 0;
-                is_followed || group.asked.elapsed() < IDLE_MAX || Some(group.asked) == latest
+                let has_subscribers = Arc::weak_count(&group.seen) > 0;
+                has_subscribers || group.asked.elapsed() < IDLE_MAX || Some(group.asked) == latest
             });
             groups.iter().map(|group| group.seen.clone()).collect()
         };
-        for seen in groups {
-            seen.lock().await.follow(&tree);
+
+        for index in groups {
+            index.lock().await.follow(&tree);
         }
     }
 
-    /// Returns what a client sees in this node's latest state.
+    /// Locks the index of the client's group and brings it up to date with this node's latest
+    /// state.
     async fn seen(&self, authority: &[AclId], namespace: &str) -> Guard<B> {
         self.begin();
         loop {
             let tree = self.0.node.local();
             let visibility = tree.visibility(authority, namespace);
-            let mut seen = self.group(&tree, &visibility, authority, namespace).lock_owned().await;
-            seen.follow(&tree);
-            if seen.visibility == visibility {
-                return seen;
+            let mut index = self.group(&tree, &visibility, authority, namespace).lock_owned().await;
+            index.follow(&tree);
+            if index.visibility == visibility {
+                return index;
             }
-            // The permissions of its first reader have changed.
-            let is_same = |group: &ClientGroup<B>| {
+
+            // The index uses the permissions of the client that created it, and those have changed
+            // since. Drop the group and try again.
+            let is_stale = |group: &ClientGroup<B>| {
                 group.visibility == visibility && *group.namespace == *namespace
             };
-            self.0.groups.lock().retain(|group| !is_same(group));
+            self.0.groups.lock().retain(|group| !is_stale(group));
         }
     }
 
+    /// Returns the index of the group with the given `visibility`, creating the group if necessary.
     fn group(
         &self,
         tree: &Tree,
@@ -168,29 +192,36 @@ impl<B: Projection> Catalogue<B> {
         namespace: &str,
     ) -> Arc<tokio::sync::Mutex<ServiceIndex<B>>> {
         let mut groups = self.0.groups.lock();
-        let asked = Instant::now();
-        let mut known = groups.iter_mut();
-        let known = known.find(|one| *one.namespace == *namespace && one.visibility == *visibility);
-        if let Some(group) = known {
-            group.asked = asked;
+        let now = Instant::now();
+        let in_namespace = |group: &ClientGroup<B>| *group.namespace == *namespace;
+
+        let existing =
+            groups.iter_mut().find(|group| in_namespace(group) && group.visibility == *visibility);
+        if let Some(group) = existing {
+            group.asked = now;
             return group.seen.clone();
         }
-        let is_own = |group: &ClientGroup<B>| *group.namespace == *namespace;
-        let kept: usize = groups.iter().map(|group| group.size.load(Relaxed)).sum();
-        let has_room = kept < CLIENT_GROUPS_ENTRIES_MAX
-            || groups.iter().filter(|group| is_own(group)).count() < CLIENT_GROUPS_MIN;
-        // The latest group gives way. If all took turns, each would read its services again for every question.
-        let latest = match has_room {
-            true => (groups.len() >= CLIENT_GROUPS_TOTAL_MAX).then(|| groups.len() - 1),
-            false => groups.iter().rposition(is_own),
-        };
-        latest.map(|at| groups.remove(at));
+
+        let total_entries: usize = groups.iter().map(|group| group.size.load(Relaxed)).sum();
+        let has_capacity = total_entries < CLIENT_GROUPS_ENTRIES_MAX
+            || groups.iter().filter(|group| in_namespace(group)).count() < CLIENT_GROUPS_MIN;
+
+        // Evict the newest group, not the oldest. With LRU, clients that poll in turn would rebuild
+        // their index on every request.
+        if !has_capacity {
+            if let Some(position) = groups.iter().rposition(in_namespace) {
+                groups.remove(position);
+            }
+        } else if groups.len() >= CLIENT_GROUPS_TOTAL_MAX {
+            groups.pop();
+        }
+
         let index = ServiceIndex::new(tree, namespace, authority);
         let size = index.size.clone();
-        let seen = Arc::new(tokio::sync::Mutex::new(index));
+        let shared = Arc::new(tokio::sync::Mutex::new(index));
         let (namespace, visibility) = (Arc::from(namespace), visibility.clone());
-        groups.push(ClientGroup { namespace, visibility, asked, size, seen: seen.clone() });
-        seen
+        groups.push(ClientGroup { namespace, visibility, asked: now, size, seen: shared.clone() });
+        shared
     }
 }
 
@@ -209,22 +240,24 @@ mod tests {
         type Instance = u16;
         type Answer = ();
 
-        fn instance(_: &str, one: &Registered<'_>) -> u16 {
-            one.instance.port
+        fn instance(_: &str, registered: &Registered<'_>) -> u16 {
+            registered.instance.port
         }
     }
 
     #[tokio::test]
-    async fn what_clients_follow_is_kept_and_what_they_do_not_use_is_forgotten() {
+    async fn subscribed_and_most_recent_groups_are_kept_and_idle_ones_are_evicted() {
         let catalogue = Catalogue::<Ports>::new(Node::lone().await);
         let tree = catalogue.0.node.local();
-        let seen =
+        let use_group =
             |namespace| catalogue.group(&tree, &tree.visibility(&[], namespace), &[], namespace);
-        let _followed = Arc::downgrade(&seen("followed"));
-        seen("idle");
+
+        let _subscribed = Arc::downgrade(&use_group("followed"));
+        use_group("idle");
         tokio::time::pause();
         tokio::time::advance(IDLE_MAX).await;
-        seen("latest");
+        use_group("latest");
+
         catalogue.follow().await;
         let name = |group: &ClientGroup<Ports>| group.namespace.to_string();
         let kept: Vec<String> = catalogue.0.groups.lock().iter().map(name).collect();
@@ -233,30 +266,35 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn logins_that_see_the_same_share_it_and_groups_take_turns_only_if_much_is_kept() {
+    async fn users_with_the_same_view_share_a_group_and_eviction_starts_only_at_capacity() {
         let mut tree = Tree::new();
         let mut put = |path: &str, data: &str| testing::put(&mut tree, SessionId::NONE, path, data);
-        let names: Vec<String> = (0..2 * CLIENT_GROUPS_MIN).map(|at| format!("u{at}")).collect();
-        for (at, name) in names.iter().enumerate() {
-            let service = if at < CLIENT_GROUPS_MIN { "web" } else { name.as_str() };
+        let names: Vec<String> =
+            (0..2 * CLIENT_GROUPS_MIN).map(|number| format!("u{number}")).collect();
+        for (number, name) in names.iter().enumerate() {
+            let service = if number < CLIENT_GROUPS_MIN { "web" } else { name.as_str() };
             let to = format!(r#""pattern":"/services/{service}/**","to":["user:{name}"]"#);
             put(&format!("{USERS}/{name}"), "{}");
             put(&format!("{GRANTS}/{name}"), &format!(r#"{{"may":"read",{to}}}"#));
         }
         put(LOGINS, r#"{"required":true}"#);
+
         let node = Node::lone().await;
-        // With much, there is one group too many, so the last two take turns.
+        // At capacity there is one group too many, so the last two evict each other.
         for (size, replaced) in [(0, 0), (CLIENT_GROUPS_ENTRIES_MAX, 2)] {
             let catalogue = Catalogue::<Ports>::new(node.clone());
-            let seen = |name: &String| {
+            let index = |name: &String| {
                 let authority = [AclId { scheme: USER_SCHEME.to_owned(), id: name.clone() }];
-                let seen = catalogue.group(&tree, &tree.visibility(&authority, ""), &authority, "");
+                let index =
+                    catalogue.group(&tree, &tree.visibility(&authority, ""), &authority, "");
                 catalogue.0.groups.lock()[0].size.store(size, Relaxed);
-                seen
+                index
             };
-            let first: Vec<_> = names.iter().map(seen).collect();
-            assert!(first[..CLIENT_GROUPS_MIN].iter().all(|one| Arc::ptr_eq(one, &first[0])));
-            let is_kept = first.iter().zip(&names).map(|(one, name)| Arc::ptr_eq(one, &seen(name)));
+
+            let first: Vec<_> = names.iter().map(index).collect();
+            assert!(first[..CLIENT_GROUPS_MIN].iter().all(|group| Arc::ptr_eq(group, &first[0])));
+            let is_kept =
+                first.iter().zip(&names).map(|(group, name)| Arc::ptr_eq(group, &index(name)));
             assert_eq!(is_kept.filter(|is_kept| *is_kept).count(), names.len() - replaced);
         }
         node.stop().await;

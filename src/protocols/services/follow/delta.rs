@@ -1,4 +1,5 @@
-//! What has changed in a service since a zxid. Registrations are not merged by address here.
+//! Computes the changes to a service since a given zxid. Unlike in the full view, registrations are
+//! not merged by address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,51 +10,61 @@ use crate::registry::{Category, Instance, Layouts, List};
 use crate::tree::Tree;
 use crate::types::{Event, EventKind, ZnodePath, Zxid, map_of};
 
-/// The changes of a service. A client that keeps a copy of the list adds the new and changed registrations, and removes the registrations that
-/// are gone. Then its copy has the sign.
+/// The changes to a service.
+///
+/// A client updates its copy of the list by upserting the changed registrations and removing the
+/// deleted ones. Its copy then has the checksum `sign`.
 pub(crate) struct Delta<'a> {
-    /// Whether this is the whole list, which replaces the client's copy.
+    /// Whether this is the full list, which replaces the client's copy.
     pub(crate) is_full: bool,
-    /// New and changed registrations, sorted by list and id, each with its instance or the reason why it could not be read.
+    /// The new and changed registrations, sorted by list and ID. Each has its instance, or the
+    /// reason that it could not be parsed.
     pub(crate) changed: Vec<(ListEntry<'a>, Result<Instance, String>)>,
-    /// The paths of deleted registrations, and whether their instances fell silent. The others left, or were deregistered.
+    /// The paths of the removed registrations. The value is true if the instance stopped sending
+    /// heartbeats, and false if it was deregistered.
     pub(crate) gone: BTreeMap<&'a str, bool>,
-    /// The transaction of the latest change.
+    /// The zxid of the most recent change.
     pub(crate) revision: Zxid,
+
+    /// The checksum of the list after applying the delta.
     pub(crate) sign: u64,
 }
 
+/// The recent changes from which a delta is computed.
 #[derive(Clone, Debug)]
 pub(crate) struct Past {
     pub(crate) changes: Vec<Recent>,
-    /// Whether `changes` contains every change of a registration. Otherwise it contains only what the present lists do not show.
+    /// Whether `changes` includes every change to a registration. If not, it only has the changes
+    /// that cannot be derived from the current lists.
     pub(crate) is_complete: bool,
 }
 
 impl Past {
-    /// Returns what has happened after a zxid in the lists of a state that are wanted. `None` if the node no longer knows it.
+    /// Collects the changes after `zxid` to the lists that satisfy `is_wanted`. Returns `None` if
+    /// the node no longer retains them.
     pub(crate) fn since(
         node: &Node,
         tree: &Tree,
         zxid: Zxid,
         is_wanted: impl Fn(&List<'_>) -> bool,
     ) -> Option<Past> {
-        let is_past = |event: &Event| is_past(event, tree.layouts(), &is_wanted);
-        let changes = node.watching().events_since(zxid, is_past)?;
+        let is_relevant = |event: &Event| is_past(event, tree.layouts(), &is_wanted);
+        let changes = node.watching().events_since(zxid, is_relevant)?;
         Some(Past { changes, is_complete: false })
     }
 }
 
-/// Returns whether an event belongs to the [`Past`]: a registration in one of the lists was deleted, or the event changes which
-/// instances belong to a service.
+/// Returns whether a delta needs `event`, because it cannot be derived from the current lists. That
+/// is the case if it deletes a registration from a wanted list, or changes which instances belong
+/// to a service.
 fn is_past(event: &Event, layouts: &Layouts, is_wanted: impl Fn(&List<'_>) -> bool) -> bool {
     let is_wanted = |path: &str| layouts.list_at(path).is_some_and(|list| is_wanted(&list));
-    let has_gone = || event.path.parent_str().is_some_and(is_wanted);
-    event.kind == EventKind::Deleted && has_gone() || tells_whose(&event.path, layouts)
+    let is_in_wanted_list = || event.path.parent_str().is_some_and(is_wanted);
+    event.kind == EventKind::Deleted && is_in_wanted_list() || tells_whose(&event.path, layouts)
 }
 
-/// Returns whether a znode determines which instances belong to a service: a `layout` policy, or Dubbo's list of the applications
-/// that offer an interface.
+/// Returns whether the znode at `path` determines which instances belong to a service. This is true
+/// of `layout` policies, and of Dubbo's lists of the applications that provide an interface.
 pub(crate) fn tells_whose(path: &ZnodePath, layouts: &Layouts) -> bool {
     describes_layout(path)
         || layouts.list_at(path.as_str()).is_some_and(|list| list.category == Category::Mapping)
@@ -65,8 +76,11 @@ pub(crate) fn describes_layout(path: &ZnodePath) -> bool {
 }
 
 impl<'a> Delta<'a> {
-    /// Returns the changes between `since` and `to`. It is the whole list without `since`, if `past` is unknown, and if other
-    /// instances may belong to the service since then. Cost: O(entries), or O(changes) if all are known.
+    /// Computes the changes after `since`, up to and including `to`.
+    ///
+    /// The result is the full list if `since` or `past` is missing, or if the rules for which
+    /// instances belong to the service may have changed. Runs in O(entries), or O(changes) if
+    /// `past` is complete.
     pub(crate) fn new(
         service: &'a ServiceView<'_>,
         since: Option<Zxid>,
@@ -75,56 +89,73 @@ impl<'a> Delta<'a> {
     ) -> Delta<'a> {
         let selection = &service.selection;
         let is_between = |since: Zxid, zxid: Zxid| since < zxid && zxid <= to;
-        let known = since.filter(|since| *since <= to).zip(past).filter(|(since, past)| {
-            !past
-                .changes
-                .iter()
-                .any(|it| is_between(*since, it.zxid) && selection.is_moved_by(&it.path))
+
+        // An incremental delta needs the history, and no change of membership within it.
+        let baseline = since.filter(|since| *since <= to).zip(past).filter(|(since, past)| {
+            !past.changes.iter().any(|change| {
+                is_between(*since, change.zxid) && selection.is_moved_by(&change.path)
+            })
         });
+
         let (revision, sign) = service.state(true);
         let mut delta = Delta {
-            is_full: known.is_none(),
+            is_full: baseline.is_none(),
             changed: Vec::new(),
             gone: BTreeMap::new(),
             revision,
             sign,
         };
-        let mut left = Vec::new();
-        let touched = known.filter(|(_, past)| past.is_complete).map(|(_, past)| {
-            let paths: BTreeSet<&str> = past.changes.iter().map(|it| it.path.as_str()).collect();
+
+        // Find the new and changed entries. With a complete history, only the entries that it
+        // mentions have to be examined.
+        let mut unlisted = Vec::new();
+        let touched = baseline.filter(|(_, past)| past.is_complete).map(|(_, past)| {
+            let paths: BTreeSet<&str> =
+                past.changes.iter().map(|change| change.path.as_str()).collect();
             paths.into_iter().filter_map(|path| service.entry_named(path)).collect()
         });
-        let all = || service.all_entries(Category::is_instances).collect::<Vec<_>>();
-        for entry in touched.unwrap_or_else(all) {
+        let all_entries = || service.all_entries(Category::is_instances).collect::<Vec<_>>();
+        for entry in touched.unwrap_or_else(all_entries) {
             let modified = entry.stat().mzxid.max(entry.health.1);
-            if known.is_some_and(|(since, _)| modified <= since) {
+            if baseline.is_some_and(|(since, _)| modified <= since) {
                 continue;
             }
             if entry.is_gone() {
-                left.extend(known.map(|_| (entry.path.as_str(), false)));
+                if baseline.is_some() {
+                    unlisted.push((entry.path.as_str(), false));
+                }
                 continue;
             }
+
             let instance = service.instance(&entry).map(|shown| shown.instance);
             if instance.as_ref().is_ok_and(|instance| !selection.is_met(instance)) {
-                // It may have had the selected group or label before.
-                left.extend(known.map(|_| (entry.path.as_str(), false)));
+                // The instance may have matched the selected group or label before this change.
+                if baseline.is_some() {
+                    unlisted.push((entry.path.as_str(), false));
+                }
                 continue;
             }
             delta.changed.push((entry, instance));
         }
-        if let Some((since, past)) = known {
-            let gone = past.changes.iter().filter(|Recent { zxid: at, path, .. }| {
-                let list =
-                    path.parent_str().and_then(|parent| service.tree.layouts().list_at(parent));
-                is_between(since, *at)
-                    && list.is_some_and(|list| {
-                        selection.has(&list) && list.layout.is_entry(path.name())
-                    })
-                    && service.tree.get(path.as_str()).is_none()
-            });
-            // If a registration was deleted several times, the last time counts.
-            delta.gone = map_of(gone.map(|it| (it.path.as_str(), it.is_silent)).chain(left));
+
+        // Deleted registrations are no longer in the tree, so they come from the history.
+        if let Some((since, past)) = baseline {
+            let deleted =
+                past.changes.iter().filter(|Recent { zxid: deleted_at, path, .. }| {
+                    let list =
+                        path.parent_str().and_then(|parent| service.tree.layouts().list_at(parent));
+                    is_between(since, *deleted_at)
+                        && list.is_some_and(|list| {
+                            selection.has(&list) && list.layout.is_entry(path.name())
+                        })
+                        && service.tree.get(path.as_str()).is_none()
+                });
+            // If a registration was deleted several times, the last deletion wins.
+            delta.gone = map_of(
+                deleted.map(|change| (change.path.as_str(), change.is_silent)).chain(unlisted),
+            );
         }
+
         delta
     }
 }

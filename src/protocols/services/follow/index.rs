@@ -1,7 +1,8 @@
-//! The services of a namespace, as clients with the same rights see them.
+//! An index of a namespace's services, as seen by clients with the same permissions.
 //!
-//! They follow the tree: after a change, only the registrations that have changed are read. So an interface can keep what it needs to answer
-//! any question without reading all instances. [`Projection`] says what it keeps.
+//! The index is updated incrementally: after a change, only the changed registrations are parsed
+//! again. A protocol can therefore maintain whatever it needs to serve any request without reading
+//! all instances. Its [`Projection`] defines what that is.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -21,78 +22,83 @@ use crate::services::ServiceError;
 use crate::tree::{Tree, Visibility};
 use crate::types::{AclId, Code, ZnodePath, Zxid, hash};
 
-/// A service in one state, for all clients that see the same.
+/// An immutable snapshot of a service, shared by all clients that have the same view.
 pub(crate) struct IndexedService<B: Projection> {
-    /// The state. It never decreases on one node, and is greater after each change.
+    /// The zxid of the snapshot. On a given node, it increases with each change and never
+    /// decreases.
     pub(crate) zxid: Zxid,
-    /// The latest change of its lists of instances. It is the same on every node.
+    /// The zxid of the last change to the service's instance lists. It is the same on every node.
     pub(crate) revision: Zxid,
-    /// A hash of what decides which instances the clients see.
+    /// A hash of the permissions that determine which instances the clients see.
     pub(crate) visibility: u64,
-    /// Sorted by name.
+    /// The instances, sorted by name.
     pub(crate) instances: Vec<Arc<B::Instance>>,
     answer: OnceCell<B::Answer>,
 }
 
 impl<B: Projection> IndexedService<B> {
-    /// Returns the answer for all these clients. `make` makes it of the instances, once for each state of the service.
+    /// Returns the response shared by these clients. `build` creates it from the instances, and is
+    /// called at most once per snapshot.
     pub(crate) async fn answer(
         &self,
-        make: impl FnOnce(&[Arc<B::Instance>]) -> B::Answer,
+        build: impl FnOnce(&[Arc<B::Instance>]) -> B::Answer,
     ) -> B::Answer {
-        let make = async || work_on(self.instances.len(), || make(&self.instances));
-        self.answer.get_or_init(make).await.clone()
+        let init = async || work_on(self.instances.len(), || build(&self.instances));
+        self.answer.get_or_init(init).await.clone()
     }
 }
 
-/// The services that clients with the same visibility have asked for, or all.
+/// The services for a group of clients with the same visibility. It holds either the services that
+/// they have requested, or all services.
 #[derive(Default)]
 pub(crate) struct ServiceIndex<B: Projection> {
     namespace: Arc<str>,
-    /// The identities of one of the clients.
+    /// The identities of the client that the index was created for.
     authority: Arc<[AclId]>,
-    /// The state that it shows.
+    /// The state that the index reflects.
     tree: Tree,
-    /// What the clients see in it.
+    /// What the clients are allowed to see in `tree`.
     pub(crate) visibility: Visibility,
-    /// Whether it has all services.
+    /// Whether the index holds all services, rather than only the requested ones.
     is_whole: bool,
     services: HashMap<Arc<str>, ServiceEntry<B>>,
-    /// The number of their registrations.
+    /// The total number of registrations in `services`.
     pub(super) size: Arc<AtomicUsize>,
-    /// The services by their latest change.
+    /// The service names, ordered by revision.
     by_change: BTreeSet<(Zxid, Arc<str>)>,
     offers: Offers,
-    /// What the interface keeps of the services that the clients find in the list of all.
+    /// The protocol's own data about the services that appear in the clients' service list.
     pub(crate) projection: B,
 }
 
-/// The interfaces that Dubbo's applications offer, by application. They have its instances, too.
+/// The interfaces that each Dubbo application provides. An interface also includes the instances of
+/// its applications.
 type Offers = BTreeMap<String, BTreeSet<Arc<str>>>;
 
 struct ServiceEntry<B: Projection> {
-    /// Whether the clients find it in the list of all services. They may read some that they do not find.
+    /// Whether the service appears in the clients' service list. They may be allowed to read
+    /// services that do not.
     is_listed: bool,
     zxid: Zxid,
     revision: Zxid,
-    /// The applications whose instances it has, too.
+    /// The Dubbo applications whose instances also belong to this service.
     applications: Vec<String>,
     registered: RegisteredAddresses,
     instances: BTreeMap<InstancePath, Arc<B::Instance>>,
-    /// Made when a client asks for it.
+    /// The cached snapshot. It is built on request, and cleared when the service changes.
     shared: Option<Arc<IndexedService<B>>>,
 }
 
-/// The registrations of a service.
+/// The registrations of a service, indexed by address.
 #[derive(Default)]
 struct RegisteredAddresses {
     /// The address of each registration.
     all: BTreeMap<ZnodePath, Address>,
-    /// The registrations of each address. Clients see only some of them.
+    /// The registrations at each address. Clients see only some of them.
     groups: BTreeMap<Address, BTreeSet<ZnodePath>>,
 }
 
-/// The path of an instance. Instances are sorted by name.
+/// The path of an instance, ordered by its last segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct InstancePath(ZnodePath);
 
@@ -108,11 +114,12 @@ impl PartialOrd for InstancePath {
     }
 }
 
-/// The registrations of a service to read again; `None` for all.
+/// The registrations of a service that must be read again, or `None` for all of them.
 type Touched = Option<BTreeSet<ZnodePath>>;
 
 impl<B: Projection> ServiceIndex<B> {
-    /// Returns an index for a client with these identities, and others that see the same in this state. It has no services yet.
+    /// Creates an empty index for the client with `authority`, and for all other clients that have
+    /// the same visibility in `tree`.
     pub(crate) fn new(tree: &Tree, namespace: &str, authority: &[AclId]) -> ServiceIndex<B> {
         ServiceIndex {
             namespace: Arc::from(namespace),
@@ -123,40 +130,56 @@ impl<B: Projection> ServiceIndex<B> {
         }
     }
 
-    /// Shows a newer state from now on. Cost: O(changes · log n), but O(n) after changes of layouts and of permissions.
+    /// Advances the index to `tree`, unless it is already at least as new. Runs in O(changes · log
+    /// n), or in O(n) if layouts or permissions have changed.
     pub(crate) fn follow(&mut self, tree: &Tree) {
         if self.tree.zxid() >= tree.zxid() {
             return;
         }
+
+        // Update incrementally if possible. Otherwise read everything again.
         let visibility = tree.visibility(&self.authority, &self.namespace);
-        let is_same = visibility == self.visibility;
-        let touched = is_same.then(|| touched((&self.tree, tree), &self.namespace, &self.offers));
-        let services = match touched.flatten() {
-            Some(touched) => touched.into_iter().filter(|(name, _)| !self.lacks(name)).collect(),
+        let dirty = if visibility == self.visibility {
+            touched((&self.tree, tree), &self.namespace, &self.offers)
+        } else {
+            None
+        };
+        let services = match dirty {
+            Some(dirty) => dirty.into_iter().filter(|(name, _)| !self.lacks(name)).collect(),
             None => self.everything(tree),
         };
         self.read(tree, services);
-        // Only now: after a panic, all of it is read again.
-        (self.tree, self.visibility) = (tree.clone(), visibility);
+
+        // Record the new state last, so that the update is repeated if it panics.
+        self.tree = tree.clone();
+        self.visibility = visibility;
     }
 
+    /// Returns whether the service `name` is not covered by the index.
     fn lacks(&self, name: &str) -> bool {
         !self.is_whole && !self.services.contains_key(name)
     }
 
-    /// Reads all services, unless it has them.
+    /// Loads all services, unless the index is already complete.
     pub(crate) fn read_all(&mut self) {
-        if !self.is_whole {
-            let tree = self.tree.clone();
-            // The projection has not noted the instances of the services that clients asked for.
-            (self.services, self.by_change, self.offers) = Default::default();
-            self.size.store(0, Relaxed);
-            self.is_whole = true;
-            self.read(&tree, self.everything(&tree));
+        if self.is_whole {
+            return;
         }
+        let tree = self.tree.clone();
+
+        // Start over, because the projection has not been told about the services that were loaded
+        // individually.
+        self.services = HashMap::new();
+        self.by_change = BTreeSet::new();
+        self.offers = Offers::new();
+        self.size.store(0, Relaxed);
+
+        self.is_whole = true;
+        self.read(&tree, self.everything(&tree));
     }
 
-    /// Returns a service. `None` if it does not exist. Error: the clients may not read or follow it.
+    /// Returns a snapshot of the service `name`, loading it if necessary. Returns `None` if it does
+    /// not exist. Fails if the clients may not read it or subscribe to it.
     pub(super) fn service(
         &mut self,
         name: &str,
@@ -165,50 +188,60 @@ impl<B: Projection> ServiceIndex<B> {
             let tree = self.tree.clone();
             self.read(&tree, vec![(name.to_owned(), None)]);
         }
-        if let Some(known) = self.services.get_mut(name) {
-            return Ok(Some(known.shared(&self.visibility)));
+        if let Some(entry) = self.services.get_mut(name) {
+            return Ok(Some(entry.shared(&self.visibility)));
         }
+
+        // The service was not loaded. Find out whether it is missing or forbidden.
         match admitted(&self.tree, &self.authority, &self.namespace, name) {
-            Err(failed) if !failed.is(Code::NoNode) => Err(failed),
+            Err(err) if !err.is(Code::NoNode) => Err(err),
             _ => Ok(None),
         }
     }
 
-    /// Yields the instances of a service that the clients find in the list of all, by name.
+    /// Iterates over the instances of `service`, sorted by name. Yields nothing unless the service
+    /// appears in the clients' service list.
     pub(crate) fn instances(&self, service: &str) -> impl Iterator<Item = &Arc<B::Instance>> {
         let service = self.services.get(service).filter(|service| service.is_listed);
         service.into_iter().flat_map(|service| service.instances.values())
     }
 
-    /// Returns the zxid of the latest change of any service, if it has all. Cost: O(log services).
+    /// Returns the zxid of the last change to any service, provided that the index is complete.
+    /// Runs in O(log services).
     pub(crate) fn latest(&self) -> Zxid {
         let latest = self.by_change.last().map_or(Zxid(0), |(revision, _)| *revision);
-        // A service that is gone has no revision, but it is missing in one of these.
+        // A deleted service no longer has a revision, but its deletion changed the children of a
+        // layout root.
         let roots = ROOTS.iter().filter_map(|root| self.tree.get(root));
         roots.map(|root| root.stat().pzxid).fold(latest, Zxid::max)
     }
 
-    /// Returns all services that it has or should have.
+    /// Returns every service that the index holds or should hold, marked for a full reload.
     fn everything(&self, tree: &Tree) -> Vec<(String, Touched)> {
-        let existing = self.is_whole.then(|| tree.services().named(&self.namespace, "", ""));
-        let existing = existing.into_iter().flatten().map(|(name, _)| name);
-        let known = self.by_change.iter().map(|(_, name)| &**name);
-        let mut names: Vec<&str> = existing.chain(known).collect();
+        let mut names: Vec<&str> = self.by_change.iter().map(|(_, name)| &**name).collect();
+        if self.is_whole {
+            names.extend(tree.services().named(&self.namespace, "", "").map(|(name, _)| name));
+        }
+
         names.sort_unstable();
         names.dedup();
         names.into_iter().map(|name| (name.to_owned(), None)).collect()
     }
 
+    /// Reloads the dirty registrations of `services`. The amount of work is estimated first,
+    /// because a large update must not block the runtime.
     fn read(&mut self, tree: &Tree, services: Vec<(String, Touched)>) {
         let lists = |name: &str| tree.services().lists(&self.namespace, name).iter();
-        let entries = |list: &ZnodePath| tree.services().list(list.as_str()).map(|it| it.entries);
-        let sizes = services.iter().map(|(name, touched)| match touched {
+        let entries =
+            |list: &ZnodePath| tree.services().list(list.as_str()).map(|info| info.entries);
+        let sizes = services.iter().map(|(name, dirty)| match dirty {
             None => lists(name).filter_map(entries).sum(),
             Some(paths) => paths.len(),
         });
+
         work_on(sizes.sum(), || {
-            for (name, touched) in services {
-                self.update(tree, &name, touched);
+            for (name, dirty) in services {
+                self.update(tree, &name, dirty);
             }
             if self.is_whole {
                 self.projection.note_state(tree.zxid(), tree.wall_ms());
@@ -216,92 +249,108 @@ impl<B: Projection> ServiceIndex<B> {
         });
     }
 
-    fn update(&mut self, tree: &Tree, name: &str, touched: Touched) {
+    /// Updates the service `name` from `tree`, and tells the projection what has changed.
+    fn update(&mut self, tree: &Tree, name: &str, dirty: Touched) {
         let authority = self.authority.clone();
         let view = admitted(tree, &authority, &self.namespace, name).ok();
         let is_listed = view.is_some() && is_found::<B>(tree, &authority, &self.namespace, name);
-        let mut known = self.services.remove_entry(name);
-        let size = known.as_ref().map_or(0, |(_, known)| known.registered.all.len());
+
+        // Take the existing entry out of the index. Discard it if the service is gone, or if it has
+        // entered or left the service list.
+        let mut existing = self.services.remove_entry(name);
+        let size = existing.as_ref().map_or(0, |(_, existing)| existing.registered.all.len());
         self.size.fetch_sub(size, Relaxed);
-        let is_gone = |known: &mut (Arc<str>, ServiceEntry<_>)| {
-            view.is_none() || known.1.is_listed != is_listed
+        let is_stale = |existing: &mut (Arc<str>, ServiceEntry<_>)| {
+            view.is_none() || existing.1.is_listed != is_listed
         };
-        if let Some((name, gone)) = known.take_if(is_gone) {
-            self.note_service(tree, &name, gone.is_listed, false);
-            self.forget(tree, &name, gone);
+        if let Some((name, stale)) = existing.take_if(is_stale) {
+            self.note_service(tree, &name, stale.is_listed, false);
+            self.forget(tree, &name, stale);
         }
         let Some(view) = view else { return };
-        let is_new = known.is_none();
+
+        let is_new = existing.is_none();
         let new = || (Arc::from(name), ServiceEntry::new(is_listed));
-        let (name, mut service) = known.unwrap_or_else(new);
+        let (name, mut service) = existing.unwrap_or_else(new);
         self.note_service(tree, &name, is_new && is_listed, true);
-        let all = || {
+
+        // Reload the dirty registrations, and apply the differences to the instances.
+        let all_paths = || {
             let entries = view.all_entries(Category::is_instances);
-            let known = service.registered.all.keys().cloned();
-            known.chain(entries.map(|entry| entry.path.clone())).collect()
+            let existing = service.registered.all.keys().cloned();
+            existing.chain(entries.map(|entry| entry.path.clone())).collect()
         };
-        let paths = touched.filter(|_| !is_new).unwrap_or_else(all);
-        let is_noted = is_listed && self.is_whole;
+        let paths = dirty.filter(|_| !is_new).unwrap_or_else(all_paths);
+        let notifies_projection = is_listed && self.is_whole;
         let mut has_changed = is_new;
-        for (path, one) in service.registered.read(&view, paths, B::chosen) {
-            let place = InstancePath(path.clone());
-            let after = one.map(|one| Arc::new(B::instance(&name, &one)));
-            if service.instances.get(&place) == after.as_ref() {
+        for (path, item) in service.registered.read(&view, paths, B::chosen) {
+            let key = InstancePath(path.clone());
+            let after = item.map(|item| Arc::new(B::instance(&name, &item)));
+            if service.instances.get(&key) == after.as_ref() {
                 continue;
             }
+
             has_changed = true;
             let before = match &after {
-                Some(after) => service.instances.insert(place, after.clone()),
-                None => service.instances.remove(&place),
+                Some(after) => service.instances.insert(key, after.clone()),
+                None => service.instances.remove(&key),
             };
-            let place = (name.clone(), path);
-            let changes = [before.map(|one| (one, false)), after.map(|one| (one, true))];
-            for (one, is_there) in changes.into_iter().flatten().filter(|_| is_noted) {
-                self.projection.note_instance(tree.zxid(), &place, one, is_there);
+
+            let key = (name.clone(), path);
+            let changes = [before.map(|item| (item, false)), after.map(|item| (item, true))];
+            for (item, is_present) in changes.into_iter().flatten().filter(|_| notifies_projection)
+            {
+                self.projection.note_instance(tree.zxid(), &key, item, is_present);
             }
         }
+
+        // Invalidate the snapshot if anything has changed.
         let (revision, _) = view.state(true);
         if has_changed || revision != service.revision {
             self.by_change.remove(&(service.revision, name.clone()));
             self.by_change.insert((revision, name.clone()));
             (service.revision, service.zxid, service.shared) = (revision, tree.zxid(), None);
         }
+
         let applications = &view.selection.applications;
         if *applications != service.applications {
             self.offer(&name, &service.applications, false);
             self.offer(&name, applications, true);
             service.applications.clone_from(applications);
         }
+
         self.size.fetch_add(service.registered.all.len(), Relaxed);
         self.services.insert(name, service);
     }
 
-    /// Tells the interface that clients find a service, or no longer, if that has changed.
+    /// Tells the projection that a service has entered or left the service list, if `has_changed`
+    /// is set.
     fn note_service(&mut self, tree: &Tree, name: &Arc<str>, has_changed: bool, is_listed: bool) {
         if has_changed && self.is_whole {
             self.projection.note_service(tree.zxid(), name, is_listed);
         }
     }
 
-    fn forget(&mut self, tree: &Tree, name: &Arc<str>, gone: ServiceEntry<B>) {
-        self.by_change.remove(&(gone.revision, name.clone()));
-        self.offer(name, &gone.applications, false);
-        if gone.is_listed && self.is_whole {
-            for (InstancePath(path), one) in gone.instances {
-                self.projection.note_instance(tree.zxid(), &(name.clone(), path), one, false);
+    /// Removes the remaining traces of a service entry that was taken out of `services`.
+    fn forget(&mut self, tree: &Tree, name: &Arc<str>, entry: ServiceEntry<B>) {
+        self.by_change.remove(&(entry.revision, name.clone()));
+        self.offer(name, &entry.applications, false);
+        if entry.is_listed && self.is_whole {
+            for (InstancePath(path), instance) in entry.instances {
+                self.projection.note_instance(tree.zxid(), &(name.clone(), path), instance, false);
             }
         }
     }
 
-    /// Notes that a service has the instances of these applications, or no longer has them.
-    fn offer(&mut self, name: &Arc<str>, applications: &[String], has_them: bool) {
+    /// Records whether `applications` provide the service `name`.
+    fn offer(&mut self, name: &Arc<str>, applications: &[String], is_provided: bool) {
         for application in applications {
-            let offered = self.offers.entry(application.clone()).or_default();
-            match has_them {
-                true => offered.insert(name.clone()),
-                false => offered.remove(name),
+            let interfaces = self.offers.entry(application.clone()).or_default();
+            match is_provided {
+                true => interfaces.insert(name.clone()),
+                false => interfaces.remove(name),
             };
-            if offered.is_empty() {
+            if interfaces.is_empty() {
                 self.offers.remove(application);
             }
         }
@@ -321,60 +370,72 @@ impl<B: Projection> ServiceEntry<B> {
         }
     }
 
+    /// Returns the cached snapshot, building it if necessary.
     fn shared(&mut self, visibility: &Visibility) -> Arc<IndexedService<B>> {
         let (zxid, revision) = (self.zxid, self.revision);
         let instances = &self.instances;
-        let make = || {
+        let build = || {
             let instances = instances.values().cloned().collect();
             let (visibility, answer) = (hash(&visibility), OnceCell::new());
             Arc::new(IndexedService { zxid, revision, visibility, instances, answer })
         };
-        self.shared.get_or_insert_with(make).clone()
+        self.shared.get_or_insert_with(build).clone()
     }
 }
 
 impl RegisteredAddresses {
-    /// Reads the registrations at these paths again. Returns all whose instances can differ, each with what clients see of it.
+    /// Reloads the registrations at `paths`.
+    ///
+    /// Returns every registration that may look different as a result, including those that share
+    /// an address with a changed one. Each is paired with what clients see of it, which is `None`
+    /// if it is gone or `choose` hides it.
     fn read<'a>(
         &mut self,
         view: &ServiceView<'a>,
         paths: BTreeSet<ZnodePath>,
         choose: fn(Vec<Registered<'a>>) -> Vec<Registered<'a>>,
     ) -> Vec<(ZnodePath, Option<Registered<'a>>)> {
-        let (mut all, mut changed, mut read) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+        let (mut results, mut changed, mut loaded) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+
+        // Update the address of each dirty registration.
         for path in paths {
             if let Some(address) = self.all.remove(&path) {
                 self.groups.entry(address.clone()).or_default().remove(&path);
                 changed.insert(address);
             }
-            let Some(one) = view.registered_at(path.as_str()) else {
-                all.push((path, None));
+            let Some(entry) = view.registered_at(path.as_str()) else {
+                results.push((path, None));
                 continue;
             };
-            let address = one.address();
+
+            let address = entry.address();
             self.all.insert(path.clone(), address.clone());
             self.groups.entry(address.clone()).or_default().insert(path.clone());
             changed.insert(address);
-            read.insert(path, one);
+            loaded.insert(path, entry);
         }
+
+        // Decide again which registrations are visible at each affected address.
         for address in changed {
             let group = &self.groups[&address];
-            let registered = group
-                .iter()
-                .filter_map(|path| read.remove(path).or_else(|| view.registered_at(path.as_str())));
-            for one in choose(registered.collect()) {
-                read.insert(one.path.clone(), one);
+            let registered = group.iter().filter_map(|path| {
+                loaded.remove(path).or_else(|| view.registered_at(path.as_str()))
+            });
+            for entry in choose(registered.collect()) {
+                loaded.insert(entry.path.clone(), entry);
             }
-            all.extend(group.iter().map(|path| (path.clone(), read.remove(path))));
+
+            results.extend(group.iter().map(|path| (path.clone(), loaded.remove(path))));
             if group.is_empty() {
                 self.groups.remove(&address);
             }
         }
-        all
+        results
     }
 }
 
-/// Returns which services of a namespace have changed between two states. `None` if that is unknown, or if it can be anything.
+/// Returns the services of `namespace` that changed between `before` and `tree`. Returns `None` if
+/// the changes are unknown or could affect any service.
 fn touched(
     (before, tree): (&Tree, &Tree),
     namespace: &str,
@@ -385,26 +446,31 @@ fn touched(
     if layouts != before.layouts() {
         return None;
     }
-    let names = |service: &str| {
-        let offering = offers.get(service).into_iter().flatten().map(|name| &**name);
-        [service].into_iter().chain(offering).map(str::to_owned).collect::<Vec<String>>()
+
+    let affected_services = |service: &str| {
+        let interfaces = offers.get(service).into_iter().flatten().map(|name| &**name);
+        [service].into_iter().chain(interfaces).map(str::to_owned).collect::<Vec<String>>()
     };
-    let mut touched: BTreeMap<String, Touched> = BTreeMap::new();
+
+    let mut dirty: BTreeMap<String, Touched> = BTreeMap::new();
     for path in changed {
         if policy::at(path.as_str()).is_some_and(|(kind, _)| kind == Kind::Admission) {
             return None;
         }
-        let described = described_by(path);
-        let path = described.as_ref().unwrap_or(path);
+
+        // A change to a system record counts as a change to the instance that it describes.
+        let target = described_by(path);
+        let path = target.as_ref().unwrap_or(path);
         let entry = layouts.entry_at(path).map(|(list, _)| list);
         let is_entry = entry.is_some();
-        let has_other_acl = || {
+        let has_acl_changed = || {
             let both = before.get(path.as_str()).zip(tree.get(path.as_str()));
             both.is_some_and(|(before, after)| before.acl() != after.acl())
         };
-        if !is_entry && has_other_acl() {
+        if !is_entry && has_acl_changed() {
             return None;
         }
+
         let list = entry.or_else(|| layouts.list_at(path.as_str()));
         let Some(list) = list.filter(|list| *list.namespace == *namespace) else {
             continue;
@@ -413,20 +479,24 @@ fn touched(
         if is_entry && !is_rule && !list.category.is_instances() {
             continue;
         }
-        for name in names(&list.service) {
-            let touched = touched.entry(name).or_insert_with(|| Some(BTreeSet::new()));
-            match touched {
-                _ if is_rule => *touched = None,
-                // The revision of a list can be new although it has the same entries.
-                Some(paths) => paths.extend(is_entry.then(|| path.clone())),
-                None => {}
+
+        for name in affected_services(&list.service) {
+            // Mark the service even if no entry has changed, because the revision of its list may
+            // have.
+            let dirty = dirty.entry(name).or_insert_with(|| Some(BTreeSet::new()));
+            match dirty {
+                _ if is_rule => *dirty = None,
+                Some(paths) if is_entry => {
+                    paths.insert(path.clone());
+                }
+                _ => {}
             }
         }
     }
-    Some(touched)
+    Some(dirty)
 }
 
-/// Returns whether a client finds a service in the list of all services.
+/// Returns whether a service appears in a client's service list.
 pub(crate) fn is_listed<B: Projection>(
     tree: &Tree,
     authority: &[AclId],
@@ -442,7 +512,8 @@ fn is_found<B: Projection>(tree: &Tree, authority: &[AclId], namespace: &str, na
     view::is_service(tree, lists) && (B::FINDS_ALL || view::is_shown(tree, authority, lists))
 }
 
-/// Returns a service. Error: it does not exist, or the client may not read it or follow its instances.
+/// Returns the view of a service. Fails if it does not exist, or if the client may not read it or
+/// subscribe to its instances.
 fn admitted<'a>(
     tree: &'a Tree,
     authority: &'a [AclId],
@@ -450,8 +521,8 @@ fn admitted<'a>(
     name: &str,
 ) -> Result<ServiceView<'a>, ServiceError> {
     let service = ServiceView::of(tree, authority, Selection::of(namespace, name))?;
-    let mut followed = service.followed_lists().into_iter();
-    match followed.all(|path| is_admitted(tree, authority, path)) {
+    let mut lists = service.followed_lists().into_iter();
+    match lists.all(|path| is_admitted(tree, authority, path)) {
         true => Ok(service),
         false => Err(service.is_denied()),
     }
@@ -469,7 +540,7 @@ pub(super) mod tests {
     use crate::tree::looked_up;
     use crate::types::{Op, SessionId};
 
-    /// The instances that were noted, by their services and paths.
+    /// A projection that records the instances that it is told about, keyed by service and path.
     #[derive(Default)]
     struct Noted(BTreeMap<(Arc<str>, ZnodePath), Arc<String>>);
 
@@ -477,43 +548,43 @@ pub(super) mod tests {
         type Instance = String;
         type Answer = ();
 
-        fn instance(_: &str, one: &Registered<'_>) -> String {
-            let reason = one.status_reason();
-            format!("{:?} {:?} {:?} {reason:?}", one.instance, one.stat.czxid, one.health)
+        fn instance(_: &str, entry: &Registered<'_>) -> String {
+            let reason = entry.status_reason();
+            format!("{:?} {:?} {:?} {reason:?}", entry.instance, entry.stat.czxid, entry.health)
         }
 
         fn note_instance(
             &mut self,
             _: Zxid,
-            place: &(Arc<str>, ZnodePath),
+            key: &(Arc<str>, ZnodePath),
             instance: Arc<String>,
-            is_there: bool,
+            is_present: bool,
         ) {
-            if is_there {
-                assert_eq!(self.0.insert(place.clone(), instance), None, "{place:?}");
+            if is_present {
+                assert_eq!(self.0.insert(key.clone(), instance), None, "{key:?}");
             } else {
-                assert_eq!(self.0.remove(place), Some(instance), "{place:?}");
+                assert_eq!(self.0.remove(key), Some(instance), "{key:?}");
             }
         }
     }
 
     fn new(tree: &Tree) -> ServiceIndex<Noted> {
-        let mut seen = ServiceIndex::new(&Tree::new(), "", &[]);
-        seen.follow(tree);
-        seen.read_all();
-        seen
+        let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
+        index.follow(tree);
+        index.read_all();
+        index
     }
 
-    /// Everything that clients see.
-    fn content(seen: &ServiceIndex<Noted>) -> (Vec<(String, Vec<&str>)>, Zxid) {
-        let all = seen.everything(&seen.tree).into_iter().map(|(name, _)| {
-            let instances = seen.instances(&name).map(|one| one.as_str()).collect();
+    /// Returns everything that clients can see in the index.
+    fn content(index: &ServiceIndex<Noted>) -> (Vec<(String, Vec<&str>)>, Zxid) {
+        let all = index.everything(&index.tree).into_iter().map(|(name, _)| {
+            let instances = index.instances(&name).map(|instance| instance.as_str()).collect();
             (name, instances)
         });
-        (all.collect(), seen.latest())
+        (all.collect(), index.latest())
     }
 
-    /// Where registrations appear and disappear, with their data.
+    /// The paths and data of the znodes that the randomized tests create and delete.
     pub(in crate::services) const PLACES: [(&str, &str); 9] = [
         ("/services/web/providers/a", r#"{"host":"10.0.0.7","port":80}"#),
         ("/services/web/providers/b", r#"{"host":"10.0.0.8","port":80}"#),
@@ -527,64 +598,73 @@ pub(super) mod tests {
     ];
 
     #[test]
-    fn services_that_follow_all_changes_equal_new_ones() {
+    fn incrementally_updated_index_equals_a_fresh_one() {
         let (mut tree, session) = with_session();
-        let (mut seen, mut one) = (new(&tree), ServiceIndex::new(&Tree::new(), "", &[]));
+        let (mut index, mut partial) = (new(&tree), ServiceIndex::new(&Tree::new(), "", &[]));
         let mut rng = StdRng::seed_from_u64(3);
+
         for step in 0..600 {
             let (place, data) = PLACES.choose(&mut rng).unwrap();
-            let at = path(place);
+            let target = path(place);
             match tree.get(place).map(|znode| znode.stat().czxid) {
                 None => put(&mut tree, session, place, data),
                 Some(czxid) if rng.random_bool(0.3) => {
                     let (works, term) = (rng.random(), 1);
-                    apply(&mut tree, session, Op::SetHealth { path: at, czxid, works, term });
+                    apply(&mut tree, session, Op::SetHealth { path: target, czxid, works, term });
                 }
                 Some(_) => {
-                    apply(&mut tree, session, Op::Delete { path: at.clone(), version: None });
+                    apply(&mut tree, session, Op::Delete { path: target.clone(), version: None });
                     if rng.random_bool(0.3) {
-                        let path = at.parent().unwrap();
+                        let path = target.parent().unwrap();
                         if tree.get(path.as_str()).unwrap().num_children() == 0 {
                             apply(&mut tree, session, Op::Delete { path, version: None });
                         }
                     }
                 }
             }
+
+            // Sometimes let several changes accumulate.
             if rng.random_bool(0.5) {
                 continue;
             }
-            seen.follow(&tree);
+
+            index.follow(&tree);
             let mut expected = new(&tree);
-            assert_eq!(content(&seen), content(&expected), "step {step}");
-            assert_eq!(seen.projection.0, expected.projection.0, "step {step}");
-            assert_eq!(seen.size.load(Relaxed), expected.size.load(Relaxed), "step {step}");
-            // Also if it is the only one that clients ask for.
-            one.follow(&tree);
-            let instances = |seen: &mut ServiceIndex<Noted>| {
-                let found = seen.service("web").ok().flatten();
+            assert_eq!(content(&index), content(&expected), "step {step}");
+            assert_eq!(index.projection.0, expected.projection.0, "step {step}");
+            assert_eq!(index.size.load(Relaxed), expected.size.load(Relaxed), "step {step}");
+
+            // The same holds for an index that only tracks a single requested service.
+            partial.follow(&tree);
+            let instances = |index: &mut ServiceIndex<Noted>| {
+                let found = index.service("web").ok().flatten();
                 found.map(|found| (found.revision, found.instances.clone()))
             };
-            assert_eq!(instances(&mut one), instances(&mut expected), "step {step}");
-            assert!(one.services.len() <= 1);
+            assert_eq!(instances(&mut partial), instances(&mut expected), "step {step}");
+            assert!(partial.services.len() <= 1);
         }
-        assert!(!seen.projection.0.is_empty());
+
+        assert!(!index.projection.0.is_empty());
     }
 
     #[test]
-    fn only_what_has_changed_is_read() {
+    fn only_changed_registrations_are_read() {
         let (mut tree, session) = with_session();
         for n in 0..500 {
             let data = format!(r#"{{"host":"10.0.0.7","port":{}}}"#, n + 1);
             put(&mut tree, session, &format!("/services/web/providers/{n}"), &data);
         }
-        let mut seen = new(&tree);
-        assert_eq!(seen.instances("web").count(), 500);
+
+        let mut index = new(&tree);
+        assert_eq!(index.instances("web").count(), 500);
+
         let data = r#"{"host":"10.0.0.7","port":1000}"#;
         put(&mut tree, session, "/services/web/providers/new", data);
         put(&mut tree, SessionId::NONE, "/config/other", "x");
-        seen.projection.0.clear();
-        let ((), lookups) = looked_up::during(|| seen.follow(&tree));
-        assert_eq!(seen.projection.0.len(), 1);
+        index.projection.0.clear();
+
+        let ((), lookups) = looked_up::during(|| index.follow(&tree));
+        assert_eq!(index.projection.0.len(), 1);
         assert!(lookups < 100, "{lookups} lookups");
     }
 }

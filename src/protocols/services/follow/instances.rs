@@ -9,59 +9,68 @@ use crate::traffic::{EFFECTS, Effect};
 use crate::tree::Tree;
 use crate::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normal_host};
 
+/// One registration of an instance, as clients see it.
 pub(crate) struct Registered<'a> {
     pub(super) tree: &'a Tree,
     pub(crate) path: &'a ZnodePath,
     pub(crate) kind: LayoutKind<'a>,
     pub(crate) stat: Stat,
+
+    /// The instance's health, and the zxid at which it last changed.
     pub(crate) health: (Health, Zxid),
-    /// As clients see it.
+    /// The instance, with overrides applied.
     pub(crate) instance: Instance,
-    /// Who determines its status.
+    /// Who determines the instance's status.
     pub(crate) status_by: StatusSource,
-    /// What only Consul's clients know about it, with the present status of each check.
+    /// The Consul-specific fields, with the current status of each check.
     pub(crate) checked: Option<CheckedService>,
 }
 
 impl<'a> Registered<'a> {
-    /// Returns the reason of the override that determines its status, if there is one.
+    /// Returns the reason given for the override that determines the status, if there is one.
     pub(crate) fn status_reason(&self) -> Option<&'a str> {
         let by = self.tree.patched(self.path).by;
         let policy = self.tree.policies().get(Kind::Overrides, by.get("/status")?)?;
         Some(&policy.reason)
     }
 
-    /// Returns how long it stays if its session is silent, ms. `None` if it has no session.
+    /// Returns the timeout of the owning session in ms, or `None` if the registration has no
+    /// session.
     pub(crate) fn timeout_ms(&self) -> Option<u32> {
         self.tree.session(self.stat.ephemeral_owner).map(|session| session.timeout_ms())
     }
 
-    /// Returns its address as it is compared.
+    /// Returns the normalized address, for comparison with other registrations.
     pub(crate) fn address(&self) -> Address {
         (normal_host(bare_host(&self.instance.host)), self.instance.port)
     }
 
-    /// Returns the registrations of one address that clients see: those of their protocol if there are any, only the newest of several
-    /// sessions, and one of several layouts and protocols.
+    /// Chooses which of the registrations at one address clients see.
+    ///
+    /// Live registrations made through the clients' own `protocol` are preferred. Among competing
+    /// sessions, only the newest counts, and registrations in several layouts or protocols are
+    /// merged into one.
     pub(crate) fn valid(
         mut registered: Vec<Registered<'a>>,
         protocol: Option<Protocol>,
     ) -> Vec<Registered<'a>> {
-        let is_own = |one: &Registered<'_>| Some(one.protocol()) == protocol;
-        if registered.iter().any(|one| is_own(one) && one.health.0 != Health::Gone) {
-            registered.retain(is_own);
+        let is_own_protocol = |entry: &Registered<'_>| Some(entry.protocol()) == protocol;
+        if registered.iter().any(|entry| is_own_protocol(entry) && entry.health.0 != Health::Gone) {
+            registered.retain(is_own_protocol);
         }
-        let mut found = Instances::default();
-        found.add(registered);
-        found.all.into_iter().map(|(one, _)| one).collect()
+
+        let mut instances = Instances::default();
+        instances.add(registered);
+        instances.all.into_iter().map(|(entry, _)| entry).collect()
     }
 
-    /// Returns the protocol by which it was registered.
+    /// Returns the protocol through which the instance was registered.
     pub(crate) fn protocol(&self) -> Protocol {
         Protocol::of(self.path.name(), &self.instance.metadata)
     }
 
-    /// Returns what a program can use several of for the same address: layouts and protocols.
+    /// Returns the layout and protocol of the registration. A provider can register the same
+    /// address once for each combination.
     fn way(&self) -> (LayoutKind<'_>, Protocol) {
         (self.kind, self.protocol())
     }
@@ -75,21 +84,22 @@ impl<'a> Registered<'a> {
 pub(crate) struct Instances<'a> {
     /// The instances, sorted by id, each with its registrations in other layouts.
     pub(crate) all: Vec<(Registered<'a>, Vec<Registered<'a>>)>,
-    /// Registrations whose address another session has registered later, with the path of the later one.
+    /// Registrations whose address was later registered by another session, each with the path of
+    /// the later registration.
     pub(crate) conflicts: Vec<(Registered<'a>, &'a ZnodePath)>,
-    /// Entries that could not be read, with the reason.
+    /// The entries that could not be parsed, each with the reason.
     pub(crate) unparsable: Vec<(ListEntry<'a>, String)>,
 }
 
-/// A normalised host, and a port.
+/// A normalized host and a port.
 pub(crate) type Address = (String, u16);
 
-/// Returns the key by which the instances of a service are sorted.
+/// Returns the sort key for the instances of a service.
 pub(crate) fn by_name(path: &ZnodePath) -> (&str, &ZnodePath) {
     (path.name(), path)
 }
 
-/// Returns the instance that a note of the registry describes.
+/// Returns the instance that the effect or health record at `path` describes.
 pub(super) fn described_by(path: &ZnodePath) -> Option<ZnodePath> {
     match path.parent_str() {
         Some(EFFECTS) => Effect::target_of(path),
@@ -98,47 +108,53 @@ pub(super) fn described_by(path: &ZnodePath) -> Option<ZnodePath> {
 }
 
 impl<'a> Instances<'a> {
-    /// Removes the instances whose probes fail, like [`callable`].
+    /// Removes the instances that are dead or failing their probes, as `retain_callable` does.
     pub(crate) fn only_healthy(&mut self) {
         callable(&mut self.all, |(main, _)| main.health.0);
     }
 
-    /// Adds the registrations of one address: an instance, or one for each group and release. Registrations of dead programs count only
-    /// if there are no others.
+    /// Adds the registrations at one address, which yield one instance, or one per group and
+    /// release. Registrations of dead providers only count if there are no others.
     pub(crate) fn add(&mut self, mut registered: Vec<Registered<'a>>) {
-        let is_there = |one: &Registered<'_>| one.health.0 != Health::Gone;
-        if registered.iter().any(is_there) {
-            registered.retain(is_there);
+        let is_alive = |entry: &Registered<'_>| entry.health.0 != Health::Gone;
+        if registered.iter().any(is_alive) {
+            registered.retain(is_alive);
         }
+
         let first = self.all.len();
-        for one in self.without_rivals(registered) {
+        for entry in self.without_rivals(registered) {
             match self.all.get_mut(first) {
-                Some((main, others)) if main.way() != one.way() => {
-                    // The worst health of all registrations is that of the instance.
-                    main.health.0 = main.health.0.max(one.health.0);
-                    others.push(one);
+                Some((main, others)) if main.way() != entry.way() => {
+                    // An instance is only as healthy as its least healthy registration.
+                    main.health.0 = main.health.0.max(entry.health.0);
+                    others.push(entry);
                 }
-                _ => self.all.push((one, Vec::new())),
+                _ => self.all.push((entry, Vec::new())),
             }
         }
     }
 
-    /// Returns the registrations of one address that are valid, sorted by layout, and notes the others as conflicts. If two sessions have
-    /// registered the address with the same protocol, in the same layout, group and release, the newer registration is valid.
+    /// Returns the valid registrations at one address, sorted by layout, and records the others as
+    /// conflicts.
+    ///
+    /// If two sessions have registered the address with the same protocol, layout, group and
+    /// release, the newer registration wins.
     fn without_rivals(&mut self, mut registered: Vec<Registered<'a>>) -> Vec<Registered<'a>> {
-        registered.sort_by_key(|one| (one.kind.rank(), std::cmp::Reverse(one.stat.czxid)));
+        registered.sort_by_key(|entry| (entry.kind.rank(), std::cmp::Reverse(entry.stat.czxid)));
         let mut kept: Vec<Registered<'a>> = Vec::with_capacity(registered.len());
-        for one in registered {
-            let is_rival = |other: &&Registered<'a>| {
+
+        for entry in registered {
+            let conflicts_with = |other: &&Registered<'a>| {
                 let same =
                     |a: &Instance, b: &Instance| a.group == b.group && a.release == b.release;
-                one.way() == other.way()
-                    && same(&one.instance, &other.instance)
-                    && one.owner().zip(other.owner()).is_some_and(|(a, b)| a != b)
+                entry.way() == other.way()
+                    && same(&entry.instance, &other.instance)
+                    && entry.owner().zip(other.owner()).is_some_and(|(a, b)| a != b)
             };
-            match kept.iter().find(is_rival).map(|winner| winner.path) {
-                Some(winner) => self.conflicts.push((one, winner)),
-                None => kept.push(one),
+
+            match kept.iter().find(conflicts_with).map(|winner| winner.path) {
+                Some(winner) => self.conflicts.push((entry, winner)),
+                None => kept.push(entry),
             }
         }
         kept

@@ -1,13 +1,13 @@
-//! Services as clients see them, and their changes.
+//! The services as clients see them, and subscriptions to their changes.
 //!
 //! | file | task |
 //! |---|---|
-//! | `catalogue` | the services as an interface shows them, for all its clients. `projection` says what it shows, `index` follows the tree, `names` finds names in any case |
-//! | `follower` | waits for changes |
-//! | `view` | one service at one zxid; no other module above the node reads registrations |
-//! | `instances` | its instances, each with its registrations in all layouts |
-//! | `selection` | which service a client asks for, and which part of it |
-//! | `list`, `delta` | the names of services, and what has changed in one |
+//! | `catalogue` | caches a protocol's view of the services for all of its clients. `projection` defines the view, `index` keeps it in sync with the tree, and `names` looks up names ignoring case |
+//! | `follower` | lets clients subscribe to changes |
+//! | `view` | one service at one zxid. No other module above the node parses registrations |
+//! | `instances` | a service's instances, each with its registrations in all layouts |
+//! | `selection` | the service that a client requests, and which of its instances |
+//! | `list`, `delta` | the list of service names, and the changes to one service |
 
 mod catalogue;
 pub(crate) mod delta;

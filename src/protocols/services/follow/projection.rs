@@ -1,4 +1,5 @@
-//! What an interface keeps of the services of a namespace. `index` keeps it up to date.
+//! A protocol's own representation of a namespace's services. The `index` module keeps it up to
+//! date.
 
 use std::sync::Arc;
 
@@ -6,43 +7,47 @@ use super::instances::Registered;
 use crate::registry::Protocol;
 use crate::types::{ZnodePath, Zxid};
 
-/// What an interface keeps of the services that some clients see.
+/// Defines how a protocol represents the services that a group of clients sees.
 pub(crate) trait Projection: Default + Send + 'static {
-    /// An instance as the interface shows it.
+    /// An instance in the protocol's representation.
     type Instance: PartialEq + Send + Sync;
-    /// An answer about a service that clients share. `()` if there is none.
+    /// A response about one service that clients can share, or `()` if there is none.
     type Answer: Clone + Send + Sync;
 
-    /// Whether clients find every service that they may read, even if they may not list the znodes above it.
+    /// Whether the service list includes every service that the clients may read, even if they may
+    /// not list its ancestor znodes.
     const FINDS_ALL: bool = false;
 
-    /// The protocol of the clients. If a program has registered an address with several protocols, they see what it has registered with this
-    /// one.
+    /// The clients' protocol. If a provider has registered an address through several protocols,
+    /// the clients see the registration made through this one.
     const PROTOCOL: Option<Protocol> = None;
 
-    /// Returns an instance of a service as the interface shows it.
-    fn instance(service: &str, one: &Registered<'_>) -> Self::Instance;
+    /// Converts a registration of `service` to the protocol's representation.
+    fn instance(service: &str, registered: &Registered<'_>) -> Self::Instance;
 
-    /// Returns which registrations of one address clients see.
+    /// Chooses which of the registrations at one address clients see.
     fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
         Registered::valid(registered, Self::PROTOCOL)
     }
 
-    /// Notes that clients find a service in the list of all from this state on, or no longer. This and the next two are called only if the
-    /// interface has asked for [all](super::catalogue::Catalogue::all) services.
+    /// Called when a service enters or leaves the service list at `zxid`.
+    ///
+    /// This method, `note_instance` and `note_state` are only called once the protocol has
+    /// requested [all](super::catalogue::Catalogue::all) services.
     fn note_service(&mut self, _zxid: Zxid, _name: &Arc<str>, _is_listed: bool) {}
 
-    /// Notes that a service has an instance at a path from this state on, or no longer. If an instance has changed, the earlier one is gone
-    /// first.
+    /// Called when the instance identified by a service and path is added or removed at `zxid`. A
+    /// change is reported as a removal followed by an addition.
     fn note_instance(
         &mut self,
         _zxid: Zxid,
-        _place: &(Arc<str>, ZnodePath),
+        _key: &(Arc<str>, ZnodePath),
         _instance: Arc<Self::Instance>,
-        _is_there: bool,
+        _is_present: bool,
     ) {
     }
 
-    /// Notes that everything in a state has been noted. The last value is its time, ms since 1970.
+    /// Called after all changes up to `zxid` have been reported. `wall_ms` is the time of that
+    /// state, in ms since the Unix epoch.
     fn note_state(&mut self, _zxid: Zxid, _wall_ms: u64) {}
 }

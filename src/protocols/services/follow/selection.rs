@@ -1,4 +1,4 @@
-//! Which service a client asks for, and where its registrations are in the tree.
+//! Identifies the service that a client requests, and locates its registrations in the tree.
 
 use super::delta::describes_layout;
 use crate::policy::Kind;
@@ -10,62 +10,66 @@ use crate::tree::Tree;
 use crate::types::{Code, ZnodePath};
 use crate::watch::{ServiceName, Watched};
 
-/// A service and, optionally, a part of its instances.
+/// A service, with optional filters on its instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Selection {
     /// Empty for the default namespace.
     pub(crate) namespace: String,
     pub(crate) service: String,
-    /// Only instances of this layout or framework.
+    /// Selects only the instances in this layout or framework.
     pub(crate) layout: Option<String>,
-    /// Only instances of this group.
+    /// Selects only the instances in this group.
     pub(crate) group: Option<String>,
-    /// Only instances with this label.
+    /// Selects only the instances with this label.
     pub(crate) label: Option<(String, String)>,
-    /// Applications whose instances offer the service, too: see [`Selection::resolved`].
+    /// The Dubbo applications whose instances also provide the service. Filled in by `resolve`.
     pub(crate) applications: Vec<String>,
 }
 
 impl Selection {
-    /// Returns the selection of a whole service.
+    /// Creates a selection of all instances of a service.
     pub(crate) fn of(namespace: &str, service: &str) -> Selection {
         let (namespace, service) = (namespace.to_owned(), service.to_owned());
         Selection { namespace, service, ..Selection::default() }
     }
 
-    /// Returns the selection with the applications that offer this interface, according to Dubbo's mapping.
+    /// Fills in the applications that provide this interface, according to Dubbo's mapping in
+    /// `tree`.
     pub(crate) fn resolved(mut self, tree: &Tree) -> Selection {
         let mapping = mapping_path(&self.namespace, &self.service).ok();
         let mapping = mapping.filter(|_| self.takes(LayoutKind::Curator));
         let znode = mapping.and_then(|mapping| tree.get(mapping.as_str()));
+
         self.applications =
             znode.and_then(|znode| znode.data()).map_or_else(Vec::new, |data| mapped(data));
         self.applications.retain(|name| *name != self.service);
         self
     }
 
-    /// Returns what has to be watched for its instances, if it is [resolved](Selection::resolved).
+    /// Returns the watches needed to observe the selected instances. Call `resolve` first.
     pub(crate) fn watched(&self) -> Vec<Watched> {
         let names = [&self.service].into_iter().chain(&self.applications);
         names.map(|name| Watched::Service(ServiceName::new(&self.namespace, name))).collect()
     }
 
-    /// Returns the answer if the service does not exist.
+    /// Returns the error for a service that does not exist.
     pub(crate) fn is_missing(&self) -> ServiceError {
-        let mut why = format!("there is no service {:?}", self.service);
+        let mut message = format!("there is no service {:?}", self.service);
         if !self.namespace.is_empty() {
-            why += &format!(" in the namespace {:?}", self.namespace);
+            message += &format!(" in the namespace {:?}", self.namespace);
         }
-        ServiceError::because(Code::NoNode, why)
+        ServiceError::because(Code::NoNode, message)
     }
 
-    /// Checks that the layout exists: built in, a `layout` policy, or a framework that uses Curator's layout.
+    /// Checks that the selected layout exists. It must be built in, defined by a `layout` policy,
+    /// or a framework that uses Curator's layout.
     pub(crate) fn check_layout(&self, tree: &Tree) -> Result<(), ServiceError> {
         let is_known = |name: &String| {
             LayoutKind::BUILT_IN.iter().any(|layout| layout.name() == name)
                 || is_on_curator(name)
                 || tree.policies().get(Kind::Layout, name).is_some()
         };
+
         match &self.layout {
             Some(name) if !is_known(name) => {
                 let known = LayoutKind::BUILT_IN.map(|layout| layout.name()).join(", ");
@@ -77,11 +81,12 @@ impl Selection {
         }
     }
 
-    /// Returns the lists of the service, followed by those of its applications.
+    /// Returns the service's lists, followed by those of its applications.
     pub(crate) fn lists<'a>(&self, tree: &'a Tree) -> Vec<(&'a ZnodePath, List<'a>)> {
         let names = [&self.service].into_iter().chain(&self.applications);
         let paths = names.flat_map(|name| tree.services().lists(&self.namespace, name).iter());
         let lists = paths.filter_map(|path| Some((path, tree.layouts().list_at(path.as_str())?)));
+
         let is_wanted = |(_, list): &(&ZnodePath, List<'_>)| match list.category {
             Category::Mapping => list.service == self.service && self.takes(LayoutKind::Curator),
             _ if list.service == self.service => self.takes(list.layout),
@@ -90,19 +95,21 @@ impl Selection {
         lists.filter(is_wanted).collect()
     }
 
-    /// Returns whether a list contains instances of the service.
+    /// Returns whether `list` contains instances of the service.
     pub(crate) fn has(&self, list: &List<'_>) -> bool {
         let is_of_application = || {
             list.layout == LayoutKind::Curator
                 && self.applications.iter().any(|name| *name == list.service)
         };
+
         list.category.is_instances()
             && list.namespace == self.namespace
             && (list.service == self.service || is_of_application())
             && self.takes(list.layout)
     }
 
-    /// Returns whether a change of this znode may change which instances belong to the service.
+    /// Returns whether a change to the znode at `path` can change which instances belong to the
+    /// service.
     pub(crate) fn is_moved_by(&self, path: &ZnodePath) -> bool {
         let is_mapping = || {
             let mapping = mapping_path(&self.namespace, &self.service);
@@ -111,22 +118,24 @@ impl Selection {
         describes_layout(path) || is_mapping()
     }
 
-    /// Returns whether the service has instances in the layout of a policy.
+    /// Returns whether the service has a list in a custom layout.
     pub(crate) fn is_described(&self, tree: &Tree) -> bool {
         let lists = self.lists(tree);
         lists.iter().any(|(_, list)| matches!(list.layout, LayoutKind::Custom(_)))
     }
 
-    /// Returns whether lists of this layout may contain selected instances.
+    /// Returns whether lists in `layout` can contain selected instances.
     fn takes(&self, layout: LayoutKind<'_>) -> bool {
         self.layout.as_ref().is_none_or(|name| {
-            let is_curators = matches!(layout, LayoutKind::Curator);
-            name == layout.name() || (is_curators && is_on_curator(name))
+            let is_curator = matches!(layout, LayoutKind::Curator);
+            name == layout.name() || (is_curator && is_on_curator(name))
         })
     }
 
+    /// Returns whether `instance` passes the filters.
     pub(crate) fn is_met(&self, instance: &Instance) -> bool {
-        // The lists are already selected by layout. For frameworks that use Curator's layout, the entry tells which one it is.
+        // The lists have already been filtered by layout. Frameworks that share Curator's layout
+        // can only be told apart by the entry itself.
         let framework = |name: &String| !is_on_curator(name) || *name == instance.layout;
         self.layout.as_ref().is_none_or(framework)
             && self.group.as_ref().is_none_or(|group| instance.group.as_ref() == Some(group))
@@ -137,7 +146,7 @@ impl Selection {
     }
 }
 
-/// Parses `key=value`.
+/// Parses a label filter of the form `key=value`.
 pub(crate) fn label(text: &str) -> Result<(String, String), ServiceError> {
     let pair = text.split_once('=').map(|(key, value)| (key.to_owned(), value.to_owned()));
     pair.ok_or_else(|| {
@@ -145,12 +154,12 @@ pub(crate) fn label(text: &str) -> Result<(String, String), ServiceError> {
     })
 }
 
-/// Returns whether an instance is a Dubbo application, which offers interfaces.
+/// Returns whether `instance` belongs to a Dubbo application, which provides interfaces.
 pub(crate) fn is_of_application(instance: &Instance) -> bool {
     instance.layout == DUBBO_APPLICATION
 }
 
-/// Returns whether this is the name of a framework that uses Curator's layout.
+/// Returns whether `name` is a framework that uses Curator's layout.
 fn is_on_curator(name: &str) -> bool {
     matches!(name, "spring" | DUBBO_APPLICATION)
 }

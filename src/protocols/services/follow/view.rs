@@ -1,4 +1,5 @@
-//! A service at one zxid: its instances and consumers in all layouts. No other module above the node reads registrations.
+//! A view of one service at one zxid, with its instances and consumers in all layouts. No other
+//! module above the node parses registrations.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,18 +20,19 @@ use crate::services::{Caller, ServiceError};
 use crate::tree::{Lists, Tree, Znode, permits};
 use crate::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, map_of};
 
-/// The reason for an entry that the caller may not read.
+/// The reason reported for an entry that the caller may not read.
 pub(crate) const NOT_PERMITTED: &str =
     "you may not read it: its access control list does not allow it";
 
-/// What an answer says about a registration besides its data, in bytes.
+/// The estimated size of a registration in a response, excluding its path and data, in bytes.
 const ENTRY_BYTES: usize = 512;
 
 /// A znode in a list of instances or consumers.
 pub(crate) struct ListEntry<'a> {
     pub(crate) path: &'a ZnodePath,
     pub(crate) list: List<'a>,
-    /// Its health, and the zxid since which the health and the way to read the entry are the same.
+    /// The entry's health, and the zxid since which neither its health nor the way it is parsed has
+    /// changed.
     pub(crate) health: (Health, Zxid),
     znode: &'a Znode,
     may_read: bool,
@@ -41,35 +43,39 @@ impl<'a> ListEntry<'a> {
         self.znode.stat()
     }
 
-    /// Returns whether its program is gone, so that consumers do not see it.
+    /// Returns whether the entry's provider is dead, which hides it from consumers.
     pub(crate) fn is_gone(&self) -> bool {
         self.health.0 == Health::Gone
     }
 
-    /// Returns its data. Error: the caller may not read them.
+    /// Returns the entry's data. Fails if the caller may not read it.
     fn data(&self) -> Result<Option<&'a [u8]>, String> {
         if self.may_read { Ok(self.znode.bytes()) } else { Err(NOT_PERMITTED.to_owned()) }
     }
 
+    /// Parses the entry as a consumer and returns its metadata.
     pub(crate) fn consumer(&self) -> Result<BTreeMap<String, String>, String> {
         registry::consumer(&self.list, self.path.name(), self.data()?)
     }
 }
 
-/// A service at one zxid, as a client with these identities may see it.
+/// A service at one zxid, as visible to a client with the given authority.
 pub(crate) struct ServiceView<'a> {
     pub(super) tree: &'a Tree,
     authority: &'a [AclId],
-    /// What the client asked for.
+    /// What the client requested, with its Dubbo applications resolved.
     pub(crate) selection: Selection,
     lists: Vec<(&'a ZnodePath, List<'a>)>,
-    /// Dubbo's rules by the parent of the list that they apply to. They are read only if needed.
+    /// The Dubbo rules, keyed by the parent of the list that they apply to. They are parsed on
+    /// first use.
     rules: OnceCell<BTreeMap<&'a str, DubboRules>>,
 }
 
 impl<'a> ServiceView<'a> {
-    /// Returns the service. Errors: `no_node` if it has no list; `no_auth` if the caller may not read one of its lists, because a
-    /// missing list would look like an outage.
+    /// Creates a view of the selected service.
+    ///
+    /// Fails with `no_node` if the service has no lists. Fails with `no_auth` if the caller may not
+    /// read one of them, because silently omitting a list would look like an outage.
     pub(crate) fn of(
         tree: &'a Tree,
         authority: &'a [AclId],
@@ -77,6 +83,7 @@ impl<'a> ServiceView<'a> {
     ) -> Result<ServiceView<'a>, ServiceError> {
         let selection = selection.resolved(tree);
         let lists = selection.lists(tree);
+
         for (path, _) in &lists {
             let path = path.as_str();
             let readable = tree.readable(path, authority);
@@ -85,25 +92,27 @@ impl<'a> ServiceView<'a> {
         if lists.is_empty() {
             return Err(selection.is_missing().at(tree.zxid()));
         }
+
         Ok(ServiceView { tree, authority, selection, lists, rules: OnceCell::new() })
     }
 
-    /// Returns the service for a client that follows it. In addition to the errors of [`ServiceView::of`], it is `no_auth` if a
-    /// policy no longer allows the client to follow the service.
+    /// Creates a view for a subscriber. In addition to the errors of `new`, fails with `no_auth` if
+    /// the client is no longer allowed to subscribe to the service.
     pub(crate) fn followed(
         tree: &'a Tree,
         authority: &'a [AclId],
         selection: Selection,
     ) -> Result<ServiceView<'a>, ServiceError> {
         let service = ServiceView::of(tree, authority, selection)?;
-        let may_follow = |(path, list): &(&ZnodePath, List<'_>)| {
+        let may_subscribe = |(path, list): &(&ZnodePath, List<'_>)| {
             tree.may(authority, path.as_str(), Right::Follow)
                 && (!list.category.is_instances() || is_admitted(tree, authority, path))
         };
-        if service.lists.iter().all(may_follow) { Ok(service) } else { Err(service.is_denied()) }
+        if service.lists.iter().all(may_subscribe) { Ok(service) } else { Err(service.is_denied()) }
     }
 
-    /// Returns the service for a list of services. `None` if the caller may not read it, which is no refusal for the audit.
+    /// Creates a view for use in a list of services. Returns `None` if the caller may not read the
+    /// service, without recording a denied request in the audit log.
     pub(crate) fn readable(
         node: &Node,
         caller: &'a Caller,
@@ -118,54 +127,64 @@ impl<'a> ServiceView<'a> {
         service.lists.iter().all(is_permitted).then_some(service)
     }
 
-    /// Returns the answer if the client may not follow the service.
+    /// Returns the error for a client that may not subscribe to the service.
     pub(super) fn is_denied(&self) -> ServiceError {
-        let why = format!("a policy does not allow you to follow {}", self.selection.service);
-        ServiceError::because(Code::NoAuth, why).at(self.tree.zxid())
+        let message = format!("a policy does not allow you to follow {}", self.selection.service);
+        ServiceError::because(Code::NoAuth, message).at(self.tree.zxid())
     }
 
-    /// Returns the values that an instance itself registered, by JSON pointer, if overrides or Dubbo rules change them.
-    pub(crate) fn declared(&self, one: &Registered<'a>) -> BTreeMap<String, Value> {
-        if one.kind.has_rules() {
-            let entry = self.entry_at(one.path).filter(|_| self.rules_for(one.path).is_some());
-            let own = entry.and_then(|entry| self.without_rules(&entry).ok());
-            return own.map_or_else(BTreeMap::new, |own| own.instance.hidden_by(&one.instance));
+    /// Returns the originally registered values of the fields that overrides or Dubbo rules have
+    /// changed, keyed by JSON pointer.
+    pub(crate) fn declared(&self, registered: &Registered<'a>) -> BTreeMap<String, Value> {
+        if registered.kind.has_rules() {
+            let entry = self
+                .entry_at(registered.path)
+                .filter(|_| self.rules_for(registered.path).is_some());
+            let original = entry.and_then(|entry| self.without_rules(&entry).ok());
+            return original.map_or_else(BTreeMap::new, |original| {
+                original.instance.hidden_by(&registered.instance)
+            });
         }
-        self.tree.patched(one.path).before
+        self.tree.patched(registered.path).before
     }
 
-    /// Returns the lists of instances that consumers follow. A list that is only recognised as one of Curator by its path, and is
-    /// empty, does not count.
+    /// Returns the instance lists that consumers subscribe to. An empty Curator list is skipped,
+    /// because only its path suggests that it is one.
     pub(crate) fn followed_lists(&self) -> Vec<&'a ZnodePath> {
-        let is_one = |path: &ZnodePath, list: &List<'_>| {
+        let is_subscribed = |path: &ZnodePath, list: &List<'_>| {
             let state = self.tree.services().list(path.as_str());
             let has_entries = state.is_some_and(|state| state.entries > 0);
             list.category.is_instances() && (list.layout != LayoutKind::Curator || has_entries)
         };
-        let lists = self.lists.iter().filter(|(path, list)| is_one(path, list));
+
+        let lists = self.lists.iter().filter(|(path, list)| is_subscribed(path, list));
         lists.map(|(path, _)| *path).collect()
     }
 
-    /// Returns the zxid of the latest change and the sign of its lists of instances, or of all its lists. Cost: O(lists).
-    pub(crate) fn state(&self, of_instances: bool) -> (Zxid, u64) {
-        let (mut revision, mut sign) = (Zxid(0), 0_u64);
+    /// Returns the zxid of the service's last change, and its checksum. Only instance lists count
+    /// if `instances_only` is set. Runs in O(lists).
+    pub(crate) fn state(&self, instances_only: bool) -> (Zxid, u64) {
+        let (mut revision, mut checksum) = (Zxid(0), 0_u64);
         for (path, list) in &self.lists {
-            // Dubbo's list of the applications that offer the service.
+            // A mapping has no entries, but its data determines which applications provide the
+            // service.
             if list.category == Category::Mapping {
                 let changed = self.tree.get(path.as_str()).map(|znode| znode.stat().mzxid);
                 revision = revision.max(changed.unwrap_or_default());
             }
-            if (!of_instances || list.category.is_instances())
+
+            if (!instances_only || list.category.is_instances())
                 && let Some(state) = self.tree.services().list(path.as_str())
             {
                 revision = revision.max(state.revision);
-                sign = sign.wrapping_add(state.sign);
+                checksum = checksum.wrapping_add(state.sign);
             }
         }
-        (revision, sign)
+        (revision, checksum)
     }
 
-    /// Yields the entries of its lists of a category, sorted by list and name, without registrations of dead programs.
+    /// Iterates over the entries in the lists whose category satisfies `is_wanted`, sorted by list
+    /// and name. Entries of dead providers are skipped.
     pub(crate) fn entries(
         &self,
         is_wanted: fn(Category) -> bool,
@@ -173,36 +192,37 @@ impl<'a> ServiceView<'a> {
         self.all_entries(is_wanted).filter(|entry| !entry.is_gone())
     }
 
-    /// Like [`ServiceView::entries`], with the entries whose programs are gone.
+    /// Like [`ServiceView::entries`], but includes the entries of dead providers.
     pub(crate) fn all_entries(
         &self,
         is_wanted: fn(Category) -> bool,
     ) -> impl Iterator<Item = ListEntry<'a>> {
         let lists = self.lists.iter().filter(move |(_, list)| is_wanted(list.category));
         lists.flat_map(|(path, list)| {
-            let children = self.tree.get(path.as_str()).into_iter().flat_map(|it| it.children());
+            let children =
+                self.tree.get(path.as_str()).into_iter().flat_map(|znode| znode.children());
             children
                 .filter_map(|path| self.entry(path, list.clone(), self.tree.get(path.as_str())?))
         })
     }
 
-    /// Yields the instances whose programs are gone, each with the reason.
+    /// Iterates over the instances whose providers are dead, each with the reason.
     pub(crate) fn gone(&self) -> impl Iterator<Item = (ListEntry<'a>, &'static str)> {
-        let all = self.all_entries(Category::is_instances).filter(ListEntry::is_gone);
-        all.filter_map(move |entry| {
-            let (finding, _) = self.tree.finding(entry.path, entry.stat().czxid)?;
-            Some((entry, finding.absence?.reason()?))
+        let dead = self.all_entries(Category::is_instances).filter(ListEntry::is_gone);
+        dead.filter_map(move |entry| {
+            let (record, _) = self.tree.finding(entry.path, entry.stat().czxid)?;
+            Some((entry, record.absence?.reason()?))
         })
     }
 
-    /// Returns the entry at a path, if it is in one of its lists of instances.
+    /// Returns the entry at `path`, if it is in one of the service's instance lists.
     pub(crate) fn entry_at(&self, path: &'a ZnodePath) -> Option<ListEntry<'a>> {
         let (list, _) = self.tree.layouts().entry_at(path)?;
         let znode = self.tree.get(path.as_str()).filter(|_| self.selection.has(&list))?;
         self.entry(path, list, znode)
     }
 
-    /// Returns a child of a list if it is an entry.
+    /// Creates the entry for a child of `list`. Returns `None` if the child is not an entry.
     fn entry(
         &self,
         path: &'a ZnodePath,
@@ -212,39 +232,45 @@ impl<'a> ServiceView<'a> {
         if !znode.is_entry_of(list.layout, path.name()) {
             return None;
         }
+
         let may_read = permits(znode.acl(), self.authority, Perms::READ)
             && self.tree.may(self.authority, path.as_str(), Right::Read);
         let health = self.tree.entry_health(path, list.layout, znode.stat().czxid);
         Some(ListEntry { path, list, health, znode, may_read })
     }
 
+    /// Parses `entry` into the instance that clients see, with overrides and Dubbo rules applied.
     pub(crate) fn instance(&self, entry: &ListEntry<'_>) -> Result<Effective, String> {
-        let mut shown = self.without_rules(entry)?;
-        self.check_offer(&entry.list, &shown.instance)?;
+        let mut effective = self.without_rules(entry)?;
+        self.check_offer(&entry.list, &effective.instance)?;
+
         if entry.list.layout.has_rules()
             && let Some(rules) = self.rules_for(entry.path)
         {
-            let own = shown.instance.status.clone();
-            rules.apply(&mut shown.instance);
-            if shown.instance.status != own {
-                shown.status_by = StatusSource::Operator;
+            let original_status = effective.instance.status.clone();
+            rules.apply(&mut effective.instance);
+            if effective.instance.status != original_status {
+                effective.status_by = StatusSource::Operator;
             }
         }
-        Ok(shown)
+
+        Ok(effective)
     }
 
     fn without_rules(&self, entry: &ListEntry<'_>) -> Result<Effective, String> {
         self.tree.instance(&entry.list, entry.path, entry.data()?, entry.health.0)
     }
 
-    /// Checks that an instance of an application offers the service, if the metadata of its revision say what it offers. During a
-    /// release, some instances of an application offer an interface and others do not yet.
+    /// Checks that an instance of a Dubbo application provides this service, if the metadata of its
+    /// revision lists its services. During a rollout, only some instances of an application may
+    /// provide an interface.
     fn check_offer(&self, list: &List<'_>, instance: &Instance) -> Result<(), String> {
         let (application, service) = (&*list.service, self.selection.service.as_str());
         let Some(revision) = instance.metadata_revision.as_deref() else { return Ok(()) };
         if application == service || !is_of_application(instance) {
             return Ok(());
         }
+
         let metadata = registry::revision_path(list.namespace, application, revision).ok();
         let znode = metadata.and_then(|path| self.tree.get(path.as_str()));
         match znode.and_then(|znode| registry::offers(znode.data()?, service)) {
@@ -255,62 +281,76 @@ impl<'a> ServiceView<'a> {
         }
     }
 
-    /// Returns the Dubbo rules that may apply to an entry, if there are any.
+    /// Returns the Dubbo rules that may apply to the entry at path `entry`, if there are any.
     fn rules_for(&self, entry: &ZnodePath) -> Option<&DubboRules> {
-        let all = self.rules.get_or_init(|| {
-            let mut all: BTreeMap<&str, Vec<_>> = BTreeMap::new();
-            for entry in self.entries(|category| category == Category::Configurator) {
-                if let (Some(at), Ok(rule)) =
-                    (above_list(entry.path), registry::rule(entry.path.name()))
-                {
-                    all.entry(at).or_default().push(rule);
-                }
-            }
-            map_of(all.into_iter().map(|(at, rules)| (at, DubboRules::new(rules))))
-        });
-        all.get(above_list(entry)?).filter(|rules| !rules.is_empty())
+        let by_parent = self.rules.get_or_init(|| self.load_rules());
+        by_parent.get(above_list(entry)?).filter(|rules| !rules.is_empty())
     }
 
-    /// Returns its instances, with Dubbo's rules applied. An instance with registrations in several layouts appears once. If
-    /// several sessions have registered the same address, only the newest registration appears. Cost: O(entries).
+    /// Parses the service's Dubbo rules, and groups them by the parent of their list.
+    fn load_rules(&self) -> BTreeMap<&'a str, DubboRules> {
+        let mut by_parent: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+        for entry in self.entries(|category| category == Category::Configurator) {
+            if let Some(parent) = above_list(entry.path)
+                && let Ok(rule) = registry::rule(entry.path.name())
+            {
+                by_parent.entry(parent).or_default().push(rule);
+            }
+        }
+
+        map_of(by_parent.into_iter().map(|(parent, rules)| (parent, DubboRules::new(rules))))
+    }
+
+    /// Returns the service's instances, with Dubbo rules applied. Runs in O(entries).
+    ///
+    /// An instance that is registered in several layouts appears once. If several sessions have
+    /// registered the same address, only the newest registration appears.
     pub(crate) fn instances(&self) -> Instances<'a> {
-        let mut found = Instances::default();
+        let mut instances = Instances::default();
         let mut by_address: BTreeMap<Address, Vec<Registered<'a>>> = BTreeMap::new();
         for entry in self.entries(Category::is_instances) {
             match self.registered(&entry) {
-                Ok(Some(one)) => by_address.entry(one.address()).or_default().push(one),
+                Ok(Some(parsed)) => by_address.entry(parsed.address()).or_default().push(parsed),
                 Ok(None) => {}
-                Err(reason) => found.unparsable.push((entry, reason)),
+                Err(reason) => instances.unparsable.push((entry, reason)),
             }
         }
-        by_address.into_values().for_each(|registered| found.add(registered));
-        found.all.sort_by(|(a, _), (b, _)| by_name(a.path).cmp(&by_name(b.path)));
-        found
+
+        for group in by_address.into_values() {
+            instances.add(group);
+        }
+        instances.all.sort_by(|(a, _), (b, _)| by_name(a.path).cmp(&by_name(b.path)));
+        instances
     }
 
-    /// Returns the entry with this path, if it is in one of its lists of instances.
+    /// Like `entry_at`, but takes the path as a string.
     pub(super) fn entry_named(&self, path: &str) -> Option<ListEntry<'a>> {
         let (found, _) = self.tree.subtree(path).next()?;
         self.entry_at(found).filter(|entry| entry.path.as_str() == path)
     }
 
-    /// Returns the registration at a path, if the service has it and the client may read it.
+    /// Returns the registration at `path`, if it belongs to the service and the client may read it.
     pub(crate) fn registered_at(&self, path: &str) -> Option<Registered<'a>> {
         self.registered(&self.entry_named(path)?).ok()?
     }
 
-    /// Returns the instance of an entry. `None` if it is not selected. Error: why it cannot be read.
+    /// Parses `entry` into a registration. Returns `None` if it is not selected. Fails with the
+    /// reason if it cannot be parsed.
     fn registered(&self, entry: &ListEntry<'a>) -> Result<Option<Registered<'a>>, String> {
-        let is_own = entry.list.service == self.selection.service;
-        let found = self.instance(entry);
-        // Of another service that offers this interface, only Dubbo instances count.
-        if !is_own && !found.as_ref().is_ok_and(|found| is_of_application(&found.instance)) {
+        let is_same_service = entry.list.service == self.selection.service;
+        let parsed = self.instance(entry);
+        // From an application that provides this interface, only the Dubbo instances count.
+        if !is_same_service
+            && !parsed.as_ref().is_ok_and(|parsed| is_of_application(&parsed.instance))
+        {
             return Ok(None);
         }
-        let Effective { instance, status_by, checked } = found?;
+
+        let Effective { instance, status_by, checked } = parsed?;
         if !self.selection.is_met(&instance) {
             return Ok(None);
         }
+
         Ok(Some(Registered {
             tree: self.tree,
             path: entry.path,
@@ -324,12 +364,15 @@ impl<'a> ServiceView<'a> {
     }
 }
 
+/// Returns the parent of the list that contains `entry`.
 fn above_list(entry: &ZnodePath) -> Option<&str> {
     Some(entry.parent_str()?.rsplit_once('/')?.0)
 }
 
-/// Returns the path for which a client lacks a permission that it needs for a service. If the service has no list, the one above its future
-/// list counts, so that a refusal does not say whether the service exists.
+/// Returns a path of the service on which the client lacks `right`, if there is one.
+///
+/// If the service has no lists, the parent of its future list is checked instead, so that a
+/// rejection does not reveal whether the service exists.
 pub(crate) fn not_permitted(
     tree: &Tree,
     authority: &[AclId],
@@ -339,16 +382,19 @@ pub(crate) fn not_permitted(
     if !tree.access().are_logins_required() {
         return None;
     }
+
     let lists = selection.clone().resolved(tree).lists(tree);
     let mut paths: Vec<ZnodePath> = lists.into_iter().map(|(path, _)| path.clone()).collect();
     if paths.is_empty() {
         let path = own_directory(&selection.namespace, &selection.service, "providers");
         paths.extend(path.ok().and_then(|path| path.parent()));
     }
+
     paths.into_iter().find(|path| !tree.may(authority, path.as_str(), right))
 }
 
-/// Checks that the caller has a permission for a service, and that policies allow it to follow all lists of instances.
+/// Checks that the caller has `right` on a service, and that policies allow it to subscribe to all
+/// of the service's instance lists.
 pub(crate) fn admit(
     node: &Node,
     caller: &Caller,
@@ -359,12 +405,18 @@ pub(crate) fn admit(
     if let Some(path) = not_permitted(tree, &caller.authority, selection, right) {
         node.access().permit_at(caller.session, &caller.authority, path.as_str(), right)?;
     }
+
     let lists = selection.clone().resolved(tree).lists(tree);
-    let mut lists = lists.iter().filter(|(_, list)| list.category.is_instances());
-    lists.try_for_each(|(path, _)| admit_at(node, caller, path.as_str()))
+    for (path, list) in &lists {
+        if list.category.is_instances() {
+            admit_at(node, caller, path.as_str())?;
+        }
+    }
+    Ok(())
 }
 
-/// As [`admit`], also for a service that has no instances yet: its future list in roost's own layout.
+/// Like `authorize`, but also checks the service's native provider list if that does not exist yet,
+/// since a subscriber will receive its future changes.
 pub(crate) fn admit_follower(
     node: &Node,
     caller: &Caller,
@@ -374,25 +426,27 @@ pub(crate) fn admit_follower(
 ) -> Result<(), ServiceError> {
     admit(node, caller, tree, selection, right)?;
     match own_directory(&selection.namespace, &selection.service, "providers") {
-        Ok(own) if tree.services().list(own.as_str()).is_none() => {
-            admit_at(node, caller, own.as_str())
+        Ok(native) if tree.services().list(native.as_str()).is_none() => {
+            admit_at(node, caller, native.as_str())
         }
         _ => Ok(()),
     }
 }
 
-/// Checks that policies allow the caller to follow a list of instances.
+/// Checks that policies allow the caller to subscribe to the instance list at `path`.
 fn admit_at(node: &Node, caller: &Caller, path: &str) -> Result<(), ServiceError> {
     Ok(node.access().admit_subscription(caller.session, &caller.authority, path, Reach::Entries)?)
 }
 
-/// Returns whether policies allow a client to follow a list of instances. A denial is not written to the audit.
+/// Returns whether a client may read the instance list at `path`, and policies allow it to
+/// subscribe. A denial is not recorded in the audit log.
 pub(crate) fn is_admitted(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
     tree.may(authority, path.as_str(), Right::Read)
         && policy::may_follow(tree.policies(), path.as_str(), Reach::Entries, authority)
 }
 
-/// Returns whether these are the lists of a service, and not only parents of a serverset. Cost: O(lists).
+/// Returns whether `lists` belong to a real service, rather than just being the ancestors of a
+/// serverset. Runs in O(lists).
 pub(crate) fn is_service(tree: &Tree, lists: Lists<'_>) -> bool {
     lists.iter().any(|path| {
         let list = tree.layouts().list_at(path.as_str());
@@ -401,14 +455,15 @@ pub(crate) fn is_service(tree: &Tree, lists: Lists<'_>) -> bool {
     })
 }
 
-/// Returns whether a client could find a service in the tree: it may list the children of one of the service's lists and of all
-/// znodes above it. Cost: O(lists).
+/// Returns whether a client could discover a service by browsing the tree, which requires listing
+/// one of the service's lists and all of that list's ancestors. Runs in O(lists).
 pub(crate) fn is_shown(tree: &Tree, authority: &[AclId], lists: Lists<'_>) -> bool {
     let may_list = |list: &ZnodePath| tree.readable(list.as_str(), authority).is_ok();
     lists.iter().any(|list| tree.is_found(list, authority) && may_list(list))
 }
 
-/// Returns the numbers of instances and consumers that the caller may list, and their layouts. Cost: O(lists).
+/// Returns the numbers of instances and of consumers that the caller may list, and their layouts.
+/// Runs in O(lists).
 pub(crate) fn counts<'a>(
     tree: &'a Tree,
     authority: &[AclId],
@@ -417,37 +472,43 @@ pub(crate) fn counts<'a>(
     count(tree, authority, selection.clone().resolved(tree).lists(tree))
 }
 
-/// Returns about how many bytes an answer with all registrations of these services has. 0 if they are few. Cost: O(lists), but O(n) if there are
-/// many.
+/// Estimates the size of a response with all registrations of `services`, in bytes. Returns 0 if
+/// there are only a few.
+///
+/// Runs in O(lists), or in O(entries) if there are many.
 pub(crate) fn large_bytes(tree: &Tree, services: &[Selection]) -> usize {
-    let lists = services.iter().flat_map(|one| one.clone().resolved(tree).lists(tree));
+    let lists = services.iter().flat_map(|selection| selection.clone().resolved(tree).lists(tree));
     let lists: Vec<&ZnodePath> = lists.map(|(path, _)| path).collect();
     let states = lists.iter().filter_map(|list| tree.services().list(list.as_str()));
     let count: usize = states.map(|state| state.entries).sum();
     if count <= SMALL_MAX {
         return 0;
     }
-    let data = |path: &ZnodePath| tree.get(path.as_str()).map_or(0, |entry| entry.data_len());
+
+    let data_len = |path: &ZnodePath| tree.get(path.as_str()).map_or(0, |entry| entry.data_len());
     let entries = lists.iter().filter_map(|list| tree.get(list.as_str()));
     let entries = entries.flat_map(|list| list.children());
-    work_on(count, || entries.map(|path| ENTRY_BYTES + path.as_str().len() + data(path)).sum())
+    work_on(count, || entries.map(|path| ENTRY_BYTES + path.as_str().len() + data_len(path)).sum())
 }
 
-/// Like [`counts`], for a whole service whose lists are known. This is much faster, because it compares no names.
+/// Like [`counts`], for an unfiltered service whose `lists` are already known. This is much faster,
+/// because it does not compare names.
 pub(crate) fn counts_of<'a>(
     tree: &'a Tree,
     authority: &[AclId],
     (namespace, name): (&str, &str),
     lists: Lists<'a>,
 ) -> (usize, usize, BTreeSet<&'a str>) {
-    let described = || {
+    let classified = || {
         lists.iter().filter_map(move |path| Some((path, tree.layouts().list_at(path.as_str())?)))
     };
-    // Applications may offer this interface, too.
-    if described().any(|(_, list)| list.category == Category::Mapping) {
+
+    // If there is a mapping, applications may provide this interface too, and their lists must be
+    // included.
+    if classified().any(|(_, list)| list.category == Category::Mapping) {
         return counts(tree, authority, &Selection::of(namespace, name));
     }
-    count(tree, authority, described())
+    count(tree, authority, classified())
 }
 
 fn count<'a>(
@@ -461,6 +522,7 @@ fn count<'a>(
         if state.entries == 0 || tree.readable(path.as_str(), authority).is_err() {
             continue;
         }
+
         match list.category {
             Category::Consumer => consumers += state.entries,
             category if category.is_instances() => instances += state.entries,
@@ -468,5 +530,6 @@ fn count<'a>(
         }
         layouts.insert(list.layout.name());
     }
+
     (instances, consumers, layouts)
 }

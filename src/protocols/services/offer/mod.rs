@@ -1,9 +1,9 @@
-//! Registrations: what programs say about their instances.
+//! Registration of instances by their providers.
 //!
 //! | file | task |
 //! |---|---|
-//! | `registrar` | registers, renews and removes instances of clients that do not know a session |
-//! | `registration` | registrations in the caller's own session, which it opens and ends |
+//! | `registrar` | registers, renews and removes instances for clients that have no session of their own. It manages one session per instance on their behalf |
+//! | `registration` | registers instances and consumers in the caller's own session, and opens and closes that session |
 
 mod registrar;
 mod registration;

@@ -1,4 +1,5 @@
-//! Operators remove registrations of any session, and may keep the instances from registering again.
+//! Lets operators remove the registrations of any session, and optionally block the instances from
+//! registering again.
 
 use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone};
 use crate::access::Right;
@@ -12,60 +13,64 @@ use crate::services::{Caller, ServiceError, write};
 use crate::tree::Tree;
 use crate::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
 
-/// How often to look again for instances that registered while the tombstones were created, or to retry if others change the
-/// same tombstones.
+/// The maximum number of rounds spent looking for instances that registered while the tombstones
+/// were being created, or retrying because other clients are changing the same tombstones.
 const ROUNDS_MAX: usize = 6;
 
-/// How many registrations of a session a request removes, so that it does not last longer than clients wait. Only a session can have more. It
-/// is closed when no registration is left.
+/// The maximum number of a session's registrations that one request removes, so that it finishes
+/// before the client times out. Only a selection by session can match more. The session is closed
+/// once it has no registrations left.
 const REMOVED_AT_ONCE_MAX: usize = 4 * DEREGISTER_ZNODES_MAX;
 
-/// Removes several registrations in one transaction: named ones of the caller's session, or selected ones of any session.
-/// `namespace` applies to `body.services`.
+/// Removes several registrations: either the listed ones of the caller's own session, or those of
+/// any session that match a filter. `namespace` applies to `body.services`.
 pub(crate) async fn deregister_many(
     node: &Node,
     caller: Caller,
     namespace: &str,
     mut body: Deregistration,
 ) -> Result<Deregistered, ServiceError> {
-    let named = body.providers.take();
-    let wishes = [
-        named.is_some(),
+    let providers = body.providers.take();
+    let selectors = [
+        providers.is_some(),
         body.instance.is_some(),
         body.session.is_some(),
         body.ip.is_some(),
         body.selector.is_some(),
     ];
-    if wishes.iter().filter(|is_there| **is_there).count() != 1 {
-        let why = "write exactly one of providers, instance, session, ip and selector";
-        return Err(ServiceError::bad_arguments(why));
+    if selectors.iter().filter(|is_set| **is_set).count() != 1 {
+        let message = "write exactly one of providers, instance, session, ip and selector";
+        return Err(ServiceError::bad_arguments(message));
     }
+
     let caller = caller.saying(body.reason.as_deref())?;
-    match named {
-        Some(named) => own(node, &caller, &named, &body).await,
+    match providers {
+        Some(providers) => own(node, &caller, &providers, &body).await,
         None => selected(node, &caller, RemovalRequest::new(namespace, body)?).await,
     }
 }
 
-/// Removes registrations of the session itself: all of them or none.
+/// Atomically removes registrations that belong to the caller's own session.
 async fn own(
     node: &Node,
     caller: &Caller,
-    named: &[ProviderName],
+    providers: &[ProviderName],
     body: &Deregistration,
 ) -> Result<Deregistered, ServiceError> {
     let session = caller.need_session()?;
     if body.services.is_some() || body.pattern.is_some() {
-        let why =
+        let message =
             "services and pattern cannot be combined with providers, which names each registration";
-        return Err(ServiceError::bad_arguments(why));
+        return Err(ServiceError::bad_arguments(message));
     }
-    let paths = paths(named)?;
+
+    let paths = paths(providers)?;
     let block = Block::new(body)?;
     let tombstones = match &block {
         Some(_) => paths.iter().map(tombstone).collect::<Result<Vec<_>, _>>()?,
         None => Vec::new(),
     };
+
     if body.dry_run {
         let view = node.read(Consistency::Linearizable, Zxid(0)).await?;
         for (index, path) in paths.iter().enumerate() {
@@ -80,33 +85,38 @@ async fn own(
         write::check_deletable(&view.tree, caller, paths.iter())?;
         return Ok(trial(&view.tree, caller, &paths, &tombstones));
     }
+
     for round in 0..ROUNDS_MAX {
         let mut ops: Vec<Op> =
             paths.iter().map(|path| Op::DeleteOwn { path: path.clone() }).collect();
         if let Some(block) = &block {
             ops.extend(block.ops(&node.local(), &tombstones, node.wall_ms())?);
         }
-        let of_block = |failed: ServiceError| failed.of_field_beyond(paths.len(), "block_ms");
-        let answer = node.submit(caller.request(round, Op::Multi(ops))).await;
-        let answer = answer.map_err(|err| of_block(err.into()))?;
-        match answer.result {
+
+        let attribute_to_block =
+            |cause: ServiceError| cause.of_field_beyond(paths.len(), "block_ms");
+        let outcome = node.submit(caller.request(round, Op::Multi(ops))).await;
+        let outcome = outcome.map_err(|err| attribute_to_block(err.into()))?;
+
+        match outcome.result {
             Ok(Reply::Multi(_)) => {
                 return Ok(Deregistered {
                     removed: texts(&paths),
                     tombstones: texts(&tombstones),
-                    zxid: answer.zxid.0,
+                    zxid: outcome.zxid.0,
                     ..Deregistered::default()
                 });
             }
-            Ok(_) => return Err(write::other_kind(answer.zxid)),
-            // Another client has created or deleted the same tombstone.
+            Ok(_) => return Err(write::other_kind(outcome.zxid)),
+            // Another client has created or deleted the same tombstone, so try again.
             Err(Failure { code: Code::NoNode | Code::NodeExists, multi_index: Some(index) })
                 if index as usize >= paths.len() => {}
             Err(failure) => {
-                return Err(of_block(not_deregistered(&failure, &paths)).at(answer.zxid));
+                return Err(attribute_to_block(not_deregistered(&failure, &paths)).at(outcome.zxid));
             }
         }
     }
+
     Err(others_interfere())
 }
 
@@ -114,7 +124,7 @@ fn texts(paths: &[ZnodePath]) -> Vec<String> {
     paths.iter().map(ZnodePath::to_string).collect()
 }
 
-/// Returns the answer to a request that only asks what would be removed.
+/// Builds the response to a dry run.
 fn trial(
     tree: &Tree,
     caller: &Caller,
@@ -134,133 +144,152 @@ fn trial(
     }
 }
 
-fn paths(named: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceError> {
-    let count = named.len();
+/// Converts the listed providers to the paths of their registrations.
+fn paths(providers: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceError> {
+    let count = providers.len();
     if count == 0 || count > MULTI_OPS_MAX {
-        let why =
+        let reason =
             format!("the list providers has {count} items: it must have 1 to {MULTI_OPS_MAX}");
-        return Err(ServiceError::bad_arguments(why));
+        return Err(ServiceError::bad_arguments(reason));
     }
-    let path = |(index, ProviderName { service, id, namespace }): (usize, &ProviderName)| {
+
+    let to_path = |(index, ProviderName { service, id, namespace }): (usize, &ProviderName)| {
         let namespace = namespace.as_deref().unwrap_or_default();
         let list = own_directory(namespace, service, "providers");
-        list.and_then(|list| list.child(id)).map_err(|why| ServiceError::from(why).in_item(index))
+        list.and_then(|list| list.child(id))
+            .map_err(|reason| ServiceError::from(reason).in_item(index))
     };
-    named.iter().enumerate().map(path).collect()
+    providers.iter().enumerate().map(to_path).collect()
 }
 
 fn others_interfere() -> ServiceError {
     ServiceError::busy("other clients keep changing the same tombstones: retry", 50)
 }
 
-/// Returns the registrations that a request would remove, as far as the caller may read them.
+/// Returns the registrations that a request would remove, limited to those that the caller may
+/// read.
 pub(super) async fn selected_by(
     node: &Node,
     caller: &Caller,
     namespace: &str,
     body: Deregistration,
 ) -> Result<Vec<ZnodePath>, ServiceError> {
-    let wish = RemovalRequest::new(namespace, body)?;
+    let request = RemovalRequest::new(namespace, body)?;
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
-    let candidates = wish.candidates(&tree)?.into_iter().map(|(path, _)| path);
+
+    let candidates = request.candidates(&tree)?.into_iter().map(|(path, _)| path);
     let may_read = |path: &ZnodePath| tree.may(&caller.authority, path.as_str(), Right::Read);
     Ok(candidates.filter(may_read).collect())
 }
 
-/// Removes the selected registrations in one transaction, or in several if a session has very many. With tombstones it then looks again for
-/// instances that registered before the transaction; after it, none can.
+/// Removes the registrations that `removal` selects. This takes one transaction, or several if a
+/// session has very many.
+///
+/// If the request creates tombstones, it then checks again for instances that registered just
+/// before the transaction. After the transaction, none can.
 async fn selected(
     node: &Node,
     caller: &Caller,
-    mut wish: RemovalRequest,
+    mut removal: RemovalRequest,
 ) -> Result<Deregistered, ServiceError> {
-    if matches!(wish.wanted, RegistrationFilter::Session(session) if session != caller.session) {
+    if matches!(removal.wanted, RegistrationFilter::Session(session) if session != caller.session) {
         node.access().permit_at(caller.session, &caller.authority, "/", Right::Operate)?;
     }
+
     let mut view = node.read(Consistency::Linearizable, Zxid(0)).await?;
-    wish.resolve_services(&view.tree)?;
-    if let RegistrationFilter::Session(session) = wish.wanted {
+    removal.resolve_services(&view.tree)?;
+    if let RegistrationFilter::Session(session) = removal.wanted {
         check_endable(&view.tree, caller, session)?;
     }
-    let mut done = Deregistered { zxid: view.tree.zxid().0, ..Deregistered::default() };
+
+    let mut response = Deregistered { zxid: view.tree.zxid().0, ..Deregistered::default() };
     let mut removed_before = 0;
     for round in 0.. {
-        let mut candidates = wish.candidates(&view.tree)?;
-        // Others are none of the caller's business.
+        let mut candidates = removal.candidates(&view.tree)?;
+        // Do not touch or reveal registrations that the caller may not read.
         let may_read =
             |path: &ZnodePath| view.tree.may(&caller.authority, path.as_str(), Right::Read);
         candidates.retain(|(path, _)| may_read(path));
-        let tombstones = wish.tombstones(&candidates)?;
+        let tombstones = removal.tombstones(&candidates)?;
         let leaving = candidates.iter().map(|(path, _)| path);
         let permitted = write::check_deletable(&view.tree, caller, leaving);
-        if wish.dry_run {
+
+        if removal.dry_run {
             permitted?;
             let paths: Vec<_> = candidates.into_iter().map(|(path, _)| path).collect();
             return Ok(trial(&view.tree, caller, &paths, &tombstones));
         }
-        let is_over = round > 0 && candidates.is_empty();
-        // Without progress, others keep registering the same instances.
-        let is_stuck = round >= ROUNDS_MAX && done.removed.len() == removed_before;
-        if is_over || is_stuck || round >= ROUNDS_MAX && wish.block.is_some() {
+
+        let is_finished = round > 0 && candidates.is_empty();
+        // A round without progress means that others keep registering the same instances.
+        let is_stuck = round >= ROUNDS_MAX && response.removed.len() == removed_before;
+        if is_finished || is_stuck || round >= ROUNDS_MAX && removal.block.is_some() {
             break;
         }
-        removed_before = done.removed.len();
+
+        removed_before = response.removed.len();
         let is_last = candidates.len() <= DEREGISTER_ZNODES_MAX;
         candidates.truncate(DEREGISTER_ZNODES_MAX);
-        let op = wish.op(&view.tree, candidates, &tombstones, node.wall_ms())?;
+        let op = removal.op(&view.tree, candidates, &tombstones, node.wall_ms())?;
         let mut request = caller.request(round, op);
-        if round > 0 && wish.block.is_none() {
-            // To remove the next ones can be repeated, and they have no answer of their own.
+        if round > 0 && removal.block.is_none() {
+            // Removing the next batch is safe to repeat, and has no response of its own to
+            // remember.
             request.idempotency_key = None;
         }
-        // To block instances needs another permission, which the node names.
-        let refused = permitted.err().filter(|_| wish.block.is_none());
-        let explained = |failed: ServiceError| {
-            refused.clone().filter(|_| failed.is(Code::NoAuth)).unwrap_or(failed)
-        };
-        let answer = node.submit(request).await.map_err(|error| explained(error.into()))?;
+
+        // Our own error suggests the missing grants. Blocking requires a different permission, so
+        // in that case keep the node's error, which names it.
+        let denial = permitted.err().filter(|_| removal.block.is_none());
+        let explain =
+            |err: ServiceError| denial.clone().filter(|_| err.is(Code::NoAuth)).unwrap_or(err);
+        let outcome = node.submit(request).await.map_err(|error| explain(error.into()))?;
         view.tree = node.local();
-        match answer.result {
+
+        match outcome.result {
             Ok(Reply::Multi(mut replies)) => match replies.pop() {
                 Some(Reply::Deregistered { paths }) => {
-                    done.zxid = answer.zxid.0;
-                    done.removed.extend(texts(&paths));
-                    done.tombstones.extend(texts(&tombstones));
-                    if wish.block.is_none() && is_last {
+                    response.zxid = outcome.zxid.0;
+                    response.removed.extend(texts(&paths));
+                    response.tombstones.extend(texts(&tombstones));
+                    if removal.block.is_none() && is_last {
                         break;
                     }
-                    if done.removed.len() >= REMOVED_AT_ONCE_MAX {
-                        return Ok(done);
+                    if response.removed.len() >= REMOVED_AT_ONCE_MAX {
+                        return Ok(response);
                     }
                 }
-                _ => return Err(write::other_kind(answer.zxid)),
+                _ => return Err(write::other_kind(outcome.zxid)),
             },
-            Ok(_) => return Err(write::other_kind(answer.zxid)),
-            // Another client has created or deleted the same tombstone.
+            Ok(_) => return Err(write::other_kind(outcome.zxid)),
+            // Another client has created or deleted the same tombstone, so try again.
             Err(failure) if matches!(failure.code, Code::NoNode | Code::NodeExists) => {
                 if round + 1 == ROUNDS_MAX {
                     return Err(others_interfere());
                 }
             }
             Err(failure) => {
-                return Err(explained(ServiceError::code(failure.code)).at(answer.zxid));
+                return Err(explain(ServiceError::code(failure.code)).at(outcome.zxid));
             }
         }
     }
-    done.tombstones.sort();
-    done.tombstones.dedup();
-    if let RegistrationFilter::Session(session) = wish.wanted {
-        // If the request is a retry, the first attempt may have closed it.
+
+    response.tombstones.sort();
+    response.tombstones.dedup();
+
+    if let RegistrationFilter::Session(session) = removal.wanted {
+        // If this request is a retry, the first attempt may already have closed the session.
         let (ended, _) = end_others(node, caller, &[session], Which::All).await?;
-        done.session_closed = !ended.is_empty();
+        response.session_closed = !ended.is_empty();
     }
-    let (target, reason, removed) = (&wish.wanted, &wish.reason, done.removed.len());
+
+    let (target, reason, removed) = (&removal.wanted, &removal.reason, response.removed.len());
     tracing::info!(
         ?target,
         reason,
         removed,
-        block_ms = wish.block.as_ref().map(|block| block.ms),
+        block_ms = removal.block.as_ref().map(|block| block.ms),
         "an operator removed registrations"
     );
-    Ok(done)
+    Ok(response)
 }

@@ -1,5 +1,7 @@
-//! Ends sessions of other clients, for all interfaces. The end of a session deletes all its znodes, locks included. So the caller
-//! needs the right to delete each of them, even if it may not see them.
+//! Closes other clients' sessions on behalf of any protocol.
+//!
+//! Closing a session deletes all of its znodes, including locks. The caller therefore needs
+//! permission to delete each of them, even those that it cannot see.
 
 use futures::future::join_all;
 
@@ -8,60 +10,70 @@ use crate::services::{Caller, ServiceError, write};
 use crate::tree::Tree;
 use crate::types::{Code, Op, SessionId, Silence, Zxid};
 
-/// Which sessions to end.
+/// Which of the given sessions to close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Which {
-    /// All of them.
+    /// All of the sessions.
     All,
-    /// Only silent ones. The caller confirms that their clients are gone.
+    /// Only the unresponsive sessions. The caller confirms that their clients are dead.
     Silent,
 }
 
-/// Ends these sessions, or none if the caller may not delete all their znodes. Sessions that have ended already are skipped. Returns the
-/// ended ones, and the latest transaction or the state that was read. Error: `no_auth`.
+/// Closes `sessions`, skipping those that have already ended. Returns the sessions that were
+/// closed, and the zxid of the last write or of the state that was read.
+///
+/// Fails with `no_auth`, without closing any session, unless the caller may delete all of their
+/// znodes.
 pub(crate) async fn end_others(
     node: &Node,
     caller: &Caller,
     sessions: &[SessionId],
-    which: Which,
+    filter: Which,
 ) -> Result<(Vec<SessionId>, Zxid), ServiceError> {
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
-    sessions.iter().try_for_each(|session| check_endable(&tree, caller, *session))?;
-    let (meant, term) = match which {
+    for session in sessions {
+        check_endable(&tree, caller, *session)?;
+    }
+
+    let (targets, term) = match filter {
         Which::All => (sessions.to_vec(), None),
-        // A session may still be noted as suspect although it has just sent a request. Only the leader knows.
+        // A session may still be recorded as suspect even though it has just sent a request. Only
+        // the leader knows for sure.
         Which::Silent => {
             let silent = node.sessions().still_silent(sessions).await?;
             (silent.sessions, Some(silent.term))
         }
     };
-    let answers = join_all(meant.iter().map(|session| {
+
+    let outcomes = join_all(targets.iter().map(|session| {
         let session = *session;
-        let op = match which {
+        let op = match filter {
             Which::All => Op::CloseSession { session, unless_moved_from: None },
             Which::Silent => {
-                let unless_moved_from = tree.session(session).and_then(|it| it.owner());
+                let unless_moved_from = tree.session(session).and_then(|record| record.owner());
                 Op::Expire { session, unless_moved_from, why: Silence::Confirmed, term }
             }
         };
-        // Each session is a separate transaction, and repeating it is harmless.
+        // Each session is closed in its own transaction, which is safe to repeat.
         node.submit(Request { idempotency_key: None, ..caller.request(0, op) })
     }))
     .await;
-    let (mut ended, mut zxid) = (Vec::new(), tree.zxid());
-    for (session, answer) in meant.into_iter().zip(answers) {
-        let answer = answer?;
-        zxid = zxid.max(answer.zxid);
-        // If the tree refuses it, the session is alive again or has ended already.
-        if answer.result.is_ok() && node.local().session(session).is_none() {
-            ended.push(session);
+
+    let (mut closed, mut zxid) = (Vec::new(), tree.zxid());
+    for (session, outcome) in targets.into_iter().zip(outcomes) {
+        let outcome = outcome?;
+        zxid = zxid.max(outcome.zxid);
+        // If the tree rejected the op, the session has come back to life or had already ended.
+        if outcome.result.is_ok() && node.local().session(session).is_none() {
+            closed.push(session);
         }
     }
-    Ok((ended, zxid))
+    Ok((closed, zxid))
 }
 
-/// Checks that the caller may end a session: it is its own, or the caller may delete all its znodes. Error: `no_auth`, which does not
-/// tell what the session has.
+/// Checks that the caller may close `session`, because it is the caller's own or the caller may
+/// delete all of its znodes. Fails with a `no_auth` error that does not reveal the session's
+/// znodes.
 pub(crate) fn check_endable(
     tree: &Tree,
     caller: &Caller,
@@ -70,8 +82,9 @@ pub(crate) fn check_endable(
     if session == caller.session {
         return Ok(());
     }
-    let why =
+
+    let message =
         || format!("session {session} has znodes that you may not delete, so you cannot end it");
     write::check_deletable(tree, caller, tree.ephemerals(session))
-        .map_err(|failed| failed.explained(Code::NoAuth, why))
+        .map_err(|err| err.explained(Code::NoAuth, message))
 }

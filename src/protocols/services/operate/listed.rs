@@ -11,8 +11,8 @@ use crate::services::offer::provider_path;
 use crate::tree::{Tree, Znode};
 use crate::types::{AclId, ZnodePath};
 
-/// Returns the registrations of a service, including those of dead processes. The caller must
-/// check permissions. Cost: O(registrations of the service).
+/// Returns the registrations of a service, including those of dead providers. The caller must check
+/// permissions. Runs in O(registrations of the service).
 pub(super) fn list_registrations(tree: &Tree, namespace: &str, service: &str) -> Vec<ZnodePath> {
     let authority = [on_behalf()];
     let Ok(view) = ServiceView::of(tree, &authority, Selection::of(namespace, service)) else {
@@ -43,8 +43,8 @@ pub(super) fn has_id(path: &ZnodePath, id: &str) -> bool {
     name == id || (name.strip_prefix('=') == Some(id) && path.key().is_some())
 }
 
-/// Returns the path of the instance with this id. If the service has no such instance, or the
-/// client may not know about it, returns the path that it would have in roost's own layout.
+/// Returns the path of the instance `id`. If the service has no such instance, or the client may
+/// not know about it, returns the path that it would have in the native layout.
 ///
 /// # Errors
 ///
@@ -56,14 +56,14 @@ pub(crate) fn find_instance(
     service: &str,
     id: &str,
 ) -> Result<ZnodePath, ServiceError> {
-    let own_path = provider_path(tree, namespace, service, id);
-    if own_path.as_ref().is_ok_and(|path| tree.get(path.as_str()).is_some()) {
-        return Ok(own_path?);
+    let native_path = provider_path(tree, namespace, service, id);
+    if native_path.as_ref().is_ok_and(|path| tree.get(path.as_str()).is_some()) {
+        return Ok(native_path?);
     }
 
     match find_in_lists(tree, authority, Selection::of(namespace, service), id) {
         Some(path) => Ok(path),
-        None => Ok(own_path?),
+        None => Ok(native_path?),
     }
 }
 
@@ -93,7 +93,7 @@ fn find_in_lists(
 }
 
 /// Returns one pattern for each directory in which the instances of a service register. A service
-/// that does not exist yet gets the pattern of roost's own layout.
+/// that does not exist yet gets the pattern of the native layout.
 ///
 /// # Errors
 ///
@@ -110,7 +110,7 @@ pub(crate) fn list_patterns(
             continue;
         }
 
-        // The parent of roost's own directories always looks like a Curator service.
+        // The parent of the native directories always looks like a Curator service.
         let is_empty = tree.services().list(path.as_str()).is_none_or(|state| state.entries == 0);
         if list.layout == LayoutKind::Curator && is_empty {
             empty_curator_directories.push(path.clone());

@@ -1,17 +1,17 @@
-//! What operators do with instances, and how all services are.
+//! Operator actions on instances, and the health of all services.
 //!
 //! | file | task |
 //! |---|---|
-//! | `overrides` | status, weight and metadata of one instance, as clients of Consul, Eureka and Nacos set them |
-//! | `drain` | lets instances leave without failed calls |
-//! | `deregister` | removes registrations of any session, and keeps them away |
-//! | `removal_request` | which registrations a deregistration selects, and which blocks it sets |
-//! | `listed` | finds the registrations of a service by its name, in any layout |
-//! | `ending` | ends sessions of other clients |
-//! | `harm` | what a change would take from consumers, for warnings before it |
-//! | `undo` | reverts deletions and changes of policies |
+//! | `overrides` | overrides one instance's status, weight and metadata for Consul, Eureka and Nacos clients |
+//! | `drain` | takes instances out of rotation without failing requests |
+//! | `deregister` | removes registrations of any session, and blocks them from coming back |
+//! | `removal_request` | which registrations a deregistration selects, and which blocks it creates |
+//! | `listed` | finds a service's registrations by name, in any layout |
+//! | `ending` | closes other clients' sessions |
+//! | `harm` | predicts a change's impact on consumers, so that operators can be warned |
+//! | `undo` | reverts deletions and policy changes |
 //! | `fleet` | the condition of all services, and their incidents |
-//! | `restart` | whether a node can be restarted |
+//! | `restart` | whether a node can be restarted safely |
 
 mod deregister;
 mod drain;

@@ -1,8 +1,11 @@
-//! What operators say about one instance through the protocol of a client: Consul's maintenance mode, Eureka's status and metadata, Nacos's
-//! `PUT`. These are overrides, like those of `roost override`, so they lie over what the program registers.
+//! Operator changes to a single instance that arrive through another registry's protocol: Consul's
+//! maintenance mode, Eureka's status and metadata, and Nacos's `PUT`.
 //!
-//! An instance has at most one for its status, and one for its weight and metadata. They apply to all its registrations, by whatever protocol
-//! ([`Scope`]).
+//! They are stored as overrides, like those of `roost override`, so they take precedence over the
+//! values that the provider registers.
+//!
+//! An instance has at most one such override for its status, and one for its weight and metadata.
+//! Both apply to all of its registrations, regardless of protocol (see [`Scope`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,31 +29,37 @@ use crate::types::{
     normal_host,
 };
 
-/// The time limit until an instance shows what an operator has said.
+/// How long to wait for an override to take effect on the instance.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How long a weight and metadata wait for an instance that has left, ms. Nacos does the same.
+/// How long a weight and metadata override outlives a deregistered instance, in ms, in case it
+/// comes back. Nacos does the same.
 const WAIT_MS: u64 = 60_000;
-/// The end of the name of an override of weight and metadata.
+/// The name suffix of a weight and metadata override.
 const VALUES: &str = "@values";
 
-/// What an override of one instance selects.
+/// The name and target of an override for a single instance.
 struct Scope {
     name: String,
     pattern: String,
-    /// `host:port`, if the pattern matches more than the instance.
+    /// The instance's `host:port`, if `pattern` matches more than just this instance.
     address: Option<String>,
 }
 
 impl Scope {
+    /// Creates a scope that covers only the registration at `path`.
     fn alone(path: &ZnodePath) -> Scope {
         let name = escaped(path.as_str()).to_string();
         Scope { name, pattern: path.to_string(), address: None }
     }
 
-    /// Returns the scope of the address that a registration with these data has in its service.
+    /// Creates a scope that covers the address in `data` within the service of `path`. Returns
+    /// `None` unless `path` is a registration in the native layout.
     fn of_address(tree: &Tree, path: &ZnodePath, data: Option<&[u8]>) -> Option<Scope> {
         let service = path.parent()?.parent()?;
-        tree.layouts().list_at(path.parent_str()?).filter(|it| it.layout == LayoutKind::Roost)?;
+        if tree.layouts().list_at(path.parent_str()?)?.layout != LayoutKind::Roost {
+            return None;
+        }
+
         let claim = tree.layouts().claim(path.as_str(), data)?;
         let (host, port) = claim.addresses.first()?;
         let address = format!("{host}:{}", (*port)?);
@@ -58,17 +67,21 @@ impl Scope {
         Some(Scope { name, pattern: format!("{service}/**"), address: Some(address) })
     }
 
-    /// Returns the scope of an instance: its address, or its registration if others have the same address and protocol, as containers on
-    /// several machines can.
+    /// Creates the scope for the instance at `path`.
+    ///
+    /// This is normally its address. If other registrations share both the address and the
+    /// protocol, as containers on different machines can, it is just this registration.
     fn of(tree: &Tree, path: &ZnodePath) -> Scope {
         let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
         let Some(scope) = Scope::of_address(tree, path, data) else { return Scope::alone(path) };
+
         let protocols: Vec<Protocol> = scope.registrations(tree).collect();
         let distinct: BTreeSet<&Protocol> = protocols.iter().collect();
         if distinct.len() == protocols.len() { scope } else { Scope::alone(path) }
     }
 
-    /// Yields the protocols of the registrations in roost's own layout that have the address.
+    /// Iterates over the protocols of the native-layout registrations that have the scope's
+    /// address.
     fn registrations<'a>(&'a self, tree: &'a Tree) -> impl Iterator<Item = Protocol> + 'a {
         let service = self.pattern.strip_suffix("/**").unwrap_or(&self.pattern);
         let list = tree.get(&own_list_of(service));
@@ -79,23 +92,26 @@ impl Scope {
         })
     }
 
-    /// Returns the same scope for the override of weight and metadata.
+    /// Converts the scope to the one for the weight and metadata override.
     fn of_values(mut self) -> Scope {
         self.name += VALUES;
         self
     }
 }
 
-/// Returns the instance at a path, and the protocol by which it was registered.
+/// Parses the instance at `path`, and returns it with the protocol through which it was registered.
 fn registration(tree: &Tree, path: &ZnodePath) -> Option<(Instance, Protocol)> {
     let list = tree.layouts().list_at(path.parent_str()?)?;
-    let found = instance(&list, path.name(), tree.get(path.as_str())?.bytes()).ok()?;
-    let protocol = Protocol::of(path.name(), &found.metadata);
-    Some((found, protocol))
+    let parsed = instance(&list, path.name(), tree.get(path.as_str())?.bytes()).ok()?;
+    let protocol = Protocol::of(path.name(), &parsed.metadata);
+    Some((parsed, protocol))
 }
 
-/// Overrides the status of an instance, for a reason. Without one, ends all overrides of its status. Returns when that is shown. Errors: as for
-/// [`offer::check_registered`], or an override also applies to others.
+/// Overrides an instance's status with `status`, a pair of the new status and a reason. If `status`
+/// is `None`, removes all overrides of its status. Returns once the change is visible.
+///
+/// Fails as [`offer::check_registered`] does, or if an override to be removed also applies to other
+/// instances.
 pub(crate) async fn set_status(
     node: &Node,
     caller: &Caller,
@@ -104,11 +120,14 @@ pub(crate) async fn set_status(
 ) -> Result<(), ServiceError> {
     offer::check_registered(node, caller, path, Some(status.is_some()), |_| true).await?;
     let Some((status, reason)) = status else { return clear_status(node, caller, path).await };
+
     let scope = Scope::of(&node.local(), path);
     permit(node, caller, path, &scope.name)?;
+
     let set_by = called(&caller.authority);
     let fields = json!({ "status": status, "reason": reason, "set_by": set_by });
     put(node, &caller.on_behalf(), &scope, fields).await?;
+
     let expected: BTreeMap<String, Value> = map_of([("/status".to_owned(), json!(status))]);
     until(node, path, |patched| shows(patched, &scope.name, &expected)).await;
     Ok(())
@@ -117,21 +136,27 @@ pub(crate) async fn set_status(
 async fn clear_status(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
     let tree = node.local();
     let names = overrides_of(&tree, path)?;
-    let own = Scope::of(&tree, path).name;
+    let own_name = Scope::of(&tree, path).name;
+
+    // The registry deletes the override that this module created. Deleting any other requires the
+    // caller's own permissions.
     for name in &names {
-        if *name == own {
+        if *name == own_name {
             permit(node, caller, path, name)?;
             delete(node, &caller.on_behalf(), name).await?;
         } else {
             delete(node, caller, name).await?;
         }
     }
+
     until(node, path, |patched| !patched.by.values().any(|by| names.contains(by))).await;
     Ok(())
 }
 
-/// Overrides the weight of an instance, if there is one, and these metadata. Earlier overrides of other metadata stay. Returns when it is
-/// shown. Errors: as for [`offer::check_registered`].
+/// Overrides an instance's `weight`, if given, and the metadata in `labels`. Earlier overrides of
+/// other keys are kept. Returns once the change is visible.
+///
+/// Fails as [`offer::check_registered`] does.
 pub(crate) async fn set_values(
     node: &Node,
     caller: &Caller,
@@ -140,59 +165,65 @@ pub(crate) async fn set_values(
     labels: BTreeMap<String, String>,
 ) -> Result<(), ServiceError> {
     offer::check_registered(node, caller, path, None, |_| true).await?;
+
     let tree = node.local();
     let scope = Scope::of(&tree, path).of_values();
     let name = &scope.name;
-    let missing = || ServiceError::because(Code::NoNode, "the instance is not registered");
-    let own = declared(&tree, path).ok_or_else(missing)?;
-    let known = tree.policies().get(Kind::Overrides, name).map(|policy| &policy.terms);
-    let known = match known {
+    let not_registered = || ServiceError::because(Code::NoNode, "the instance is not registered");
+    let registered = declared(&tree, path).ok_or_else(not_registered)?;
+
+    // Merge the new values into the existing override.
+    let existing = tree.policies().get(Kind::Overrides, name).map(|policy| &policy.terms);
+    let (old_weight, mut merged) = match existing {
         Some(Terms::Overrides(Overrides { weight, labels, .. })) => (*weight, labels.clone()),
-        _ => Default::default(),
+        _ => (None, BTreeMap::new()),
     };
-    let weight = weight.or(known.0);
-    let weight = weight.filter(|weight| *weight != own.weight.unwrap_or(WEIGHT_DEFAULT));
-    let mut all = known.1;
-    all.extend(labels);
-    // Later the program may change what nobody else has changed.
-    all.retain(|key, value| own.metadata.get(key) != Some(value) && !is_of_one_protocol(key));
+    let weight = weight.or(old_weight);
+    merged.extend(labels);
+
+    // Drop values that equal the registered ones, so that the provider can still change them later.
+    let weight = weight.filter(|weight| *weight != registered.weight.unwrap_or(WEIGHT_DEFAULT));
+    merged.retain(|key, value| {
+        registered.metadata.get(key) != Some(value) && !is_of_one_protocol(key)
+    });
+
     let registry = caller.on_behalf();
-    if weight.is_none() && all.is_empty() {
+    if weight.is_none() && merged.is_empty() {
         delete(node, &registry, name).await?;
         until(node, path, |patched| !patched.by.values().any(|by| by == name)).await;
         return Ok(());
     }
+
     let mut expected: BTreeMap<String, Value> =
-        map_of(all.iter().map(|(key, value)| (pointer_to("/metadata", key), json!(value))));
+        map_of(merged.iter().map(|(key, value)| (pointer_to("/metadata", key), json!(value))));
     let (set_by, reason) = (called(&caller.authority), "set by a client of the registry");
-    let mut fields = json!({ "labels": all, "reason": reason, "set_by": set_by });
+    let mut fields = json!({ "labels": merged, "reason": reason, "set_by": set_by });
     if let Some(weight) = weight {
         fields["weight"] = json!(weight);
         expected.insert("/weight".to_owned(), json!(weight));
     }
+
     put(node, &registry, &scope, fields).await?;
     until(node, path, |patched| shows(patched, name, &expected)).await;
     Ok(())
 }
 
-/// The overrides of an instance, which end with its last registration.
+/// The overrides that are tied to an instance's lifetime, and end with its last registration.
 pub(crate) struct Ending(Vec<Scope>);
 
-/// Returns the overrides of an instance that was registered at a path with these data. Overrides of `roost override` do not end, because they
-/// also apply to later registrations.
+/// Finds the existing overrides of the instance registered at `path` with `data`. Overrides created
+/// with `roost override` are not included, because they also apply to later registrations.
 pub(crate) fn ending(tree: &Tree, path: &ZnodePath, data: Option<&[u8]>) -> Ending {
     let scopes = [Some(Scope::alone(path)), Scope::of_address(tree, path, data)].into_iter();
-    let is_used = |scope: &Scope| {
-        let has = |end: &str| {
-            at(&format!("{}{end}", scope.name)).is_ok_and(|at| tree.get(at.as_str()).is_some())
-        };
-        has("") || has(VALUES)
-    };
+    let exists = |name: &str| at(name).is_ok_and(|path| tree.get(path.as_str()).is_some());
+    let is_used = |scope: &Scope| exists(&scope.name) || exists(&format!("{}{VALUES}", scope.name));
     Ending(scopes.flatten().filter(is_used).collect())
 }
 
 impl Ending {
-    /// Ends the override of the status if the instance has left. That of its weight and metadata waits a while for its return.
+    /// Cleans up after a deregistration. If no registration of the instance is left, its status
+    /// override is deleted, and its weight and metadata override is kept for a while in case it
+    /// comes back.
     pub(crate) async fn leave(self, node: &Node, caller: &Caller) {
         for scope in self.0 {
             if scope.registrations(&node.local()).next().is_none() {
@@ -202,16 +233,18 @@ impl Ending {
         }
     }
 
-    /// Prepares for a new registration: what waits for the instance applies to it, and what belonged to one that has expired ends.
+    /// Prepares for a new registration. An override that was kept for the instance's return becomes
+    /// permanent again, and overrides left behind by an expired instance are deleted.
     pub(crate) async fn give_way(self, node: &Node, caller: &Caller) {
         for scope in self.0 {
             let tree = node.local();
             if scope.registrations(&tree).next().is_some() {
                 continue;
             }
+
             forget(node, caller, &scope.name).await;
             let name = scope.of_values().name;
-            let znode = at(&name).ok().and_then(|at| tree.get(at.as_str()));
+            let znode = at(&name).ok().and_then(|path| tree.get(path.as_str()));
             if znode.is_some_and(|znode| matches!(znode.lifetime(), Lifetime::Ttl { .. })) {
                 keep(node, caller, &name, CreateMode::Persistent).await;
             } else {
@@ -221,37 +254,49 @@ impl Ending {
     }
 }
 
-/// Gives an override another lifetime, if there is one.
+/// Recreates the override `name` with a different lifetime, if it exists.
 async fn keep(node: &Node, caller: &Caller, name: &str, mode: CreateMode) {
-    let (tree, Ok(at)) = (node.local(), at(name)) else { return };
-    let Some(data) = tree.get(at.as_str()).and_then(|znode| znode.data().cloned()) else { return };
-    let op = Op::Multi(tree.replace_ops(&at, data, mode));
+    let tree = node.local();
+    let Ok(path) = at(name) else { return };
+    let Some(data) = tree.get(path.as_str()).and_then(|znode| znode.data().cloned()) else {
+        return;
+    };
+
+    let op = Op::Multi(tree.replace_ops(&path, data, mode));
     note_failure(name, write::submit(node, caller.on_behalf(), op).await.map(drop));
 }
 
+/// Deletes the override `name` if it exists. Failures are only logged.
 async fn forget(node: &Node, caller: &Caller, name: &str) {
-    let is_there = at(name).is_ok_and(|at| node.local().get(at.as_str()).is_some());
-    if is_there {
-        // The registry ends it, so the client needs no permission for overrides.
+    let exists = at(name).is_ok_and(|path| node.local().get(path.as_str()).is_some());
+    if exists {
+        // The registry deletes the override itself, so the client needs no permission on overrides.
         note_failure(name, delete(node, &caller.on_behalf(), name).await);
     }
 }
 
-fn note_failure(name: &str, done: Result<(), ServiceError>) {
-    if let Err(failed) = done {
-        let why = failed.into_message();
+fn note_failure(name: &str, result: Result<(), ServiceError>) {
+    if let Err(err) = result {
+        let why = err.into_message();
         tracing::debug!(name, why, "cannot keep or end the override of an instance");
     }
 }
 
-/// Checks that a client may change the traffic of an instance, and that the access control lists of the overrides permit it. The registry then
-/// writes the override, because its pattern matches the whole service.
+/// Checks that the caller may steer the instance, and that the ACLs allow it to write the override
+/// `name`.
+///
+/// The registry then writes the override on the caller's behalf, because its pattern covers the
+/// whole service.
 fn permit(node: &Node, caller: &Caller, path: &ZnodePath, name: &str) -> Result<(), ServiceError> {
-    let (authority, at, tree) = (&caller.authority, at(name)?, node.local());
+    let authority = &caller.authority;
+    let target = at(name)?;
+    let tree = node.local();
     node.access().permit_at(SessionId::NONE, authority, path.as_str(), Right::Steer)?;
-    let nearest = at.self_and_ancestors().find_map(|path| Some((path, tree.get(path)?)));
+
+    // Check the override's own ACL if it exists, and otherwise that of its closest ancestor.
+    let nearest = target.self_and_ancestors().find_map(|path| Some((path, tree.get(path)?)));
     let is_permitted = nearest.is_none_or(|(path, znode)| {
-        let perms = if path == at.as_str() { Perms::WRITE } else { Perms::CREATE };
+        let perms = if path == target.as_str() { Perms::WRITE } else { Perms::CREATE };
         permits(znode.acl(), authority, perms)
     });
     if is_permitted { Ok(()) } else { Err(ServiceError::code(Code::NoAuth)) }
@@ -261,6 +306,7 @@ fn at(name: &str) -> Result<ZnodePath, ServiceError> {
     Ok(ZnodePath::parse(&policy::path_of(Kind::Overrides, name))?)
 }
 
+/// Creates or replaces the override for `scope`, with the kind-specific `fields`.
 async fn put(
     node: &Node,
     caller: &Caller,
@@ -272,50 +318,57 @@ async fn put(
     if let Some(address) = &scope.address {
         fields["instance"] = json!(address);
     }
+
     let data = fields.to_string().into_bytes();
     Policy::parse(Kind::Overrides, &data)
-        .map_err(|wrong| ServiceError::bad_arguments(wrong.to_string()))?;
-    let at = at(&scope.name)?;
-    write::change(node, caller, |tree| Ok(tree.put_ops(&at, Data::new(&data)))).await.map(drop)
+        .map_err(|err| ServiceError::bad_arguments(err.to_string()))?;
+
+    let path = at(&scope.name)?;
+    write::change(node, caller, |tree| Ok(tree.put_ops(&path, Data::new(&data)))).await.map(drop)
 }
 
+/// Deletes the override `name`. A missing override is not an error.
 async fn delete(node: &Node, caller: &Caller, name: &str) -> Result<(), ServiceError> {
     let op = Op::Delete { path: at(name)?, version: None };
     match write::submit(node, caller.again(), op).await {
-        Err(failed) if !failed.is(Code::NoNode) => Err(failed),
+        Err(err) if !err.is(Code::NoNode) => Err(err),
         _ => Ok(()),
     }
 }
 
-/// Returns the names of the overrides that give this instance a status. Error: one of them also applies to others.
+/// Returns the names of the overrides that set the status of the instance at `path`. Fails if one
+/// of them also applies to other instances.
 fn overrides_of(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, ServiceError> {
     let data = tree.get(path.as_str()).and_then(|znode| znode.data());
     let Some(claim) = tree.layouts().claim(path.as_str(), data.map(|data| &data[..])) else {
         return Ok(Vec::new());
     };
+
     let mut names = Vec::new();
     for (name, policy) in tree.policies().matching(Kind::Overrides, path.as_str()) {
         let Terms::Overrides(overrides) = &policy.terms else { continue };
-        let is_one = policy.mode == Mode::Enforce
+        let sets_status = policy.mode == Mode::Enforce
             && overrides.status.is_some()
             && overrides.target.selects(path.as_str(), &claim);
-        if !is_one {
+        if !sets_status {
             continue;
         }
+
         let is_single = policy.pattern.as_str() == path.as_str()
             || matches!(overrides.target, Target::Instance(_) | Target::Address(_, Some(_)));
         if !is_single {
-            let why = format!(
+            let message = format!(
                 "the override {name} gives several instances this status: end it with `roost override rm {name}`"
             );
-            return Err(ServiceError::bad_arguments(why));
+            return Err(ServiceError::bad_arguments(message));
         }
         names.push(name.to_string());
     }
     Ok(names)
 }
 
-/// Returns whether an instance shows these values of an override, or those of others that have precedence.
+/// Returns whether each `expected` value of the override `name` has been applied, or is superseded
+/// by an override with higher precedence.
 fn shows(patched: &Patched, name: &str, expected: &BTreeMap<String, Value>) -> bool {
     expected.iter().all(|(pointer, value)| {
         let by = patched.by.get(pointer);
@@ -323,20 +376,23 @@ fn shows(patched: &Patched, name: &str, expected: &BTreeMap<String, Value>) -> b
     })
 }
 
-/// Waits until the leader has changed the data of an instance. Does not wait in layouts that show the values elsewhere.
-async fn until(node: &Node, path: &ZnodePath, is_so: impl Fn(&Patched) -> bool) {
+/// Waits until the leader has patched the instance's data so that `is_done` holds, or until the
+/// timeout. Returns immediately for layouts that expose overrides elsewhere.
+async fn until(node: &Node, path: &ZnodePath, is_done: impl Fn(&Patched) -> bool) {
     let list = path.parent_str().unwrap_or_default();
     let is_roost =
         node.local().layouts().list_at(list).is_some_and(|list| list.layout == LayoutKind::Roost);
+
     let mut zxids = node.watching().zxids();
-    let changing = async {
-        while is_roost && !is_so(&node.local().patched(path)) {
+    let wait = async {
+        while is_roost && !is_done(&node.local().patched(path)) {
             if zxids.next().await.is_none() {
                 return;
             }
         }
     };
-    if timeout(PATIENCE, changing).await.is_err() {
+
+    if timeout(PATIENCE, wait).await.is_err() {
         tracing::debug!(%path, "the leader has not applied an override yet");
     }
 }

@@ -1,4 +1,4 @@
-//! A checked request to deregister: which registrations it selects, and which blocks it sets.
+//! A validated deregistration request: which registrations it selects, and which blocks it creates.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
@@ -17,12 +17,12 @@ use crate::traffic::{TOMBSTONES, Tombstone};
 use crate::tree::{Tree, Znode};
 use crate::types::{CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
 
-/// Returns the path of the tombstone that keeps this registration from coming back.
+/// Returns the path of the tombstone that blocks the registration at `path` from coming back.
 pub(super) fn tombstone(path: &ZnodePath) -> Result<ZnodePath, PathError> {
     Tombstone::Path(path.clone()).path()
 }
 
-/// For how long removed instances cannot register again.
+/// How long removed instances are blocked from registering again, and why.
 #[derive(Debug)]
 pub(super) struct Block {
     pub(super) ms: u64,
@@ -30,15 +30,17 @@ pub(super) struct Block {
 }
 
 impl Block {
+    /// Extracts the block from a request. Returns `None` if the request does not ask for one.
     pub(super) fn new(body: &Deregistration) -> Result<Option<Block>, ServiceError> {
         let Some(ms) = body.block_ms else { return Ok(None) };
         if !(1..=BLOCK_MS_MAX).contains(&ms) {
-            let why = format!("block_ms is {ms}: it must be 1 to {BLOCK_MS_MAX}");
-            return Err(ServiceError::bad_arguments(why));
+            let message = format!("block_ms is {ms}: it must be 1 to {BLOCK_MS_MAX}");
+            return Err(ServiceError::bad_arguments(message));
         }
         Ok(Some(Block { ms, reason: body.reason.clone().unwrap_or_default() }))
     }
 
+    /// Returns the ops that create or replace `tombstones`.
     pub(super) fn ops(
         &self,
         tree: &Tree,
@@ -48,16 +50,18 @@ impl Block {
         if tombstones.is_empty() {
             return Ok(Vec::new());
         }
+
         let parent = ZnodePath::parse(TOMBSTONES)?;
         let mut ops = tree.missing([&parent]);
-        let note = json!({
+        let record = json!({
             "reason": self.reason,
             "set_at_ms": now_ms,
             "expires_at_ms": now_ms.saturating_add(self.ms),
         });
-        let data = Data::new(note.to_string().as_bytes());
+        let data = Data::new(record.to_string().as_bytes());
+
         for path in tombstones {
-            // The TTL of a znode cannot change, so an older tombstone is replaced.
+            // A znode's TTL cannot be changed, so an existing tombstone has to be replaced.
             if tree.get(path.as_str()).is_some() {
                 ops.push(Op::Delete { path: path.clone(), version: None });
             }
@@ -81,10 +85,10 @@ pub(super) struct RemovalRequest {
     pub(super) wanted: RegistrationFilter,
     namespace: String,
     services: Vec<String>,
-    /// The request's pattern, and the directories of its services in roost's own layout. Every
-    /// registration there is in scope, even one that cannot be parsed.
+    /// The request's pattern, and the native directories of its services. Every registration that
+    /// they match is in scope, even one that cannot be parsed.
     patterns: Vec<Pattern>,
-    /// The directories of the services in all layouts, where a block applies.
+    /// The services' directories in all layouts, to which a block applies.
     service_patterns: Vec<Pattern>,
     pub(super) block: Option<Block>,
     pub(super) reason: String,
@@ -100,17 +104,18 @@ impl RemovalRequest {
         let is_narrowed = body.services.is_some() || body.pattern.is_some();
         let services = body.services.unwrap_or_default();
         let patterns = parse_patterns(namespace, &services, body.pattern)?;
+
         let Deregistration { instance, session, ip, selector, dry_run, .. } = body;
         let wanted = if let Some(session) = session {
             if is_narrowed {
-                let why = "services and pattern cannot be combined with session, because a session is closed as a whole";
-                return Err(ServiceError::bad_arguments(why));
+                let message = "services and pattern cannot be combined with session, because a session is closed as a whole";
+                return Err(ServiceError::bad_arguments(message));
             }
             RegistrationFilter::Session(
                 SessionId::from_str(&session).map_err(ServiceError::bad_arguments)?,
             )
         } else if let Some(ip) = ip {
-            // Also an IPv6 address in brackets without a port, as in a URL.
+            // Also accept an IPv6 address in brackets without a port, as in a URL.
             let bare = ip.trim().strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
             let bare = bare.unwrap_or(ip.trim());
             RegistrationFilter::Instances(Target::at(bare).ok_or_else(|| {
@@ -134,6 +139,7 @@ impl RemovalRequest {
                 id => RegistrationFilter::Id(id),
             }
         };
+
         let reason = body.reason.unwrap_or_default();
         Ok(RemovalRequest {
             wanted,
@@ -156,45 +162,48 @@ impl RemovalRequest {
         Ok(())
     }
 
-    /// Returns the selected registrations, sorted by path. Cost: O(ephemerals), except for a path or a session.
+    /// Returns the selected registrations, sorted by path. Runs in O(ephemerals), unless the
+    /// request selects a path or a session.
     pub(super) fn candidates(&self, tree: &Tree) -> Result<Vec<(ZnodePath, Zxid)>, ServiceError> {
         let listed: BTreeSet<ZnodePath> = self
             .services
             .iter()
             .flat_map(|service| list_registrations(tree, &self.namespace, service))
             .collect();
-        let chosen = |path: &ZnodePath| {
+        let select = |path: &ZnodePath| {
             let znode = tree.get(path.as_str())?;
             let is_selected = self.selects(tree, path, znode, listed.contains(path));
             is_selected.then(|| (path.clone(), znode.stat().czxid))
         };
 
         let mut found: Vec<_> = match &self.wanted {
-            RegistrationFilter::Path(path) => chosen(path).into_iter().collect(),
+            RegistrationFilter::Path(path) => select(path).into_iter().collect(),
             RegistrationFilter::Session(session) => {
-                tree.ephemerals(*session).filter_map(chosen).collect()
+                tree.ephemerals(*session).filter_map(select).collect()
             }
             _ => {
                 let ephemerals = tree.sessions().flat_map(|(_, session)| session.ephemerals());
                 let unlisted = ephemerals.filter(|path| !listed.contains(*path));
                 let all = listed.iter().chain(unlisted);
-                all.filter_map(chosen).take(DEREGISTER_ZNODES_MAX + 1).collect()
+                all.filter_map(select).take(DEREGISTER_ZNODES_MAX + 1).collect()
             }
         };
+
         let is_session = matches!(self.wanted, RegistrationFilter::Session(_));
         if is_session && self.block.is_some() && found.len() > DEREGISTER_ZNODES_MAX {
-            let why = format!(
+            let message = format!(
                 "the session has {} registrations, and block_ms can block at most {DEREGISTER_ZNODES_MAX}: leave it out",
                 found.len()
             );
-            return Err(ServiceError::bad_arguments(why));
+            return Err(ServiceError::bad_arguments(message));
         }
         if !is_session && found.len() > DEREGISTER_ZNODES_MAX {
-            let why = format!(
+            let message = format!(
                 "the request selects more than {DEREGISTER_ZNODES_MAX} registrations: add services or a pattern to select fewer"
             );
-            return Err(ServiceError::bad_arguments(why));
+            return Err(ServiceError::bad_arguments(message));
         }
+
         found.sort();
         Ok(found)
     }
@@ -225,7 +234,7 @@ impl RemovalRequest {
         }
     }
 
-    /// Returns the tombstones that keep these instances from registering again.
+    /// Returns the paths of the tombstones that block `candidates` from registering again.
     pub(super) fn tombstones(
         &self,
         candidates: &[(ZnodePath, Zxid)],
@@ -233,6 +242,7 @@ impl RemovalRequest {
         if self.block.is_none() {
             return Ok(Vec::new());
         }
+
         let paths = match &self.wanted {
             RegistrationFilter::Instances(Target::Address(host, port)) => {
                 let mut scopes: Vec<Pattern> = Vec::new();
@@ -245,17 +255,22 @@ impl RemovalRequest {
                     scopes.push(Pattern::parse("/**").map_err(ServiceError::bad_arguments)?);
                 }
 
-                let one = |scope| Tombstone::Address { host: host.clone(), port: *port, scope };
-                scopes.into_iter().map(|scope| one(scope).path()).collect::<Result<Vec<_>, _>>()?
+                let with_scope =
+                    |scope| Tombstone::Address { host: host.clone(), port: *port, scope };
+                scopes
+                    .into_iter()
+                    .map(|scope| with_scope(scope).path())
+                    .collect::<Result<Vec<_>, _>>()?
             }
-            // Even if nothing is registered there now.
+            // Block the path even if nothing is currently registered there.
             RegistrationFilter::Path(path) => vec![tombstone(path)?],
             _ => candidates.iter().map(|(path, _)| tombstone(path)).collect::<Result<_, _>>()?,
         };
         Ok(paths)
     }
 
-    /// Returns the op that does everything in this state of the tree.
+    /// Returns the op that creates the tombstones and removes `candidates`, given the state in
+    /// `tree`.
     pub(super) fn op(
         &self,
         tree: &Tree,
@@ -272,7 +287,7 @@ impl RemovalRequest {
     }
 }
 
-/// Returns the value of [`RemovalRequest::patterns`].
+/// Builds the value of [`RemovalRequest::patterns`].
 fn parse_patterns(
     namespace: &str,
     services: &[String],

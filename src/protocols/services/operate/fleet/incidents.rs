@@ -14,77 +14,88 @@ use crate::traffic::{DRAINS, Drain, INCIDENTS, IncidentNote, Remark};
 use crate::tree::Tree;
 use crate::types::{SessionId, ZnodePath, map_of};
 
-/// Problems with the same cause belong to one incident if there are at most so many ms between one and the next.
+/// The maximum gap between two problems with the same cause that belong to one incident, in ms.
 pub(crate) const PAUSE_MS_MAX: u64 = 30_000;
-/// How long it is mentioned that the last instance of a service has deregistered, ms.
+/// How long it is reported that a service's last instance has deregistered, in ms.
 const LEFT_MS: u64 = 3_600_000;
 
-/// The labels by which instances fail together.
+/// The labels that identify failure domains, within which instances tend to fail together.
 pub(crate) const LABELS: [&str; 5] = ["zone", "region", "rack", "team", "version"];
 
-/// Problems of instances that probably have one cause.
+/// A group of instance problems that probably have the same cause.
 #[derive(Clone, Debug)]
 pub(crate) struct Incident {
     pub(crate) id: String,
     pub(crate) cause: Cause,
-    /// Who has caused it, if that is known.
+    /// Who caused the incident and why, if known.
     pub(crate) because: EffectReason,
-    /// When the first instance was concerned, ms since 1970.
+    /// When the first instance was affected, in ms since the Unix epoch.
     pub(crate) from_ms: u64,
-    /// When the last one was.
+    /// When the last instance was affected, in ms since the Unix epoch.
     pub(crate) to_ms: u64,
     pub(crate) instances: Vec<ZnodePath>,
+
+    /// The number of affected instances that consumers still see.
     pub(crate) registered: u64,
     pub(crate) sessions: BTreeSet<SessionId>,
-    /// The overrides that keep them out of traffic.
+    /// The overrides that keep the instances from receiving traffic.
     pub(crate) policies: BTreeSet<String>,
-    /// The transactions by which clients have removed them.
+    /// The zxids at which clients removed the instances.
     pub(crate) removed_at: BTreeSet<u64>,
-    /// Who takes care of it, and since when, ms since 1970.
+    /// The acknowledgement, and when it was made, in ms since the Unix epoch.
     pub(crate) acknowledged: Option<(Remark, u64)>,
-    /// How many of the services it has taken down.
+    /// The number of services that the incident has taken down.
     pub(crate) down: usize,
-    /// The services, as indexes of [`Fleet::services`], with the numbers of instances; the worst first.
+    /// The affected services, as indexes into [`Fleet::services`], with their numbers of affected
+    /// instances. The worst come first.
     pub(crate) services: Vec<(usize, u64)>,
-    /// The hosts with the numbers of instances; the ones with most first.
+    /// The affected hosts with their numbers of instances, highest count first.
     pub(crate) hosts: Vec<(String, u64)>,
-    /// The networks of the hosts, /24 or /64, likewise. Hosts with names are in none.
+    /// The hosts' /24 or /64 networks with their numbers of instances, highest count first. Hosts
+    /// given by name are not included.
     pub(crate) networks: Vec<(String, u64)>,
-    /// The labels that all instances have in common, and few others of the same services.
+    /// The labels that all affected instances share, and that few of the same services' other
+    /// instances have.
     pub(crate) shared: BTreeMap<&'static str, String>,
 }
 
 impl Fleet<'_> {
-    /// Returns the incidents that are not over, the worst first. Cost: O(problems · log problems).
+    /// Returns the ongoing incidents, worst first. Runs in O(problems · log problems).
     pub(crate) fn incidents(&self) -> Vec<Incident> {
-        let has_none = |trouble: &&InstanceProblem| self.services[trouble.service].providers == 0;
-        let mut troubles: Vec<&InstanceProblem> = self.troubles.iter().collect();
-        // What people and programs end on purpose is an incident only if the service has no instance any more.
-        troubles.retain(|trouble| match trouble.cause {
-            Cause::Removed => has_none(trouble),
+        let has_no_instances =
+            |problem: &&InstanceProblem| self.services[problem.service].providers == 0;
+        let mut problems: Vec<&InstanceProblem> = self.troubles.iter().collect();
+        // A deliberate removal or deregistration is only an incident if the service has no
+        // instances left.
+        problems.retain(|problem| match problem.cause {
+            Cause::Removed => has_no_instances(problem),
             Cause::Left => {
-                self.services[trouble.service].condition == Condition::Empty
-                    && trouble.at_ms.saturating_add(LEFT_MS) > self.tree.wall_ms()
+                self.services[problem.service].condition == Condition::Empty
+                    && problem.at_ms.saturating_add(LEFT_MS) > self.tree.wall_ms()
             }
             _ => true,
         });
         let unserved = self.unserved();
-        troubles.extend(&unserved);
-        let notes = noted(self.tree);
-        troubles.sort_by(|a, b| (a.origin(), a.at_ms).cmp(&(b.origin(), b.at_ms)));
-        let is_one = |a: &&InstanceProblem, b: &&InstanceProblem| {
-            let pause_ms = b.at_ms.abs_diff(a.at_ms);
-            // What was between them may be over: then an incident that began before the first and went on until the second has both.
-            let is_noted = || {
+        problems.extend(&unserved);
+
+        // Sort by origin and time, and split wherever the origin changes or the gap is too long.
+        let records = noted(self.tree);
+        problems.sort_by(|a, b| (a.origin(), a.at_ms).cmp(&(b.origin(), b.at_ms)));
+        let is_same_incident = |a: &&InstanceProblem, b: &&InstanceProblem| {
+            let gap_ms = b.at_ms.abs_diff(a.at_ms);
+            // The problems that bridged the gap may have been resolved since. Both still belong
+            // together if a recorded incident spans them.
+            let is_recorded = || {
                 let (kind, both_ms) = (a.kind(), (b.at_ms, a.at_ms));
-                notes.iter().any(|(id, note)| note.has(id, &kind, both_ms, PAUSE_MS_MAX))
+                records.iter().any(|(id, record)| record.has(id, &kind, both_ms, PAUSE_MS_MAX))
             };
             a.origin() == b.origin()
-                && (a.cause == Cause::Left || pause_ms <= PAUSE_MS_MAX || is_noted())
+                && (a.cause == Cause::Left || gap_ms <= PAUSE_MS_MAX || is_recorded())
         };
-        let groups = troubles.chunk_by(is_one);
+        let groups = problems.chunk_by(is_same_incident);
         let mut incidents: Vec<Incident> =
-            groups.map(|group| self.incident(group, &notes)).collect();
+            groups.map(|group| self.incident(group, &records)).collect();
+
         incidents.sort_by_key(|incident| {
             let is_settled = (incident.cause == Cause::Left, incident.acknowledged.is_some());
             (is_settled, Reverse((incident.down, incident.instances.len(), incident.to_ms)))
@@ -92,33 +103,43 @@ impl Fleet<'_> {
         incidents
     }
 
+    /// Builds the incident for `problems`, which must be non-empty and sorted by time.
     fn incident(
         &self,
-        troubles: &[&InstanceProblem],
-        notes: &BTreeMap<String, IncidentNote>,
+        problems: &[&InstanceProblem],
+        records: &BTreeMap<String, IncidentNote>,
     ) -> Incident {
         let (mut services, mut hosts) = (BTreeMap::new(), BTreeMap::new());
         let (mut networks, mut down) = (BTreeMap::new(), BTreeSet::new());
-        for trouble in troubles {
-            *services.entry(trouble.service).or_default() += 1;
-            if self.takes_down(trouble) {
-                down.insert(trouble.service);
+        for problem in problems {
+            *services.entry(problem.service).or_default() += 1;
+            if self.takes_down(problem) {
+                down.insert(problem.service);
             }
         }
-        let claims: Vec<Claim> = troubles.iter().filter_map(|one| self.claim(one)).collect();
+
+        let claims: Vec<Claim> =
+            problems.iter().filter_map(|problem| self.claim(problem)).collect();
         for (host, _) in claims.iter().filter_map(|claim| claim.addresses.first()) {
             if let Some(network) = network_of(host) {
                 *networks.entry(network).or_default() += 1;
             }
             *hosts.entry(host.clone()).or_default() += 1;
         }
-        let sessions = troubles.iter().map(|one| one.session).filter(|session| !session.is_none());
+
+        let sessions =
+            problems.iter().map(|member| member.session).filter(|session| !session.is_none());
         let mut services: Vec<(usize, u64)> = services.into_iter().collect();
-        services.sort_by_key(|(at, count)| (self.services[*at].condition, Reverse(*count)));
-        let (first, last) = (troubles[0], troubles[troubles.len() - 1]);
+        services.sort_by_key(|(index, count)| (self.services[*index].condition, Reverse(*count)));
+
+        // Reuse the ID of a recorded incident, so that it stays stable when the earliest problems
+        // are resolved.
+        let (first, last) = (problems[0], problems[problems.len() - 1]);
         let (kind, times_ms) = (first.kind(), (first.at_ms, last.at_ms));
-        let note = notes.iter().find(|(id, note)| note.has(id, &kind, times_ms, PAUSE_MS_MAX));
-        let id = note.map_or_else(|| format!("{}-{kind}", first.at_ms), |(id, _)| id.clone());
+        let record =
+            records.iter().find(|(id, record)| record.has(id, &kind, times_ms, PAUSE_MS_MAX));
+        let id = record.map_or_else(|| format!("{}-{kind}", first.at_ms), |(id, _)| id.clone());
+
         Incident {
             acknowledged: self.acknowledged(&id),
             id,
@@ -126,11 +147,11 @@ impl Fleet<'_> {
             because: first.because.clone(),
             from_ms: first.at_ms,
             to_ms: last.at_ms,
-            instances: troubles.iter().map(|one| one.path.clone()).collect(),
-            registered: troubles.iter().filter(|one| one.is_registered).count() as u64,
+            instances: problems.iter().map(|member| member.path.clone()).collect(),
+            registered: problems.iter().filter(|member| member.is_registered).count() as u64,
             sessions: sessions.collect(),
-            policies: troubles.iter().filter_map(|one| one.because.policy.clone()).collect(),
-            removed_at: troubles.iter().filter_map(|one| one.removed_at).collect(),
+            policies: problems.iter().filter_map(|member| member.because.policy.clone()).collect(),
+            removed_at: problems.iter().filter_map(|member| member.removed_at).collect(),
             down: down.len(),
             shared: self.shared(&claims, &services),
             services,
@@ -140,30 +161,34 @@ impl Fleet<'_> {
     }
 
     fn acknowledged(&self, id: &str) -> Option<(Remark, u64)> {
-        let note = self.tree.get(Remark::on_incident(id).ok()?.as_str())?;
-        Some((Remark::read(note.data()?)?, note.stat().mtime_ms))
+        let record = self.tree.get(Remark::on_incident(id).ok()?.as_str())?;
+        Some((Remark::read(record.data()?)?, record.stat().mtime_ms))
     }
 
-    /// Returns whether a service is down since this problem. An earlier one only took away some of its instances.
-    fn takes_down(&self, trouble: &InstanceProblem) -> bool {
-        let service = &self.services[trouble.service];
+    /// Returns whether `problem` is the one that took its service down. Earlier problems only cost
+    /// the service some of its instances.
+    fn takes_down(&self, problem: &InstanceProblem) -> bool {
+        let service = &self.services[problem.service];
         service.condition == Condition::Down
-            && service.since_ms == Some(trouble.at_ms)
-            && service.is_unserved() == (trouble.cause == Cause::Unserved)
+            && service.since_ms == Some(problem.at_ms)
+            && service.is_unserved() == (problem.cause == Cause::Unserved)
     }
 
-    /// Returns where an instance was, and its labels. `None` if the client may not read it.
-    pub(super) fn claim(&self, trouble: &InstanceProblem) -> Option<Claim> {
-        let may_know = trouble.is_permitted
-            && self.tree.may(self.authority, trouble.path.as_str(), Right::Read)
-            && self.tree.discloses(&trouble.path, self.authority);
+    /// Returns the addresses and labels of the affected instance, or `None` if the client may not
+    /// read it.
+    pub(super) fn claim(&self, problem: &InstanceProblem) -> Option<Claim> {
+        let may_know = problem.is_permitted
+            && self.tree.may(self.authority, problem.path.as_str(), Right::Read)
+            && self.tree.discloses(&problem.path, self.authority);
         if !may_know {
             return None;
         }
-        self.tree.layouts().claim(trouble.path.as_str(), trouble.data.as_deref())
+        self.tree.layouts().claim(problem.path.as_str(), problem.data.as_deref())
     }
 
-    /// Returns the labels that tell these instances of some services from the healthy ones.
+    /// Returns the labels that distinguish the affected instances from the healthy instances of the
+    /// same services. A label qualifies if all `claims` share it and fewer than half of the healthy
+    /// instances do.
     fn shared(
         &self,
         claims: &[Claim],
@@ -173,39 +198,45 @@ impl Fleet<'_> {
         if others.is_empty() {
             return BTreeMap::new();
         }
-        let glances = || services.iter().filter_map(|(at, _)| self.services[*at].glance.as_ref());
-        let healthy: u64 = glances().map(|glance| glance.healthy).sum();
+
+        let overviews =
+            || services.iter().filter_map(|(index, _)| self.services[*index].glance.as_ref());
+        let healthy: u64 = overviews().map(|overview| overview.healthy).sum();
+
         let common = LABELS.into_iter().filter_map(|label| Some((label, first.labels.get(label)?)));
-        let telling = common.filter(|(label, value)| {
-            let alike = |glance: &Arc<ServiceOverview>| {
-                glance.labels.get(&(*label, (*value).clone())).copied().unwrap_or(0)
+        let distinguishing = common.filter(|(label, value)| {
+            let count_alike = |overview: &Arc<ServiceOverview>| {
+                overview.labels.get(&(*label, (*value).clone())).copied().unwrap_or(0)
             };
             others.iter().all(|claim| claim.labels.get(*label) == Some(*value))
-                && (healthy == 0 || 2 * glances().map(alike).sum::<u64>() < healthy)
+                && (healthy == 0 || 2 * overviews().map(count_alike).sum::<u64>() < healthy)
         });
-        map_of(telling.map(|(label, value)| (label, value.clone())))
+        map_of(distinguishing.map(|(label, value)| (label, value.clone())))
     }
 
-    /// Returns the instances of services that have some, but none with traffic.
+    /// Returns a problem for each instance of the services that have instances, but none that
+    /// receives traffic.
     fn unserved(&self) -> Vec<InstanceProblem> {
-        let mut troubles = Vec::new();
-        for (at, standing) in self.services.iter().enumerate() {
-            if !standing.is_unserved() {
+        let mut problems = Vec::new();
+        for (index, condition) in self.services.iter().enumerate() {
+            if !condition.is_unserved() {
                 continue;
             }
-            let selection = Selection::of(&standing.namespace, &standing.name);
+
+            let selection = Selection::of(&condition.namespace, &condition.name);
             let Ok(service) = ServiceView::of(self.tree, self.authority, selection) else {
                 continue;
             };
+
             for (main, _) in service.instances().all {
                 let by = self.tree.patched(main.path).by;
                 let because = by.values().next().and_then(|by| reason_of(self.tree, main.path, by));
                 let data =
                     self.tree.get(main.path.as_str()).and_then(|znode| znode.data().cloned());
-                troubles.push(InstanceProblem {
+                problems.push(InstanceProblem {
                     cause: Cause::Unserved,
                     at_ms: main.stat.mtime_ms,
-                    service: at,
+                    service: index,
                     path: main.path.clone(),
                     session: main.stat.ephemeral_owner,
                     data,
@@ -216,20 +247,24 @@ impl Fleet<'_> {
                 });
             }
         }
-        troubles
+        problems
     }
 }
 
-/// Returns what an [`Effect`](crate::traffic::Effect) on this znode names as its origin. Cost for a drain of a Dubbo provider:
-/// O(drains).
+/// Returns who caused an [`Effect`](crate::traffic::Effect) on the znode `target`, and why.
+/// `made_by` is the name of the override or drain.
+///
+/// Runs in O(drains) for the drain of a Dubbo provider.
 pub(crate) fn reason_of(tree: &Tree, target: &ZnodePath, made_by: &str) -> Option<EffectReason> {
     if let Some(czxid) = made_by.strip_prefix("drain/") {
-        let read = |note: &ZnodePath| Drain::read(tree.get(note.as_str())?.data()?);
-        let is_its = |drain: &Drain| drain.czxid.to_string() == czxid;
-        let own = Drain::note_of(target).ok().and_then(|note| read(&note)).filter(is_its);
-        // The effect on a Dubbo provider is a rule, which has a path of its own.
-        let all = || tree.get(DRAINS)?.children().filter_map(read).find(is_its);
-        let Drain { set_by, reason, expires_at_ms, .. } = own.or_else(all)?;
+        let read = |record: &ZnodePath| Drain::read(tree.get(record.as_str())?.data()?);
+        let is_match = |drain: &Drain| drain.czxid.to_string() == czxid;
+        let direct = Drain::note_of(target).ok().and_then(|record| read(&record)).filter(is_match);
+
+        // The effect on a Dubbo provider is a rule with its own path, so its drain has to be
+        // searched for.
+        let search_all = || tree.get(DRAINS)?.children().filter_map(read).find(is_match);
+        let Drain { set_by, reason, expires_at_ms, .. } = direct.or_else(search_all)?;
         return Some(EffectReason {
             policy: None,
             set_by: Some(set_by),
@@ -237,6 +272,7 @@ pub(crate) fn reason_of(tree: &Tree, target: &ZnodePath, made_by: &str) -> Optio
             ends_at_ms: Some(expires_at_ms),
         });
     }
+
     let policy = tree.policies().get(Kind::Overrides, made_by)?;
     Some(EffectReason {
         policy: Some(made_by.to_owned()),
@@ -246,29 +282,30 @@ pub(crate) fn reason_of(tree: &Tree, target: &ZnodePath, made_by: &str) -> Optio
     })
 }
 
-/// Returns the incidents that the leader has noted, by id.
+/// Returns the incidents that the leader has recorded, keyed by ID.
 pub(crate) fn noted(tree: &Tree) -> BTreeMap<String, IncidentNote> {
-    let notes = tree.get(INCIDENTS).into_iter().flat_map(|all| all.children());
-    let notes = notes.filter_map(|path| {
-        let note = IncidentNote::read(tree.get(path.as_str())?.data()?)?;
-        Some((path.name().to_owned(), note))
+    let records = tree.get(INCIDENTS).into_iter().flat_map(|parent| parent.children());
+    let records = records.filter_map(|path| {
+        let record = IncidentNote::read(tree.get(path.as_str())?.data()?)?;
+        Some((path.name().to_owned(), record))
     });
-    map_of(notes)
+    map_of(records)
 }
 
 impl InstanceProblem {
-    /// Returns what is the same for all problems of an incident.
+    /// Returns the key that all problems of an incident share.
     fn origin(&self) -> (Cause, Option<&str>, Option<&str>) {
         (self.cause, self.because.set_by.as_deref(), self.because.reason.as_deref())
     }
 
-    /// Returns the end of the id of its incident.
+    /// Returns a hash of the origin, which forms the suffix of the incident's ID.
     fn kind(&self) -> String {
         format!("{:08x}", crc32fast::hash(format!("{:?}", self.origin()).as_bytes()))
     }
 }
 
-/// Returns the network in which an address usually is: a /24, or a /64 for IPv6.
+/// Returns the likely network of an IP address: its /24, or its /64 for IPv6. Returns `None` for a
+/// host name.
 fn network_of(host: &str) -> Option<String> {
     Some(match host.parse().ok()? {
         IpAddr::V4(ip) => {

@@ -1,12 +1,12 @@
-//! How all services are, for operators: which ones have problems, since when, and why.
+//! The health of all services, for operators: which ones have problems, since when, and why.
 //!
 //! | file | task |
 //! |---|---|
-//! | `condition` | the condition of each service, and the problems of single instances |
-//! | `incidents` | groups these problems by cause |
-//! | `sentence`, `remedy` | says what has happened, and what people can do |
-//! | `outage` | services without an instance that gets traffic, for `roost doctor` and the alerts |
-//! | `overview` | the instances of a service in a few numbers, also by zone, version and such |
+//! | `condition` | the condition of each service, and the problems of individual instances |
+//! | `incidents` | groups those problems by cause |
+//! | `sentence`, `remedy` | describe what happened, and what operators can do about it |
+//! | `outage` | services without any instance that receives traffic, for `roost doctor` and the alerts |
+//! | `overview` | summarizes a service's instances, with breakdowns by zone, version and other labels |
 //! | `callers` | which services run on a host |
 
 mod callers;
