@@ -3,7 +3,7 @@ use crate::types::{Acl, AclId, Perms};
 
 impl Jute for Acl {
     fn read(reader: &mut Reader<'_>) -> Result<Acl, DecodeError> {
-        // ZooKeeper accepts other bits too, which permit nothing.
+        // ZooKeeper also accepts unknown bits, which grant nothing, so mask them out.
         let perms: u32 = reader.read()?;
         Ok(Acl { perms: Perms(perms & Perms::ALL.0), id: reader.read()? })
     }
@@ -14,11 +14,12 @@ impl Jute for Acl {
     }
 }
 
-/// Its texts may be invalid UTF-8, see `lenient`. Null means empty.
+/// The scheme and the id may be invalid UTF-8 (see `decode_lossy`). Null is read as an empty
+/// string.
 impl Jute for AclId {
     fn read(reader: &mut Reader<'_>) -> Result<AclId, DecodeError> {
-        let mut text = || Ok(lenient(reader.bytes()?.unwrap_or_default()));
-        Ok(AclId { scheme: text()?, id: text()? })
+        let mut read_string = || Ok(lenient(reader.bytes()?.unwrap_or_default()));
+        Ok(AclId { scheme: read_string()?, id: read_string()? })
     }
 
     fn write(&self, writer: &mut Writer<'_>) {
@@ -27,16 +28,19 @@ impl Jute for AclId {
     }
 }
 
-/// Returns bytes as a text. Java writes a character above U+FFFF as two surrogates of three bytes each. This
-/// restores the character, so that names from Java clients equal names from others. Other invalid UTF-8 becomes
-/// U+FFFD.
+/// Decodes `bytes` as a string, tolerating invalid UTF-8.
+///
+/// Java encodes a character above U+FFFF as two surrogates of three bytes each. This function joins
+/// such pairs, so that names from Java clients equal the same names from other clients. Any other
+/// invalid sequence becomes U+FFFD.
 fn lenient(bytes: &[u8]) -> String {
     if let Ok(text) = std::str::from_utf8(bytes) {
         return text.to_owned();
     }
+
     let mut utf8 = Vec::with_capacity(bytes.len());
     let mut rest = bytes;
-    while let Some((&first, behind)) = rest.split_first() {
+    while let Some((&first, tail)) = rest.split_first() {
         match surrogate_pair(rest) {
             Some(joined) => {
                 utf8.extend_from_slice(joined.encode_utf8(&mut [0; 4]).as_bytes());
@@ -44,14 +48,15 @@ fn lenient(bytes: &[u8]) -> String {
             }
             None => {
                 utf8.push(first);
-                rest = behind;
+                rest = tail;
             }
         }
     }
+
     String::from_utf8_lossy(&utf8).into_owned()
 }
 
-/// Returns the character if the first six bytes are a pair of surrogates.
+/// If `bytes` starts with an encoded surrogate pair, returns the character that it represents.
 fn surrogate_pair(bytes: &[u8]) -> Option<char> {
     match *bytes.first_chunk::<6>()? {
         [0xed, a @ 0xa0..=0xaf, b @ 0x80..=0xbf, 0xed, c @ 0xb0..=0xbf, d @ 0x80..=0xbf] => {
@@ -67,7 +72,7 @@ mod tests {
     use super::lenient;
 
     #[test]
-    fn what_java_writes_of_an_astral_character_is_that_character_again() {
+    fn java_surrogate_pairs_are_joined() {
         // U+1F600 in UTF-16 is D83D DE00.
         assert_eq!(lenient(b"a\xed\xa0\xbd\xed\xb8\x80b"), "a\u{1f600}b");
         assert_eq!(lenient("a\u{1f600}b".as_bytes()), "a\u{1f600}b");
@@ -75,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_at_all_is_kept_as_far_as_it_goes() {
+    fn invalid_utf8_is_replaced() {
         assert!(lenient(b"x\xff\xed\xa0\xbd").starts_with("x\u{fffd}"));
     }
 }

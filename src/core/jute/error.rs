@@ -2,28 +2,28 @@ use std::fmt;
 
 use crate::types::Code;
 
-/// Why bytes cannot be decoded.
+/// The reason why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// They end within a value.
+    /// The input ends in the middle of a value.
     Short,
-    /// A length is negative and not -1.
+    /// A length is negative, but is not the null marker -1.
     Length(i32),
-    /// The length of a frame is negative or beyond the bound.
+    /// A frame's length is negative or exceeds the limit.
     FrameLength(i32),
-    /// A text is not UTF-8.
+    /// A string is not valid UTF-8.
     NotText,
-    /// No request has this opcode.
+    /// The opcode of a request is unknown.
     UnknownOp(i32),
-    /// This opcode has no place in a multi of this kind.
+    /// The opcode is not allowed in this kind of multi.
     NotInMulti(i32),
-    /// No event has this number.
+    /// The event type is unknown.
     UnknownEvent(i32),
 }
 
 impl DecodeError {
-    /// Returns the server's answer to a request that cannot be decoded for this reason. After
-    /// [`Code::Unimplemented`] it closes the connection too, as ZooKeeper does.
+    /// Returns the error code with which the server responds to an undecodable request. After
+    /// [`Code::Unimplemented`], the server also closes the connection, as ZooKeeper does.
     pub fn code(self) -> Code {
         match self {
             DecodeError::NotText => Code::BadArguments,
@@ -51,17 +51,20 @@ impl fmt::Display for DecodeError {
 
 impl std::error::Error for DecodeError {}
 
-/// Numbers in `err` of a reply that are not a [`Code`]: they come from the interface, not from the tree. Source:
-/// ZooKeeper `KeeperException.Code`. Java clients throw exceptions for unknown numbers, so the interface sends no others.
+/// Values of a reply's `err` field that are not a [`Code`], because they come from the protocol
+/// handler instead of the tree.
+///
+/// They follow ZooKeeper's `KeeperException.Code`. Java clients throw an exception for unknown
+/// values, so the server sends no others.
 pub mod errors {
-    /// There is no error.
+    /// The request succeeded.
     pub const OK: i32 = 0;
-    /// The server failed.
+    /// An internal server error occurred.
     pub const SYSTEM_ERROR: i32 = -1;
-    /// The new members would have no quorum.
+    /// The new configuration would have no quorum.
     pub const NEW_CONFIG_NO_QUORUM: i32 = -13;
-    /// There is no such watch.
+    /// The watch does not exist.
     pub const NO_WATCHER: i32 = -121;
-    /// Change of the members is switched off.
+    /// Reconfiguration is disabled.
     pub const RECONFIG_DISABLED: i32 = -123;
 }

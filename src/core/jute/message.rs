@@ -1,13 +1,15 @@
-//! What is around requests and replies: frames, headers, the first message in each direction, and events.
+//! The envelope around requests and replies: frames, headers, the connection handshake and events.
 
 use super::wire::record;
 use super::{DecodeError, Jute, Reader, Writer};
 use crate::types::{Data, EventType, SessionId};
 
-/// Returns the body of the first frame in what has arrived, `None` until all of it has. The frame takes four
-/// bytes more than its body. A length below 0 or above `max` is an error at once, before its bytes have come.
-pub fn split_frame(arrived: &[u8], max: usize) -> Result<Option<&[u8]>, DecodeError> {
-    let Some((length, rest)) = arrived.split_first_chunk::<4>() else { return Ok(None) };
+/// Returns the body of the first frame in `buffer`, or `None` if the frame is still incomplete. The
+/// whole frame is four bytes longer than its body.
+///
+/// Fails as soon as the length prefix is negative or exceeds `max`, without waiting for the body.
+pub fn split_frame(buffer: &[u8], max: usize) -> Result<Option<&[u8]>, DecodeError> {
+    let Some((length, rest)) = buffer.split_first_chunk::<4>() else { return Ok(None) };
     let length = i32::from_be_bytes(*length);
     match usize::try_from(length) {
         Ok(bytes) if bytes <= max => Ok(rest.get(..bytes)),
@@ -15,16 +17,18 @@ pub fn split_frame(arrived: &[u8], max: usize) -> Result<Option<&[u8]>, DecodeEr
     }
 }
 
-/// Appends a frame with what `write` writes.
+/// Appends a length-prefixed frame whose body is produced by `write`.
 pub fn append_frame(out: &mut Vec<u8>, write: impl FnOnce(&mut Writer<'_>)) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
     write(&mut Writer::new(out));
+
+    // Fill in the length now that it is known.
     let length = i32::try_from(out.len() - start - 4).expect("a frame is shorter than 2 GiB");
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Appends the frame of a message: its header, and the body that `write` writes.
+/// Appends a frame that consists of `header` and the body that `write` produces.
 pub fn append_message(out: &mut Vec<u8>, header: &impl Jute, write: impl FnOnce(&mut Writer<'_>)) {
     append_frame(out, |writer| {
         header.write(writer);
@@ -33,35 +37,37 @@ pub fn append_message(out: &mut Vec<u8>, header: &impl Jute, write: impl FnOnce(
 }
 
 record! {
-    /// In front of each request.
+    /// The header of every request.
     pub struct RequestHeader {
-        /// The client's number for it, which its reply repeats; see [`xids`] for those with a meaning.
+        /// A client-chosen request id, which the reply echoes. See [`xids`] for the reserved
+        /// values.
         pub xid: i32,
-        /// Which request follows; see [`opcodes`](super::opcodes).
+        /// The type of the request. See [`opcodes`](super::opcodes).
         pub opcode: i32,
     }
 
-    /// In front of each reply and each event.
+    /// The header of every reply and event.
     pub struct ReplyHeader {
-        /// The number of the request that this answers, or [`xids::EVENT`].
+        /// The `xid` of the request that this replies to, or [`xids::EVENT`].
         pub xid: i32,
-        /// Where the server's state stands: events of all transactions up to here were sent before.
+        /// The server's current zxid. The events of all transactions up to it have already been
+        /// sent.
         pub zxid: i64,
-        /// 0, or why the request was refused; then no body follows. A [`Code`](crate::types::Code)'s number
-        /// or one of [`errors`](super::errors).
+        /// 0 on success. Otherwise this is the number of a [`Code`](crate::types::Code) or one of
+        /// [`errors`](super::errors), and no body follows.
         pub err: i32,
     }
 }
 
-/// The values of `xid` that are no ordinary request's.
+/// The reserved values of `xid`.
 pub mod xids {
-    /// An event.
+    /// A watch event.
     pub const EVENT: i32 = -1;
-    /// A ping and its reply.
+    /// A ping or its reply.
     pub const PING: i32 = -2;
-    /// Credentials and their reply.
+    /// An authentication request or its reply.
     pub const AUTH: i32 = -4;
-    /// The watches of a client that has re-attached, and the reply.
+    /// The request with which a reconnected client restores its watches, or its reply.
     pub const SET_WATCHES: i32 = -8;
 }
 
@@ -70,15 +76,17 @@ record! {
     pub struct ConnectRequest {
         /// Always 0.
         pub protocol_version: i32,
-        /// The greatest zxid that the client has seen. A server with an older state must not serve it.
+        /// The highest zxid that the client has seen. A server with an older state must not serve
+        /// the client.
         pub last_zxid_seen: i64,
-        /// The session timeout that the client asks for, ms. It may be negative.
+        /// The requested session timeout. It may be negative.
         pub timeout_ms: i32,
-        /// The session to continue, or [`SessionId::NONE`] for a new one.
+        /// The session to resume, or [`SessionId::NONE`] for a new one.
         pub session: SessionId,
-        /// The session's secret; null, empty or zeros for a new one.
+        /// The session's secret. For a new session, it is null, empty or all zeros.
         pub password: Option<Data>,
-        /// Whether the client accepts a server without a quorum. `None` from clients before 3.4.
+        /// Whether the client accepts a server without a quorum. Clients before ZooKeeper 3.4 omit
+        /// this.
         pub read_only: Option<bool>,
     }
 
@@ -86,19 +94,20 @@ record! {
     pub struct ConnectResponse {
         /// Always 0.
         pub protocol_version: i32,
-        /// The session's timeout, ms; 0 when the session that the client named does not exist any more.
+        /// The negotiated session timeout, or 0 if the requested session no longer exists.
         pub timeout_ms: i32,
-        /// The session; [`SessionId::NONE`] if it does not exist any more.
+        /// The session id, or [`SessionId::NONE`] if the requested session no longer exists.
         pub session: SessionId,
-        /// Its secret, 16 bytes; zeros if it does not exist any more.
+        /// The session's 16-byte secret, or all zeros if the requested session no longer exists.
         pub password: Option<Data>,
-        /// Whether this server has no quorum. `None` for clients before 3.4, which would read the byte as the start of the next frame.
+        /// Whether this server has no quorum. Omitted for clients before ZooKeeper 3.4, which would
+        /// read the byte as the start of the next frame.
         pub read_only: Option<bool>,
     }
 }
 
 impl ConnectRequest {
-    /// Asks for a new session with this timeout.
+    /// Creates a request for a new session with the timeout `timeout_ms`.
     pub fn new(timeout_ms: i32) -> ConnectRequest {
         ConnectRequest {
             protocol_version: 0,
@@ -112,18 +121,19 @@ impl ConnectRequest {
 }
 
 impl ConnectResponse {
-    /// Returns whether the session that the client named has ended.
+    /// Returns whether the session that the client tried to resume has expired.
     pub fn is_expired(&self) -> bool {
         self.timeout_ms <= 0
     }
 
-    /// Returns the first message of another connection with this session. Its server must have this zxid.
+    /// Returns the request that resumes this session on a new connection, to a server that has
+    /// reached `last_zxid_seen`.
     pub fn again(&self, last_zxid_seen: i64) -> ConnectRequest {
         let (session, password) = (self.session, self.password.clone());
         ConnectRequest { last_zxid_seen, session, password, ..ConnectRequest::new(self.timeout_ms) }
     }
 
-    /// Returns the answer to a client whose session has ended.
+    /// Returns the response for a client whose session has expired.
     pub fn expired(request: &ConnectRequest) -> ConnectResponse {
         ConnectResponse {
             protocol_version: 0,
@@ -135,15 +145,15 @@ impl ConnectResponse {
     }
 }
 
-/// The only state of a session that a server names in an event: connected, as opposed to what client
-/// libraries make up by themselves.
+/// The only session state that a server ever sends in an event. Client libraries generate all other
+/// states themselves.
 pub const KEEPER_STATE_CONNECTED: i32 = 3;
 
 impl Jute for EventType {
     fn read(reader: &mut Reader<'_>) -> Result<EventType, DecodeError> {
         let number = reader.read()?;
-        let mut all = EventType::ALL.into_iter();
-        all.find(|event| event.number() == number).ok_or(DecodeError::UnknownEvent(number))
+        let mut types = EventType::ALL.into_iter();
+        types.find(|event| event.number() == number).ok_or(DecodeError::UnknownEvent(number))
     }
 
     fn write(&self, writer: &mut Writer<'_>) {
@@ -152,13 +162,13 @@ impl Jute for EventType {
 }
 
 record! {
-    /// The body of an event.
+    /// The body of a watch event.
     pub struct WatcherEvent {
-        /// What happened.
+        /// The type of change.
         pub event: EventType,
-        /// [`KEEPER_STATE_CONNECTED`].
+        /// Always [`KEEPER_STATE_CONNECTED`].
         pub state: i32,
-        /// To which path.
+        /// The path that changed.
         pub path: String,
     }
 }

@@ -1,4 +1,5 @@
-//! The wire format of ZooKeeper's client port: encodes and decodes requests, replies and events.
+//! The wire format of ZooKeeper's client protocol, with encoders and decoders for requests, replies
+//! and events.
 //!
 //! ```text
 //! frame   := int length, then that many bytes
@@ -8,21 +9,23 @@
 //! event   := ReplyHeader with `xid` -1, WatcherEvent
 //! ```
 //!
-//! ZooKeeper generates its records from a file in a language named jute: fields one after the other, big-endian, without tags.
-//! Here each record is declared once with `record!`, and the tables of ops with `ops!`. Both directions follow from the
-//! declaration, so `zk_client` always matches the server.
+//! ZooKeeper generates its records from a schema language called jute. Fields are written in order,
+//! big-endian and without tags. Here, each record is declared once with `record!`, and each table
+//! of ops with `ops!`. Both the encoder and the decoder are generated from that declaration, so
+//! `zk_client` always matches the server.
 //!
 //! Rules:
 //!
-//! 1. No input makes a decoder panic, recurse, or use more memory than a constant factor of the input: a length is trusted only
-//!    if that many bytes are present.
-//! 2. A decoded value encodes to exactly the same bytes, with two exceptions that ZooKeeper has too: a null string or list
-//!    may become an empty one, and any byte other than 0 is true.
-//! 3. Bytes after a record are ignored, as in ZooKeeper, because a newer client may send more fields.
-//! 4. Decoded values own their bytes. The data of a znode may outlive its request by years and must not keep the whole buffer
-//!    alive.
+//! 1. No input makes a decoder panic, recurse, or use more memory than a constant multiple of the
+//!    input size. A length is trusted only if that many bytes are present.
+//! 2. A decoded value encodes back to exactly the same bytes, with two exceptions that ZooKeeper
+//!    shares: a null string or list may become an empty one, and any nonzero byte is read as true.
+//! 3. Trailing bytes after a record are ignored, as in ZooKeeper, because a newer client may send
+//!    more fields.
+//! 4. Decoded values own their bytes. The data of a znode may outlive its request by years, and
+//!    must not keep the whole buffer alive.
 //!
-//! This module does not interpret values: the interface and the tree check them.
+//! This module does not interpret values. The protocol handler and the tree validate them.
 
 mod acl;
 mod error;

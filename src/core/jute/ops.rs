@@ -1,36 +1,37 @@
-//! Ops and results in a multi: each has a header, and a last header marks the end.
+//! The ops and results of a multi. Each item has a header, and a final header marks the end of the
+//! list.
 
 use super::wire::record;
 use super::{DecodeError, Jute, Reader, Writer};
 
-/// The opcode of an error among results, and of the header at the end.
+/// The placeholder for an unused `opcode` or `err` in a multi header, such as in the final header.
 const NONE: i32 = -1;
 
 record! {
     /// The header of an item of a multi.
     struct MultiHeader {
-        /// The kind of the item.
+        /// The type of the item.
         pub opcode: i32,
-        /// Whether this is the end of the list.
+        /// Whether this header ends the list.
         pub done: bool,
-        /// -1 in requests; 0 or an error in replies.
+        /// Always -1 in requests. In replies, 0 or an error code.
         pub err: i32,
     }
 }
 
-/// A value whose layout depends on the opcode before it.
+/// A value whose layout depends on the opcode that precedes it.
 pub trait Tagged: Sized {
-    /// Returns the opcode.
+    /// Returns the opcode that identifies this value's variant.
     fn opcode(&self) -> i32;
-    /// Reads the body that belongs to an opcode; `None` if there is none with that opcode.
+    /// Reads the body for `opcode`. Returns `None` if this type has no variant with that opcode.
     fn read_body(opcode: i32, reader: &mut Reader<'_>) -> Option<Result<Self, DecodeError>>;
-    /// Appends the body.
+    /// Writes the body, without the opcode.
     fn write_body(&self, writer: &mut Writer<'_>);
 }
 
 /// An item of a multi.
 pub trait Item: Tagged {
-    /// Returns the `err` in its header.
+    /// Returns the `err` field for the item's header.
     fn header_err(&self) -> i32 {
         NONE
     }
@@ -63,8 +64,8 @@ impl<T: Item> Jute for Ops<T> {
     }
 }
 
-/// Declares a [`Tagged`] enum whose variants have an opcode and usually a body: `OPCODE => Variant(Body)`. Variants
-/// after a semicolon are such enums themselves.
+/// Declares a [`Tagged`] enum. Each variant has an opcode and usually a body, written as
+/// `OPCODE => Variant(Body)`. Variants after a semicolon wrap other `Tagged` enums.
 macro_rules! ops {
     ($(#[$meta:meta])* pub enum $name:ident {
         $($(#[$variant_meta:meta])* $opcode:path => $variant:ident $(($body:ty))?,)*

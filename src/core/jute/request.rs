@@ -5,7 +5,7 @@ use super::wire::record;
 use super::{DecodeError, Reader, Writer};
 use crate::types::{Acl, Data, Perms};
 
-/// The numbers of requests. Source: ZooKeeper `ZooDefs.OpCode`.
+/// The request opcodes, from ZooKeeper's `ZooDefs.OpCode`.
 pub mod opcodes {
     pub const CREATE: i32 = 1;
     pub const DELETE: i32 = 2;
@@ -41,12 +41,12 @@ pub mod opcodes {
 
 record! {
     pub struct Create {
-        /// The path. The server appends a number for a sequential znode.
+        /// The path to create. For a sequential znode, the server appends a number.
         pub path: String,
         pub data: Option<Data>,
         pub acl: Vec<Acl>,
-        /// The kind: 0 persistent, 1 ephemeral, 2 and 3 the same and sequential, 4 container, 5 with a TTL, 6 with a TTL and
-        /// sequential. Each opcode accepts some of them.
+        /// The create mode: 0 persistent, 1 ephemeral, 2 persistent sequential, 3 ephemeral
+        /// sequential, 4 container, 5 TTL, 6 TTL sequential. Each opcode accepts only some of them.
         pub flags: i32,
     }
 
@@ -55,63 +55,63 @@ record! {
         pub ttl_ms: i64,
     }
 
-    /// A path and the version that it must have.
+    /// A path and its expected version.
     pub struct PathVersion {
         pub path: String,
-        /// The version of the data, -1 for any.
+        /// The expected data version, or -1 for any.
         pub version: i32,
     }
 
     pub struct SetData {
         pub path: String,
         pub data: Option<Data>,
-        /// The version that the data must have, -1 for any.
+        /// The expected data version, or -1 for any.
         pub version: i32,
     }
 
     pub struct SetAcl {
         pub path: String,
         pub acl: Vec<Acl>,
-        /// The version that the list must have, -1 for any.
+        /// The expected version of the access control list, or -1 for any.
         pub version: i32,
     }
 
-    /// A znode to read, and perhaps to watch.
+    /// A path to read, with an optional watch.
     pub struct PathWatch {
         pub path: String,
-        /// Whether the client gets an event when this changes next. Ignored in a multi.
+        /// Whether to set a one-shot watch. Ignored in a multi.
         pub watch: bool,
     }
 
-    /// Watches to find or to remove.
+    /// Selects the watches to check or remove.
     pub struct WatcherKind {
         pub path: String,
-        /// The kind: 1 children, 2 data, 3 any, 4 persistent, 5 persistent recursive.
+        /// The watcher type: 1 children, 2 data, 3 any, 4 persistent, 5 persistent recursive.
         pub kind: i32,
     }
 
     pub struct AddWatch {
         pub path: String,
-        /// 0 for the znode itself, 1 for all znodes below it, too.
+        /// 0 to watch only the znode itself, or 1 to also watch all of its descendants.
         pub mode: i32,
     }
 
-    /// The watches of a client that has reconnected.
+    /// The watches that a client restores after reconnecting.
     pub struct SetWatches {
         /// The last zxid that the client has seen.
         pub relative_zxid: i64,
-        /// Paths of existing znodes watched for data.
+        /// The paths of data watches on existing znodes.
         pub data: Vec<String>,
-        /// Paths where the client waits for a znode.
+        /// The paths of watches that wait for a znode to be created.
         pub exist: Vec<String>,
         pub child: Vec<String>,
     }
 
-    /// As above, with persistent watches.
+    /// Like `SetWatches`, plus persistent watches.
     pub struct SetWatches2 {
         pub one_shot: SetWatches,
         pub persistent: Vec<String>,
-        /// Paths with persistent watches for all znodes below them, too.
+        /// The paths of persistent watches that also cover all descendants.
         pub persistent_recursive: Vec<String>,
     }
 
@@ -119,25 +119,25 @@ record! {
         /// Always 0.
         pub kind: i32,
         pub scheme: String,
-        /// The credentials, as the scheme writes them.
+        /// The credentials, in a format that depends on the scheme.
         pub auth: Option<Data>,
     }
 
-    /// A change of the cluster's members: some of them, or the whole list.
+    /// A membership change, given either incrementally or as a complete list.
     pub struct Reconfig {
-        /// Lines of members to add.
+        /// The server lines of the members to add.
         pub joining: Option<String>,
-        /// Ids of members to remove.
+        /// The ids of the members to remove.
         pub leaving: Option<String>,
-        /// Lines of all future members.
+        /// The server lines of the complete new membership.
         pub new_members: Option<String>,
-        /// The version that the configuration must have, -1 for any.
+        /// The expected configuration version, or -1 for any.
         pub config_id: i64,
     }
 }
 
 ops! {
-    /// A request that changes the tree. A multi consists of them.
+    /// A write request that can also be part of a multi.
     pub enum WriteOp {
         opcodes::CREATE => Create(Create),
         opcodes::CREATE2 => Create2(Create),
@@ -145,13 +145,13 @@ ops! {
         opcodes::CREATE_TTL => CreateTtl(CreateTtl),
         opcodes::DELETE => Delete(PathVersion),
         opcodes::SET_DATA => SetData(SetData),
-        /// Fails if the znode has another version. Only in a multi.
+        /// Fails unless the znode has the expected version. Valid only in a multi.
         opcodes::CHECK => Check(PathVersion),
     }
 }
 
 ops! {
-    /// A request that reads. A multi for reading consists of them.
+    /// A read request that can also be part of a read-only multi.
     pub enum ReadOp {
         opcodes::GET_DATA => GetData(PathWatch),
         opcodes::GET_CHILDREN => GetChildren(PathWatch),
@@ -163,7 +163,7 @@ impl Item for WriteOp {}
 impl Item for ReadOp {}
 
 impl Create {
-    /// Returns a znode that is open to everybody.
+    /// Builds a request for a znode with ZooKeeper's open ACL, which allows everything.
     pub fn open(path: &str, data: &[u8], flags: i32) -> Create {
         let (data, acl) = (Some(Data::new(data)), vec![Acl::everyone(Perms::ALL)]);
         Create { path: path.to_owned(), data, acl, flags }
@@ -171,24 +171,24 @@ impl Create {
 }
 
 impl WriteOp {
-    /// Deletes a znode of any version.
+    /// Builds a request that deletes a znode regardless of its version.
     pub fn delete(path: &str) -> WriteOp {
         WriteOp::Delete(PathVersion { path: path.to_owned(), version: -1 })
     }
 
-    /// Sets the data of a znode of this version, -1 for any.
+    /// Builds a request that sets a znode's data if it has `version`, where -1 matches any version.
     pub fn set(path: &str, data: &[u8], version: i32) -> WriteOp {
         WriteOp::SetData(SetData { path: path.to_owned(), data: Some(Data::new(data)), version })
     }
 }
 
 impl ReadOp {
-    /// Reads the data of a znode.
+    /// Builds a request for a znode's data, without a watch.
     pub fn data(path: &str) -> ReadOp {
         ReadOp::GetData(PathWatch { path: path.to_owned(), watch: false })
     }
 
-    /// Reads the names of the children of a znode.
+    /// Builds a request for the names of a znode's children, without a watch.
     pub fn children(path: &str) -> ReadOp {
         ReadOp::GetChildren(PathWatch { path: path.to_owned(), watch: false })
     }
@@ -200,32 +200,33 @@ ops! {
         opcodes::GET_CHILDREN2 => GetChildren2(PathWatch),
         opcodes::GET_ACL => GetAcl(String),
         opcodes::SET_ACL => SetAcl(SetAcl),
-        /// Waits until the server has all earlier writes. Returns the path.
+        /// Waits until the server has applied all earlier writes. The reply echoes the path.
         opcodes::SYNC => Sync(String),
         opcodes::PING => Ping,
         opcodes::MULTI => Multi(Ops<WriteOp>),
-        /// Reads from one state.
+        /// Runs several reads against the same state.
         opcodes::MULTI_READ => MultiRead(Ops<ReadOp>),
         opcodes::RECONFIG => Reconfig(Reconfig),
-        /// Finds out whether there is such a watch.
+        /// Checks whether a watch exists.
         opcodes::CHECK_WATCHES => CheckWatches(WatcherKind),
         opcodes::REMOVE_WATCHES => RemoveWatches(WatcherKind),
         /// Deletes an empty container. Only ZooKeeper's own servers send this.
         opcodes::DELETE_CONTAINER => DeleteContainer(String),
-        /// Proves an identity, with [`xids::AUTH`](super::xids::AUTH).
+        /// Authenticates the client. Sent with [`xids::AUTH`](super::xids::AUTH).
         opcodes::AUTH => Auth(Auth),
-        /// Restores watches, with [`xids::SET_WATCHES`](super::xids::SET_WATCHES).
+        /// Restores watches after a reconnect. Sent with
+        /// [`xids::SET_WATCHES`](super::xids::SET_WATCHES).
         opcodes::SET_WATCHES => SetWatches(SetWatches),
-        /// Restores watches, also persistent ones.
+        /// Like `SetWatches`, including persistent watches.
         opcodes::SET_WATCHES2 => SetWatches2(SetWatches2),
         /// One step of a SASL exchange.
         opcodes::SASL => Sasl(Option<Data>),
-        /// Lists the ephemeral znodes of the session whose paths begin with this text.
+        /// Lists the session's ephemeral znodes whose paths start with the given prefix.
         opcodes::GET_EPHEMERALS => GetEphemerals(String),
-        /// Counts the znodes below a path.
+        /// Counts all descendants of a path.
         opcodes::GET_ALL_CHILDREN_NUMBER => GetAllChildrenNumber(String),
         opcodes::ADD_WATCH => AddWatch(AddWatch),
-        /// Returns the identities that the client has proved.
+        /// Returns the identities that the client has authenticated as.
         opcodes::WHO_AM_I => WhoAmI,
         opcodes::CLOSE_SESSION => CloseSession,
         ;
@@ -235,18 +236,19 @@ ops! {
 }
 
 impl Request {
-    /// Reads the request with this opcode from the bytes after its header. Ignores further bytes.
+    /// Decodes a request with `opcode` from `body`, the bytes after its header. Ignores trailing
+    /// bytes.
     pub fn decode(opcode: i32, body: &[u8]) -> Result<Request, DecodeError> {
         let mut reader = Reader::new(body);
         Request::read_body(opcode, &mut reader).unwrap_or(Err(DecodeError::UnknownOp(opcode)))
     }
 
-    /// Returns its opcode.
+    /// Returns the opcode for the request's header.
     pub fn opcode(&self) -> i32 {
         Tagged::opcode(self)
     }
 
-    /// Appends everything after the header.
+    /// Encodes the request's body, without the header.
     pub fn encode(&self, writer: &mut Writer<'_>) {
         self.write_body(writer);
     }

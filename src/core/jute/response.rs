@@ -5,7 +5,7 @@ use super::wire::record;
 use super::{DecodeError, Jute, Reader, Writer, errors, opcodes};
 use crate::types::{Acl, Code, Data, Stat};
 
-/// The opcode of an error among the results of a multi.
+/// The opcode that marks an error among the results of a multi.
 const ERROR: i32 = -1;
 
 record! {
@@ -25,15 +25,15 @@ record! {
     }
 
     pub struct NamesStat {
-        /// Their names, in no particular order.
+        /// The names of the children, in no particular order.
         pub names: Vec<String>,
         pub stat: Stat,
     }
 
-    /// An identity as it may be shown.
+    /// An identity in a form that is safe to display.
     pub struct ClientInfo {
         pub scheme: String,
-        /// The name, without anything secret.
+        /// The user's name, without any secret part.
         pub user: String,
     }
 }
@@ -41,17 +41,18 @@ record! {
 ops! {
     /// The result of one op of a multi.
     pub enum OpResult {
-        /// Of `Create`: the real path.
+        /// The result of `Create`, with the actual path.
         opcodes::CREATE => Created(String),
-        /// Of every other way to create.
+        /// The result of the other create ops.
         opcodes::CREATE2 => Created2(PathStat),
         opcodes::DELETE => Deleted,
         opcodes::SET_DATA => DataSet(Stat),
         opcodes::CHECK => Checked,
         opcodes::GET_DATA => Data(DataStat),
         opcodes::GET_CHILDREN => Children(Vec<String>),
-        /// An error as in [`ReplyHeader::err`](super::ReplyHeader): the op or another one failed. 0 for the ops before
-        /// the failed one.
+        /// This op or another one in the multi failed. The code is as in
+        /// [`ReplyHeader::err`](super::ReplyHeader), and is 0 for the ops before the one that
+        /// failed.
         ERROR => Failed(i32),
     }
 }
@@ -69,39 +70,41 @@ impl Item for OpResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
     Empty,
-    /// Of `Create` and `Sync`.
+    /// The reply to `Create` and `Sync`.
     Path(String),
-    /// Of every other way to create.
+    /// The reply to the other create ops.
     Created(PathStat),
-    /// Of `Exists`, `SetData` and `SetAcl`.
+    /// The reply to `Exists`, `SetData` and `SetAcl`.
     Stat(Stat),
-    /// Of `GetData` and `Reconfig`.
+    /// The reply to `GetData` and `Reconfig`.
     Data(DataStat),
     Acl(AclStat),
-    /// Of `GetChildren` and `GetEphemerals`.
+    /// The reply to `GetChildren` and `GetEphemerals`.
     Names(Vec<String>),
     NamesStat(NamesStat),
-    /// Of `Multi` and `MultiRead`.
+    /// The reply to `Multi` and `MultiRead`.
     Results(Ops<OpResult>),
-    /// Of `GetAllChildrenNumber`; of `AddWatch`, which answers 0.
+    /// The reply to `GetAllChildrenNumber`, and to `AddWatch`, for which it is always 0.
     Number(i32),
     Token(Option<Data>),
     Identities(Vec<ClientInfo>),
 }
 
 impl Response {
-    /// Returns the answer to a multi with this number of ops if the op at `index` was refused. All ops failed, the earlier
-    /// ones with the code 0. The header of the reply has no error.
+    /// Returns the reply to a multi of `ops` ops in which the op at `index` failed with `code`.
+    ///
+    /// Every op is reported as failed, and the earlier ones have the code 0. The reply's header
+    /// carries no error.
     pub fn failed_multi(ops: usize, index: usize, code: Code) -> Response {
-        let err = |at: usize| match at.cmp(&index) {
+        let err = |position: usize| match position.cmp(&index) {
             std::cmp::Ordering::Less => errors::OK,
             std::cmp::Ordering::Equal => code.number(),
             std::cmp::Ordering::Greater => Code::RuntimeInconsistency.number(),
         };
-        Response::Results(Ops((0..ops).map(|at| OpResult::Failed(err(at))).collect()))
+        Response::Results(Ops((0..ops).map(|position| OpResult::Failed(err(position))).collect()))
     }
 
-    /// Appends it.
+    /// Encodes the reply's body, without the header.
     pub fn encode(&self, writer: &mut Writer<'_>) {
         match self {
             Response::Empty => {}
@@ -119,10 +122,12 @@ impl Response {
         }
     }
 
-    /// Reads the answer to a request with this opcode from the bytes behind a header whose `err` is 0.
+    /// Decodes the reply to a request with `opcode` from `body`, the bytes after a header whose
+    /// `err` is 0.
     pub fn decode(opcode: i32, body: &[u8]) -> Result<Response, DecodeError> {
         #[allow(clippy::wildcard_imports, reason = "all of them, at once")]
         use opcodes::*;
+
         let mut reader = Reader::new(body);
         Ok(match opcode {
             CREATE | SYNC => Response::Path(reader.read()?),

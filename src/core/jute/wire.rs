@@ -1,22 +1,21 @@
-//! The primitive types, and the macro that declares records.
+//! Jute's primitive types, and the macro that declares records.
 
 use super::DecodeError;
 use crate::types::{Data, SessionId, Stat, Zxid};
 
-/// The bytes of one frame, read from the front. Copies bytes only for values that
-/// own them.
+/// A cursor over the bytes of one frame. It copies bytes only for values that own them.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// Reads these bytes.
+    /// Creates a reader at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }
 
-    /// Returns what has not been read yet.
+    /// Returns the bytes that have not been read yet.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
@@ -26,7 +25,7 @@ impl<'a> Reader<'a> {
         T::read(self)
     }
 
-    /// Reads this number of bytes.
+    /// Consumes the next `count` bytes.
     fn take(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
         let (taken, rest) = self.rest.split_at_checked(count).ok_or(DecodeError::Short)?;
         self.rest = rest;
@@ -39,7 +38,7 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
-    /// Reads a length; `None` for null, which is written as -1.
+    /// Reads a length prefix. Returns `None` for null, which is encoded as -1.
     fn length(&mut self) -> Result<Option<usize>, DecodeError> {
         match i32::read(self)? {
             -1 => Ok(None),
@@ -47,26 +46,26 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads a buffer or the bytes of a string; `None` for null.
+    /// Reads a length-prefixed buffer or string. Returns `None` for null.
     pub fn bytes(&mut self) -> Result<Option<&'a [u8]>, DecodeError> {
         self.length()?.map(|length| self.take(length)).transpose()
     }
 }
 
-/// Appends values to a buffer. Cannot fail: frames have a limit far below the 2 GiB that a length can
-/// express.
+/// Appends encoded values to a buffer. Writing cannot fail, because the frame size limit is far
+/// below the 2 GiB that a length prefix can express.
 #[derive(Debug)]
 pub struct Writer<'a> {
     out: &'a mut Vec<u8>,
 }
 
 impl<'a> Writer<'a> {
-    /// Appends to this buffer.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>) -> Writer<'a> {
         Writer { out }
     }
 
-    /// Appends a buffer or the bytes of a string; `None` is null.
+    /// Writes a length-prefixed buffer or string. `None` is written as null.
     pub fn bytes(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             Some(bytes) => {
@@ -77,22 +76,22 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Appends bytes as they are, such as records that were encoded before.
+    /// Writes `bytes` verbatim, for example a record that has already been encoded.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
-    /// Appends the number of items of a list; the items follow.
+    /// Writes the length prefix of a list. The caller must write the items next.
     pub fn length(&mut self, length: usize) {
         i32::try_from(length).expect("a frame is shorter than 2 GiB").write(self);
     }
 }
 
-/// A value that has a form on the wire.
+/// A value with a jute encoding.
 pub trait Jute: Sized {
-    /// Reads the value. An error leaves the reader somewhere within it.
+    /// Reads a value. After an error, the reader's position is somewhere inside the value.
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
-    /// Appends the value.
+    /// Writes the value.
     fn write(&self, writer: &mut Writer<'_>);
 }
 
@@ -106,7 +105,7 @@ impl Jute for bool {
     }
 }
 
-/// A flag at the end of a record. `None` if an older client has left it out.
+/// An optional flag at the end of a record. It is `None` if an older client has omitted it.
 impl Jute for Option<bool> {
     fn read(reader: &mut Reader<'_>) -> Result<Option<bool>, DecodeError> {
         if reader.rest.is_empty() { Ok(None) } else { reader.read().map(Some) }
@@ -119,7 +118,8 @@ impl Jute for Option<bool> {
     }
 }
 
-/// Declares numbers. On the wire, a number without a sign is a signed one with the same bits.
+/// Implements `Jute` for integer types. An unsigned integer is encoded as the signed integer with
+/// the same bits.
 macro_rules! numbers {
     ($($number:ty)+) => {$(
         impl Jute for $number {
@@ -135,7 +135,7 @@ macro_rules! numbers {
 }
 numbers!(i32 i64 u32 u64);
 
-/// Declares the form of types whose fields follow each other on the wire.
+/// Implements `Jute` for structs by encoding the listed fields in order.
 macro_rules! fields {
     ($($name:ident { $($field:tt),* $(,)? })*) => {$(
         impl $crate::jute::Jute for $name {
@@ -170,8 +170,10 @@ impl Jute for Option<Data> {
     }
 }
 
-/// A text in UTF-8; null is taken for the empty text. Java writes characters beyond U+FFFF in a form of its
-/// own, which is refused here: no path may hold them.
+/// A UTF-8 string, where null is read as an empty string.
+///
+/// Java's encoding of characters above U+FFFF is not valid UTF-8 and is rejected here. No path may
+/// contain such characters anyway.
 impl Jute for String {
     fn read(reader: &mut Reader<'_>) -> Result<String, DecodeError> {
         Ok(<Option<String>>::read(reader)?.unwrap_or_default())
@@ -182,7 +184,7 @@ impl Jute for String {
     }
 }
 
-/// As above, where null has its own meaning.
+/// Like `String`, but distinguishes null from an empty string.
 impl Jute for Option<String> {
     fn read(reader: &mut Reader<'_>) -> Result<Option<String>, DecodeError> {
         let Some(bytes) = reader.bytes()? else { return Ok(None) };
@@ -195,7 +197,8 @@ impl Jute for Option<String> {
     }
 }
 
-/// A list; null is taken for the empty one. It grows as items are read and not by what its length promises.
+/// A list, where null is read as an empty list. The length prefix is untrusted, so the vector grows
+/// only as items are actually read.
 impl<T: Jute> Jute for Vec<T> {
     fn read(reader: &mut Reader<'_>) -> Result<Vec<T>, DecodeError> {
         let count = reader.length()?.unwrap_or(0);
@@ -208,11 +211,13 @@ impl<T: Jute> Jute for Vec<T> {
 
     fn write(&self, writer: &mut Writer<'_>) {
         writer.length(self.len());
-        self.iter().for_each(|item| item.write(writer));
+        for item in self {
+            item.write(writer);
+        }
     }
 }
 
-/// Declares structs with such a form.
+/// Declares structs whose jute encoding is their fields in declaration order.
 macro_rules! record {
     ($($(#[$meta:meta])* $vis:vis struct $name:ident {
         $($(#[$field_meta:meta])* pub $field:ident: $kind:ty,)*

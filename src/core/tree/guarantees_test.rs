@@ -30,7 +30,8 @@ fn at_level(level: u32) -> Tree {
     tree
 }
 
-/// Applies an op, and checks that the result survives a snapshot with all that is derived from it.
+/// Applies an op, and checks that the resulting state, including everything derived from it,
+/// survives a snapshot.
 fn try_as(tree: &mut Tree, session: SessionId, op: Op) -> Applied {
     let txn = Txn::new(session, Vec::new(), op);
     let Outcome::Applied(applied) = tree.apply(TxnTime::default(), &txn) else {
@@ -53,12 +54,13 @@ fn apply(tree: &mut Tree, op: Op) -> Vec<Event> {
     apply_as(tree, SessionId::NONE, op)
 }
 
-fn write(tree: &mut Tree, at: &ZnodePath, data: &[u8]) -> Vec<Event> {
-    apply(tree, Op::Multi(tree.put_ops(at, Data::new(data))))
+fn write(tree: &mut Tree, target: &ZnodePath, data: &[u8]) -> Vec<Event> {
+    apply(tree, Op::Multi(tree.put_ops(target, Data::new(data))))
 }
 
-fn register(tree: &mut Tree, session: SessionId, at: &str, data: &str) -> Vec<Event> {
-    let ops = tree.create_ops(&path(at), Some(Data::new(data.as_bytes())), CreateMode::Ephemeral);
+fn register(tree: &mut Tree, session: SessionId, target: &str, data: &str) -> Vec<Event> {
+    let ops =
+        tree.create_ops(&path(target), Some(Data::new(data.as_bytes())), CreateMode::Ephemeral);
     apply_as(tree, session, Op::Multi(ops))
 }
 
@@ -96,8 +98,8 @@ fn set_dead(tree: &mut Tree, instance: &ZnodePath, dead: bool) -> Vec<Event> {
     apply(tree, Op::SetDead { instances, dead, term: 1 })
 }
 
-fn json_at(tree: &Tree, at: &str) -> Value {
-    serde_json::from_slice(tree.get(at).unwrap().bytes().unwrap()).unwrap()
+fn json_at(tree: &Tree, target: &str) -> Value {
+    serde_json::from_slice(tree.get(target).unwrap().bytes().unwrap()).unwrap()
 }
 
 fn grant(tree: &mut Tree, id: u64) -> SessionId {
@@ -126,8 +128,8 @@ fn all_keys() -> KeyRange {
 }
 
 fn query(tree: &Tree, query: KeyQuery) -> Vec<KeyValue> {
-    let done = tree.read_keys(&KeyTxn::of(KeyRequest::Range(query)), &[]).unwrap();
-    let [KeyReply::Range(page)] = &done.replies[..] else { panic!("{done:?}") };
+    let reply = tree.read_keys(&KeyTxn::of(KeyRequest::Range(query)), &[]).unwrap();
+    let [KeyReply::Range(page)] = &reply.replies[..] else { panic!("{reply:?}") };
 
     assert_eq!(page.count, page.keys.len() as u64);
     page.keys.clone()
@@ -137,20 +139,21 @@ fn listed(tree: &Tree) -> Vec<KeyValue> {
     query(tree, KeyQuery::new(all_keys()))
 }
 
-/// Returns what a watcher of all keys gets: the key of a put, or `None` for a deletion.
+/// Returns what a watcher of all keys sees: the new key for each put, and `None` for each deletion.
 fn watched(events: &[Event]) -> Vec<Option<KeyValue>> {
     let range = all_keys();
     let seen = |event: &&Event| event.key_before(&range).or(event.key_after(&range)).is_some();
     events.iter().filter(seen).map(|event| event.key_after(&range)).collect()
 }
 
-/// Returns whether removal protection keeps a session whose instance still accepts connections.
+/// Returns whether removal protection would hold an unresponsive session whose instance still
+/// accepts connections.
 fn is_kept(tree: &Tree, session: SessionId) -> bool {
     matches!(tree.fate(session, Silence::Answers, 0), Fate::Held { .. })
 }
 
 #[test]
-fn a_session_is_kept_only_if_it_holds_nothing_but_instances_and_consumers() {
+fn a_session_is_held_only_if_it_owns_nothing_but_instances_and_consumers() {
     for (other, data, expected) in [
         ("/services/pay/providers/a", HOST, true),
         ("/services/pay/consumers/a", "{}", true),
@@ -169,7 +172,7 @@ fn a_session_is_kept_only_if_it_holds_nothing_but_instances_and_consumers() {
 }
 
 #[test]
-fn older_members_still_keep_a_session_with_a_lock() {
+fn older_members_still_hold_a_session_with_a_lock() {
     let mut tree = at_level(4);
     let session = opened(&mut tree);
     register(&mut tree, session, PROVIDER, HOST);
@@ -195,7 +198,7 @@ fn a_removal_policy_makes_instances_only_in_a_folder_that_it_names() {
 }
 
 #[test]
-fn a_lease_with_a_lock_or_a_candidate_is_never_kept() {
+fn a_lease_with_a_lock_or_a_candidate_is_never_held() {
     let lease = SessionId(167);
 
     for (txn, expected) in [
@@ -242,39 +245,39 @@ fn a_hidden_key_has_a_valid_history() {
     apply(&mut tree, register());
     let visible_at = tree.zxid();
 
-    // Hiding is a deletion. Later writes have no events.
+    // Hiding the key looks like a deletion, and later writes produce no events.
     assert_eq!(watched(&start_drain(&mut tree, &instance)), [None]);
     let hidden_at = tree.zxid();
     let hidden_write = apply(&mut tree, register());
     assert_eq!(watched(&hidden_write), []);
     assert_eq!(listed(&tree), []);
 
-    // A watch that resumes, and a read of the past, agree with that.
+    // A resumed watch agrees with that history.
     let missed = tree.key_changes(&all_keys(), visible_at, &[]).unwrap();
-    assert!(matches!(&missed[..], [one] if one.zxid == hidden_at && one.now.is_none()));
+    assert!(matches!(&missed[..], [change] if change.zxid == hidden_at && change.now.is_none()));
     assert_eq!(tree.key_changes(&all_keys(), hidden_at, &[]).unwrap(), []);
 
-    // A lock recipe would still see it.
+    // A lock recipe still sees the key.
     let by_creation = KeyQuery { by: KeyOrder::Created, ..KeyQuery::new(all_keys()) };
     let created_since = KeyQuery { created: (1, 0), ..KeyQuery::new(all_keys()) };
-    let alone = KeyQuery::new(KeyRange::one(Data::new(b"web/1")));
-    for request in [by_creation, created_since, alone.clone()] {
+    let single_key = KeyQuery::new(KeyRange::one(Data::new(b"web/1")));
+    for request in [by_creation, created_since, single_key.clone()] {
         assert_eq!(query(&tree, request).len(), 1);
     }
-    let Ok(Reply::Keys(done)) =
+    let Ok(Reply::Keys(reply)) =
         try_as(&mut tree, SessionId::NONE, Op::Keys(put_if_absent("web/1", "", lease))).result
     else {
         panic!("the transaction failed")
     };
-    assert!(!done.succeeded);
+    assert!(!reply.succeeded);
 
-    // Showing it again is a creation, in every kind of read.
-    let note = Drain::note_of(&instance).unwrap();
-    let shown = apply(&mut tree, Op::Delete { path: note, version: None });
+    // Unhiding the key looks like a creation, to every kind of read.
+    let record = Drain::note_of(&instance).unwrap();
+    let shown = apply(&mut tree, Op::Delete { path: record, version: None });
     let [Some(key)] = &watched(&shown)[..] else { panic!("{shown:?}") };
     assert_eq!((key.created, key.modified, key.version), (tree.zxid(), tree.zxid(), 1));
     assert_eq!(listed(&tree), std::slice::from_ref(key));
-    assert_eq!(query(&tree, alone), std::slice::from_ref(key));
+    assert_eq!(query(&tree, single_key), std::slice::from_ref(key));
 
     let range = KeyTxn::of(KeyRequest::Range(KeyQuery::new(all_keys())));
     let past = tree.read_past_keys(&range, &[], shown.iter().rev()).unwrap();
@@ -300,9 +303,9 @@ fn the_key_of_a_dead_instance_is_hidden_and_is_deleted_only_once() {
     set_dead(&mut tree, &instance, true);
     let delete = KeyTxn::of(KeyRequest::Delete { range: all_keys(), wants_former: true });
     let deleted = try_as(&mut tree, SessionId::NONE, Op::Keys(delete));
-    let Ok(Reply::Keys(done)) = deleted.result else { panic!("{deleted:?}") };
+    let Ok(Reply::Keys(reply)) = deleted.result else { panic!("{deleted:?}") };
 
-    assert_eq!(done.replies, [KeyReply::Deleted { count: 0, former: Vec::new() }]);
+    assert_eq!(reply.replies, [KeyReply::Deleted { count: 0, former: Vec::new() }]);
     assert_eq!(watched(&deleted.events), []);
     assert!(tree.get(instance.as_str()).is_none());
 }
@@ -335,12 +338,13 @@ fn an_override_applies_in_the_write_that_registers_an_instance() {
 
     let session = opened(&mut tree);
     let events = register(&mut tree, session, PROVIDER, r#"{"port":80,"host":"h","load":1e21}"#);
-    let own: Vec<_> = events.iter().filter(|event| event.path.as_str() == PROVIDER).collect();
+    let provider_events: Vec<_> =
+        events.iter().filter(|event| event.path.as_str() == PROVIDER).collect();
 
     // These bytes are replicated state. They must not change with the version of serde_json.
     let expected = br#"{"host":"h","load":1e+21,"port":80,"status":"out_of_service"}"#;
-    assert!(matches!(own[..], [event] if event.kind == EventKind::Created));
-    assert_eq!(own[0].data, Some(Data::new(expected)));
+    assert!(matches!(provider_events[..], [event] if event.kind == EventKind::Created));
+    assert_eq!(provider_events[0].data, Some(Data::new(expected)));
 
     // `/**` does not turn a lock into an instance.
     register(&mut tree, session, "/locks/job", HOST);
@@ -426,10 +430,11 @@ fn a_restart_does_not_replace_the_lock_of_a_restored_session() {
 
     let mut tree = tree.restored(0, || PASSWORD);
     let restarted = opened(&mut tree);
-    let mut again = |at| try_as(&mut tree, restarted, create(at, HOST, CreateMode::Ephemeral));
+    let mut recreate =
+        |target| try_as(&mut tree, restarted, create(target, HOST, CreateMode::Ephemeral));
 
-    assert!(again(PROVIDER).result.is_ok());
-    assert_eq!(again("/leader").result, Err(Code::NodeExists.into()));
+    assert!(recreate(PROVIDER).result.is_ok());
+    assert_eq!(recreate("/leader").result, Err(Code::NodeExists.into()));
 }
 
 #[test]
@@ -446,7 +451,7 @@ fn a_layout_can_index_into_an_array() {
     assert_eq!(claim.unwrap().addresses, [("b".to_owned(), Some(2))]);
 }
 
-/// Something that a client, an operator or the leader does with one of a few keys.
+/// An action that a client, an operator or the leader performs on a key.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Put { lease: u64, is_instance: bool },
@@ -479,8 +484,8 @@ fn steps() -> impl Strategy<Value = Vec<(u8, Step)>> {
 }
 
 fn take_step(tree: &mut Tree, key: &str, step: Step) -> Vec<Event> {
-    let at = ZnodePath::of_key(key.as_bytes()).unwrap();
-    let exists = tree.get(at.as_str()).is_some();
+    let target = ZnodePath::of_key(key.as_bytes()).unwrap();
+    let exists = tree.get(target.as_str()).is_some();
     let delete = |path| Op::Delete { path, version: None };
 
     let op = match step {
@@ -488,12 +493,12 @@ fn take_step(tree: &mut Tree, key: &str, step: Step) -> Vec<Event> {
             Op::Keys(put(key, if is_instance { ADDRESS } else { "text" }, SessionId(lease)))
         }
         Step::PutIfAbsent { lease } => Op::Keys(put_if_absent(key, ADDRESS, SessionId(lease))),
-        Step::Delete => delete(at),
-        Step::EndDrain => delete(Drain::note_of(&at).unwrap()),
+        Step::Delete => delete(target),
+        Step::EndDrain => delete(Drain::note_of(&target).unwrap()),
         Step::RemoveOverride => delete(path(&path_of(Kind::Overrides, "p"))),
-        Step::ApplyOverrides => Op::ApplyOverrides { path: at },
-        Step::Drain if exists => return start_drain(tree, &at),
-        Step::SetDead(dead) if exists => return set_dead(tree, &at, dead),
+        Step::ApplyOverrides => Op::ApplyOverrides { path: target },
+        Step::Drain if exists => return start_drain(tree, &target),
+        Step::SetDead(dead) if exists => return set_dead(tree, &target, dead),
         Step::SetOverride => {
             set_policy(tree, Kind::Overrides, json!({"pattern": "/etcd/**", "weight": 0}));
             return Vec::new();
@@ -529,7 +534,7 @@ proptest! {
             }
             prop_assert_eq!(cache.values().cloned().collect::<Vec<_>>(), listed(&tree));
 
-            // Whatever has happened, everything that is not an instance is visible.
+            // No sequence of steps may hide a key that is not an instance.
             for (path, znode) in tree.subtree("/etcd") {
                 prop_assert!(tree.is_instance(path, znode) || !znode.key_state().is_hidden());
             }

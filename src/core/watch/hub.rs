@@ -10,10 +10,11 @@ use super::{
 use crate::limits;
 use crate::types::{Error, Event, Zxid};
 
-/// How long a client should wait before it tries again at a full hub, ms.
+/// How long a client should wait before retrying when the hub is full.
 const RETRY_AFTER_MS: u64 = 1_000;
 
-/// The subscribers of one node and their messages. See the introduction of this module.
+/// The subscribers of one node and their pending messages. See the documentation of the `watch`
+/// module.
 pub struct Hub {
     bounds: Bounds,
     ring: Ring,
@@ -25,7 +26,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Returns a hub without subscribers for a node whose state is at `last`.
+    /// Creates an empty hub for a node whose state is at the zxid `last`.
     pub fn new(last: Zxid, bounds: Bounds) -> Hub {
         Hub {
             ring: Ring::new(last, bounds.ring_txns_max, bounds.ring_bytes_max),
@@ -38,12 +39,12 @@ impl Hub {
         }
     }
 
-    /// Returns the recent changes.
+    /// Returns the ring of recent changes.
     pub fn ring(&self) -> &Ring {
         &self.ring
     }
 
-    /// Returns the counters.
+    /// Returns the hub's current metrics.
     pub fn counters(&self) -> HubMetrics {
         HubMetrics {
             subscriptions: self.subscribers.len(),
@@ -53,9 +54,13 @@ impl Hub {
         }
     }
 
-    /// Adds a subscriber that has everything up to `since`, as this or another node has reported; without it, a snapshot comes first.
-    /// `turn` selects its wave. The caller continues with [`Hub::take`] without waiting to be woken. Errors: `Refused` for no filters or
-    /// too many, `Busy` if the node has too many subscribers or filters. Cost: O(filters).
+    /// Adds a subscriber that has already received everything up to `since`, from this node or
+    /// another one. If `since` is `None`, the subscriber starts with a snapshot. `turn` selects its
+    /// wave. Takes O(filters).
+    ///
+    /// The caller must call [`Hub::take`] next, without waiting to be woken. Fails with `Refused`
+    /// if `watched` is empty or too long, and with `Busy` if the node has too many subscribers or
+    /// filters.
     pub fn subscribe(
         &mut self,
         mut watched: Vec<Watched>,
@@ -64,12 +69,15 @@ impl Hub {
         wake: Wake,
     ) -> Result<(SubscriberId, Start), Error> {
         self.admit(watched.len())?;
+
         watched.sort_unstable();
         watched.dedup();
+
         self.last_id += 1;
         let id = SubscriberId(self.last_id);
         self.table.insert(id, &watched);
         self.counters.filters += watched.len();
+
         let (upto, (source, start)) = match since {
             None => (self.ring.last(), (MessageSource::Lost, Start::Reset)),
             Some(zxid) => (zxid, self.place(zxid)),
@@ -86,54 +94,63 @@ impl Hub {
             address: Box::default(),
             wake,
         };
-        // It is not woken for what it can take at once.
+
+        // The caller takes whatever is already available, so do not wake it for that.
         subscriber.signalled = !subscriber.is_drained();
         self.subscribers.insert(id, subscriber);
         Ok((id, start))
     }
 
-    /// Lets a subscriber watch more from now on. Returns the [places](Watched::places) of what is new. Errors: like [`Hub::subscribe`].
-    pub fn watch(&mut self, id: SubscriberId, more: Vec<Watched>) -> Result<usize, Error> {
-        let known = self.subscriber(id).map_or(&[][..], |subscriber| &subscriber.watched);
-        let is_new = |one: &Watched| known.binary_search(one).is_err();
-        let mut more: Vec<Watched> = more.into_iter().filter(is_new).collect();
-        more.sort_unstable();
-        more.dedup();
-        self.admit_filters(known.len() + more.len(), more.len())?;
+    /// Adds `additions` to what a subscriber watches from now on. Returns the number of
+    /// [slots](Watched::slots) that the new entries take up. Fails like [`Hub::subscribe`].
+    pub fn watch(&mut self, id: SubscriberId, mut additions: Vec<Watched>) -> Result<usize, Error> {
+        let existing = self.subscriber(id).map_or(&[][..], |subscriber| &subscriber.watched);
+        additions.retain(|target| existing.binary_search(target).is_err());
+        additions.sort_unstable();
+        additions.dedup();
+        self.admit_filters(existing.len() + additions.len(), additions.len())?;
+
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return Ok(0) };
-        for one in &more {
-            let at = subscriber.watched.partition_point(|known| known < one);
-            subscriber.watched.insert(at, one.clone());
-            self.table.insert(id, std::slice::from_ref(one));
+        for target in &additions {
+            let index = subscriber.watched.partition_point(|other| other < target);
+            subscriber.watched.insert(index, target.clone());
+            self.table.insert(id, std::slice::from_ref(target));
         }
-        self.counters.filters += more.len();
-        Ok(more.iter().map(Watched::places).sum())
+
+        self.counters.filters += additions.len();
+        Ok(additions.iter().map(Watched::places).sum())
     }
 
-    /// Ends that a subscriber watches something. Returns whether it did.
-    pub fn unwatch(&mut self, id: SubscriberId, one: &Watched) -> bool {
+    /// Stops a subscriber from watching `target`. Returns whether it was watching it.
+    pub fn unwatch(&mut self, id: SubscriberId, target: &Watched) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return false };
-        let Ok(at) = subscriber.watched.binary_search(one) else { return false };
-        subscriber.watched.remove(at);
-        self.table.remove(id, std::slice::from_ref(one));
+        let Ok(index) = subscriber.watched.binary_search(target) else { return false };
+
+        subscriber.watched.remove(index);
+        self.table.remove(id, std::slice::from_ref(target));
         self.counters.filters -= 1;
         true
     }
 
-    /// Continues a subscriber after a snapshot of the state at `at`, with exactly the changes after it. The caller continues with
-    /// [`Hub::take`]. Returns `Reset` if the snapshot is older than the ring, and `None` if there is no such subscriber.
-    pub fn restart(&mut self, id: SubscriberId, at: Zxid) -> Option<Start> {
-        let (source, start) = self.place(at);
+    /// Repositions a subscriber after a snapshot of the state at `snapshot_zxid`, so that it
+    /// receives exactly the later changes. The caller must call [`Hub::take`] next.
+    ///
+    /// Returns `Reset` if the snapshot is older than the ring, and `None` if the subscriber does
+    /// not exist.
+    pub fn restart(&mut self, id: SubscriberId, snapshot_zxid: Zxid) -> Option<Start> {
+        let (source, start) = self.place(snapshot_zxid);
         let subscriber = self.subscribers.get_mut(&id)?;
+
         self.counters.pending -= subscriber.pending();
-        subscriber.upto = at;
+        subscriber.upto = snapshot_zxid;
         subscriber.source = source;
         subscriber.signalled = !subscriber.is_drained();
         self.delays.release(id, &mut subscriber.delay);
         Some(start)
     }
 
-    /// Removes a subscriber. Returns the zxid after which it has existed, and that up to which it had everything.
+    /// Removes a subscriber. Returns the zxid at which it subscribed, and the zxid up to which it
+    /// had received everything.
     pub fn unsubscribe(&mut self, id: SubscriberId) -> Option<(Zxid, Zxid)> {
         let mut subscriber = self.subscribers.remove(&id)?;
         self.delays.release(id, &mut subscriber.delay);
@@ -143,38 +160,48 @@ impl Hub {
         Some((subscriber.joined, subscriber.upto))
     }
 
-    /// Delivers an applied transaction, whose state is already published: wakes the subscribers that watch it, or delays their messages.
-    /// Must be called for every transaction, in their order. Ignores a repeated zxid. Returns the number of subscribers. Cost: O(events ·
-    /// depth + audience).
+    /// Delivers an applied transaction, whose state must already be published. Wakes the
+    /// subscribers that watch it, or delays their messages. Returns the number of those
+    /// subscribers.
+    ///
+    /// Must be called for every transaction, in order. A repeated zxid is ignored. Takes O(events ·
+    /// depth + matching subscribers).
     pub fn publish(&mut self, change: Change, timing: &Timing<'_>) -> usize {
-        let (zxid, count) = (change.zxid(), change.events().len());
+        let (zxid, event_count) = (change.zxid(), change.events().len());
         if zxid <= self.ring.last() {
-            debug_assert!(count == 0, "{zxid} was published before: {change:?}");
+            debug_assert!(event_count == 0, "{zxid} was published before: {change:?}");
             return 0;
         }
-        if count == 0 {
+        if event_count == 0 {
             self.ring.advance(zxid);
             return 0;
         }
+
         let selected = self.table.select(&change, |_| true);
         let is_spread = !timing.waves.is_empty() && timing.waves.iter().all(Option::is_some);
         let published_ms = timing.at.now_ms;
         self.ring.push(Arc::new(Change { published_ms, is_spread, ..change }));
         self.counters.published += 1;
+
         let audience = selected.len();
         for (id, selection) in selected {
-            self.deliver(id, zxid, selection, count, timing);
+            self.deliver(id, zxid, selection, event_count, timing);
         }
         audience
     }
 
-    /// Delays a subscriber that has just resumed until its wave, if everything that it has missed is spread over waves and is not
-    /// older than a round. The limit also lets a subscriber make progress that reconnects between its waves. Returns whether it
-    /// is delayed. Then the caller waits to be woken. Cost: O([`limits::NOTIFY_RESUMED_SEEN_MAX`] · depth · log audience).
+    /// Delays a subscriber that has just resumed until its wave, provided that all the changes it
+    /// missed are spread over waves and none is older than one round. The age limit lets a
+    /// subscriber make progress even if it keeps reconnecting between its waves.
+    ///
+    /// Returns whether the subscriber is delayed, in which case the caller must wait to be woken.
+    /// Takes O([`limits::NOTIFY_RESUMED_SEEN_MAX`] · depth · log subscribers).
     pub fn defer(&mut self, id: SubscriberId, wait: Wait, now_ms: u64) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return false };
         let MessageSource::Behind = subscriber.source else { return false };
         let Some(missed) = self.ring.since(subscriber.upto) else { return false };
+
+        // Find the oldest missed change that matches, looking at a bounded number of events.
         let (mut events, mut oldest_ms) = (0, None);
         for change in missed {
             events += change.events().len();
@@ -188,26 +215,27 @@ impl Hub {
                 oldest_ms.get_or_insert(change.published_ms);
             }
         }
+
         let Some(oldest_ms) = oldest_ms else { return false };
         let until_ms = (now_ms + wait.turn_ms).min(oldest_ms + wait.round_ms);
         subscriber.signalled = !self.delays.delay(id, &mut subscriber.delay, until_ms, now_ms);
         !subscriber.signalled
     }
 
-    /// Drops the messages of a subscriber. It needs a snapshot instead.
+    /// Discards a subscriber's messages, so that it needs a snapshot instead.
     pub fn skip(&mut self, id: SubscriberId) {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return };
         self.counters.pending -= subscriber.pending();
         subscriber.source = MessageSource::Lost;
     }
 
-    /// Returns how many subscribers watch something for which `is_wanted` is true. Cost: O(filters).
-    pub fn watching(&self, mut is_wanted: impl FnMut(&Watched) -> bool) -> usize {
-        let wants = |subscriber: &&Subscriber| subscriber.watched.iter().any(&mut is_wanted);
-        self.subscribers.values().filter(wants).count()
+    /// Counts the subscribers that watch something that satisfies `predicate`. Takes O(filters).
+    pub fn watching(&self, mut predicate: impl FnMut(&Watched) -> bool) -> usize {
+        let is_match = |subscriber: &&Subscriber| subscriber.watched.iter().any(&mut predicate);
+        self.subscribers.values().filter(is_match).count()
     }
 
-    /// Wakes the subscribers whose delay ends at `until_ms` or earlier.
+    /// Wakes the subscribers whose delay ends at or before `until_ms`.
     pub fn release_until(&mut self, until_ms: u64, at: Moment) {
         for id in self.delays.due(until_ms) {
             let Some(subscriber) = self.subscribers.get_mut(&id) else { continue };
@@ -216,20 +244,23 @@ impl Hub {
         }
     }
 
-    /// Returns when the next delay ends. `None` if nothing is delayed.
+    /// Returns when the next delay ends, or `None` if no subscriber is delayed.
     pub fn next_due_ms(&self) -> Option<u64> {
         self.delays.next_ms()
     }
 
-    /// Returns the zxid up to which a subscriber has everything. It never decreases. `None` if there is no such subscriber.
+    /// Returns the zxid up to which a subscriber has received everything, or `None` if the
+    /// subscriber does not exist. The value never decreases.
     pub fn upto(&mut self, id: SubscriberId) -> Option<Zxid> {
         let subscriber = self.subscribers.get_mut(&id)?;
-        // Stored, because the next message may be delayed, and then this position would be unknown.
+        // Store the position, because it could not be recomputed once a delayed message is in the
+        // mailbox.
         subscriber.upto = position_after(subscriber, &[], self.ring.last());
         Some(subscriber.upto)
     }
 
-    /// Returns the subscribers that get one of the wanted events of a change. Cost: like [`Hub::publish`].
+    /// Returns the subscribers that watch one of the events of `change` that satisfy `is_wanted`.
+    /// Costs as much as [`Hub::publish`].
     pub fn subscribers_of(
         &self,
         change: &Change,
@@ -238,24 +269,28 @@ impl Hub {
         self.table.select(change, is_wanted).into_iter().map(|(id, _)| id).collect()
     }
 
-    /// Returns a subscriber.
+    /// Returns the subscriber `id`, if it exists.
     pub fn subscriber(&self, id: SubscriberId) -> Option<&Subscriber> {
         self.subscribers.get(&id)
     }
 
-    /// Notes the address of a subscriber's client.
+    /// Records the address of a subscriber's client.
     pub fn note_address(&mut self, id: SubscriberId, address: &str) {
         if let Some(subscriber) = self.subscribers.get_mut(&id) {
             subscriber.address = Box::from(address);
         }
     }
 
-    /// Takes at most `messages_max` messages. If neither `lost` nor `more` is set, the subscriber has everything and will be woken for the
-    /// next message. Cost: O(messages · log ring), or one step through the ring while it catches up.
+    /// Takes up to `messages_max` messages for a subscriber. If neither `lost` nor `more` is set in
+    /// the result, the subscriber is up to date and will be woken for the next message.
+    ///
+    /// Takes O(messages · log ring), or scans one bounded step of the ring while the subscriber is
+    /// catching up.
     pub fn take(&mut self, id: SubscriberId, messages_max: usize) -> Option<Taken> {
         let subscriber = self.subscribers.get_mut(&id)?;
         let pending = subscriber.pending();
         let was_lost = matches!(subscriber.source, MessageSource::Lost);
+
         let messages = match &mut subscriber.source {
             MessageSource::Lost => None,
             MessageSource::Live(mailbox) => from_mailbox(mailbox, &self.ring, messages_max),
@@ -267,6 +302,7 @@ impl Hub {
                 self.bounds.resume_events_per_step,
             ),
         };
+
         match &messages {
             Some(messages) => {
                 subscriber.upto = position_after(subscriber, messages, self.ring.last());
@@ -274,22 +310,26 @@ impl Hub {
             }
             None => subscriber.source = MessageSource::Lost,
         }
+
         let lost = messages.is_none();
         self.counters.overflows += u64::from(lost && !was_lost);
         self.counters.pending -= pending - subscriber.pending();
+
         subscriber.signalled = !subscriber.is_drained();
         self.delays.release(id, &mut subscriber.delay);
         let more = subscriber.signalled && !lost;
         Some(Taken { messages: messages.unwrap_or_default(), lost, more, upto: subscriber.upto })
     }
 
-    /// Notes that the node has installed a snapshot of the state at `zxid`. Subscribers are lost unless they already have all of it.
+    /// Resets the hub after the node has installed a snapshot of the state at `zxid`. All
+    /// subscribers become lost, except those that have already seen that state on another node.
     pub fn reset_all(&mut self, zxid: Zxid) {
         self.ring.reset(zxid);
         self.counters.pending = 0;
+
         for (id, subscriber) in &mut self.subscribers {
-            let knows_it = subscriber.upto >= zxid && subscriber.is_drained();
-            if !knows_it {
+            let is_up_to_date = subscriber.upto >= zxid && subscriber.is_drained();
+            if !is_up_to_date {
                 self.delays.release(*id, &mut subscriber.delay);
                 subscriber.source = MessageSource::Lost;
                 subscriber.wake();
@@ -297,7 +337,7 @@ impl Hub {
         }
     }
 
-    /// Checks the limits for a new subscriber with this number of filters.
+    /// Checks the limits for a new subscriber with `filters` filters.
     fn admit(&self, filters: usize) -> Result<(), Error> {
         if filters == 0 {
             return Err(Error::Refused("a subscription needs at least one path".to_owned()));
@@ -308,7 +348,8 @@ impl Hub {
         self.admit_filters(filters, filters)
     }
 
-    /// Checks the limits for a subscriber with this number of filters, some of which are new.
+    /// Checks the limits for a subscriber that will have `filters` filters, of which `new` are
+    /// being added.
     fn admit_filters(&self, filters: usize, new: usize) -> Result<(), Error> {
         let filters_max = self.bounds.filters_per_subscription_max;
         if filters > filters_max {
@@ -316,13 +357,15 @@ impl Hub {
                 "a subscription of {filters} paths: the limit is {filters_max}, use several"
             )));
         }
+
         if self.counters.filters + new > self.bounds.filters_max {
             return Err(busy("the table of watched paths"));
         }
         Ok(())
     }
 
-    /// Returns how a subscriber begins that has everything up to `upto`.
+    /// Returns the message source and the kind of start for a subscriber that has received
+    /// everything up to `upto`.
     fn place(&self, upto: Zxid) -> (MessageSource, Start) {
         if upto < self.ring.floor() {
             (MessageSource::Lost, Start::Reset)
@@ -335,16 +378,15 @@ impl Hub {
         }
     }
 
-    /// Adds the newest change to a subscriber's mailbox. The mailbox overflows if it is full, or if the ring has dropped the
-    /// change of its oldest message. The window for load ends early when the mailbox is half full. A wave does not end early,
-    /// because the subscriber then gets the latest state anyway. A subscriber that resumes and is delayed finds the change in the
+    /// Adds the newest change to a subscriber's mailbox, and wakes the subscriber now or after a
+    /// delay. A subscriber that is catching up has no mailbox, and will find the change in the
     /// ring.
     fn deliver(
         &mut self,
         id: SubscriberId,
         zxid: Zxid,
-        which: Selection,
-        events: usize,
+        selection: Selection,
+        event_count: usize,
         timing: &Timing<'_>,
     ) {
         let limit = self.mailbox_limit();
@@ -352,30 +394,47 @@ impl Hub {
         if zxid <= subscriber.upto {
             return;
         }
-        let waiting = subscriber.pending();
-        let outlived = subscriber.oldest().is_some_and(|oldest| oldest <= self.ring.floor());
-        let overflows = outlived || waiting >= limit;
-        let fills_up = overflows || (waiting + 1) * 2 > limit;
-        let window_ms = if fills_up { 0 } else { timing.window_ms };
+
+        // The mailbox overflows if it is full, or if the ring has dropped the change that its
+        // oldest message refers to.
+        let pending = subscriber.pending();
+        let is_stale = subscriber.oldest().is_some_and(|oldest| oldest <= self.ring.floor());
+        let overflows = is_stale || pending >= limit;
+
+        // The pacing window ends early once the mailbox is half full. The wait for a wave does not,
+        // because the subscriber gets the latest state in its wave anyway.
+        let is_filling_up = overflows || (pending + 1) * 2 > limit;
+        let window_ms = if is_filling_up { 0 } else { timing.window_ms };
         let timing = Timing { window_ms, ..*timing };
-        let due_ms = timing.due_of(&subscriber.delay, subscriber.turn, &which, events);
+        let due_ms = timing.due_of(&subscriber.delay, subscriber.turn, &selection, event_count);
+
         if let MessageSource::Live(mailbox) = &mut subscriber.source {
             if overflows {
                 self.counters.pending -= mailbox.len();
                 self.counters.overflows += 1;
                 subscriber.source = MessageSource::Lost;
             } else {
-                mailbox.push_back((zxid, which));
+                debug_assert!(
+                    mailbox.back().is_none_or(|(newest, _)| *newest < zxid),
+                    "a mailbox must be in zxid order"
+                );
+                mailbox.push_back((zxid, selection));
                 self.counters.pending += 1;
             }
         }
-        let is_woken = subscriber.signalled;
-        if !is_woken && !self.delays.delay(id, &mut subscriber.delay, due_ms, timing.at.now_ms) {
+
+        if subscriber.signalled {
+            return;
+        }
+        let is_delayed = self.delays.delay(id, &mut subscriber.delay, due_ms, timing.at.now_ms);
+        if !is_delayed {
             self.delays.delivered(id, &mut subscriber.delay, timing.at);
             subscriber.wake();
         }
     }
 
+    /// Returns the current capacity of a mailbox. Once the total limit is reached, each subscriber
+    /// gets only an equal share of it.
     fn mailbox_limit(&self) -> usize {
         let Bounds { mailbox_messages_max, mailbox_messages_total_max, .. } = self.bounds;
         if self.counters.pending < mailbox_messages_total_max {
@@ -389,7 +448,8 @@ fn busy(what: &'static str) -> Error {
     Error::Busy { what, retry_after_ms: RETRY_AFTER_MS }
 }
 
-/// Searches the next part of the ring for missed changes, and makes the subscriber live at the end. `None` if the ring lacks some.
+/// Scans the next part of the ring for changes that `subscriber` has missed, and makes it live on
+/// reaching the end. Returns `None` if the ring has dropped some of them.
 fn catch_up(
     subscriber: &mut Subscriber,
     ring: &Ring,
@@ -399,25 +459,31 @@ fn catch_up(
 ) -> Option<Vec<Message>> {
     let mut messages = Vec::new();
     let mut events = 0;
+
     for change in ring.since(subscriber.upto)? {
         if messages.len() >= messages_max || events >= events_max {
             return Some(messages);
         }
+
         events += change.events().len();
         subscriber.upto = change.zxid();
-        let all = (0u32..).zip(change.events()).map(|(index, _)| index);
-        let indexes: Vec<u32> =
-            all.filter(|index| table.sees(subscriber.id, change, *index as usize)).collect();
+
+        let all_indexes = (0u32..).zip(change.events()).map(|(index, _)| index);
+        let indexes: Vec<u32> = all_indexes
+            .filter(|index| table.sees(subscriber.id, change, *index as usize))
+            .collect();
         if !indexes.is_empty() {
             let which = Selection::new(indexes, change.events().len());
             messages.push(Message { change: change.clone(), which });
         }
     }
+
     subscriber.source = MessageSource::Live(Mailbox::new());
     Some(messages)
 }
 
-/// Returns the zxid up to which a subscriber has everything after these messages.
+/// Returns the zxid up to which `subscriber` has received everything once `messages` are delivered.
+/// `last` is the newest zxid in the ring.
 fn position_after(subscriber: &Subscriber, messages: &[Message], last: Zxid) -> Zxid {
     if subscriber.is_drained() {
         return subscriber.upto.max(last);
@@ -467,14 +533,14 @@ pub(super) mod tests {
         watches_per_line_max: 0,
     };
 
-    /// Without delays.
+    /// A timing without any delay.
     const NOW: Timing<'_> = Timing { at: moment(0), window_ms: 0, waves: &[] };
 
     const fn moment(now_ms: u64) -> Moment {
         Moment { now_ms, cluster_ms: 0 }
     }
 
-    /// A waker and the number of times it was called.
+    /// Returns a waker and a counter of its calls.
     fn waker() -> (Wake, Arc<AtomicUsize>) {
         let calls = Arc::new(AtomicUsize::new(0));
         let counted = calls.clone();
@@ -494,7 +560,7 @@ pub(super) mod tests {
         }
     }
 
-    /// The zxids of the taken messages, `lost`, `more` and `upto`.
+    /// Takes up to `max` messages. Returns their zxids, followed by `lost`, `more` and `upto`.
     fn take(hub: &mut Hub, id: SubscriberId, max: usize) -> (Vec<u64>, bool, bool, u64) {
         let taken = hub.take(id, max).unwrap();
         let zxids = taken.messages.iter().map(|message| message.change.zxid().0).collect();
@@ -502,27 +568,31 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_new_subscriber_needs_a_snapshot_and_then_hears_what_follows_it() {
+    fn a_new_subscriber_needs_a_snapshot_and_then_gets_later_changes() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         publish(&mut hub, 1..=1);
         let (id, start) = subscribe(&mut hub, "/a", None);
         assert_eq!((start, take(&mut hub, id, 9)), (Start::Reset, (vec![], true, false, 1)));
+
         publish(&mut hub, 2..=4);
         let snapshot_at = Zxid(3);
         assert_eq!(hub.restart(id, snapshot_at), Some(Start::Resumed));
         assert_eq!(take(&mut hub, id, 9), (vec![4], false, false, 4));
+
         publish(&mut hub, 5..=5);
         assert_eq!(take(&mut hub, id, 9), (vec![5], false, false, 5));
     }
 
     #[test]
-    fn a_resumed_subscriber_hears_exactly_what_it_missed_step_by_step() {
+    fn a_resumed_subscriber_gets_exactly_what_it_missed_in_steps() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         publish(&mut hub, 1..=3);
         hub.publish(Change::new(Zxid(4), vec![event(DataChanged, "/other")]), &NOW);
         publish(&mut hub, 5..=6);
+
         let (id, start) = subscribe(&mut hub, "/a", Some(Zxid(1)));
         assert_eq!((start, take(&mut hub, id, 9)), (Start::Resumed, (vec![2, 3], false, true, 3)));
+
         publish(&mut hub, 7..=7);
         assert_eq!(
             take(&mut hub, id, 9),
@@ -531,6 +601,7 @@ pub(super) mod tests {
         );
         assert_eq!(take(&mut hub, id, 1), (vec![6], false, true, 6));
         assert_eq!(take(&mut hub, id, 1), (vec![7], false, false, 7));
+
         publish(&mut hub, 8..=8);
         assert_eq!(take(&mut hub, id, 1), (vec![8], false, false, 8));
     }
@@ -541,8 +612,10 @@ pub(super) mod tests {
         publish(&mut hub, 1..=10);
         assert_eq!(hub.ring().floor(), Zxid(2));
         assert_eq!(subscribe(&mut hub, "/a", Some(Zxid(1))).1, Start::Reset);
+
         let (id, start) = subscribe(&mut hub, "/a", Some(Zxid(2)));
         assert_eq!(start, Start::Resumed);
+
         publish(&mut hub, 11..=11);
         assert_eq!(take(&mut hub, id, 9), (vec![], true, false, 2), "overtaken while behind");
         assert_eq!(hub.restart(id, Zxid(2)), Some(Start::Reset), "an old snapshot does not help");
@@ -550,10 +623,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_client_that_is_ahead_of_the_node_hears_nothing_twice() {
+    fn a_client_that_is_ahead_of_the_node_gets_no_duplicates() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let (id, start) = subscribe(&mut hub, "/a", Some(Zxid(2)));
         assert_eq!(start, Start::Ahead);
+
         publish(&mut hub, 1..=2);
         assert_eq!(take(&mut hub, id, 9), (vec![], false, false, 2));
         publish(&mut hub, 3..=3);
@@ -561,17 +635,20 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_subscriber_can_watch_more_and_less_while_it_exists() {
+    fn a_subscriber_can_add_and_remove_filters() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let (first, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
         let (_, _) = subscribe(&mut hub, "/b", Some(Zxid(0)));
+
         let more = Watched::from(filter(WatchKind::Data, "/b"));
         assert_eq!(hub.watch(first, vec![more.clone(), more.clone()]).unwrap(), 1);
         assert_eq!(hub.watch(first, vec![more.clone()]).unwrap(), 0, "it watches it already");
         let third = filter(WatchKind::Data, "/c").into();
         assert!(matches!(hub.watch(first, vec![third]), Err(Error::Refused(_))));
+
         hub.publish(Change::new(Zxid(1), vec![event(DataChanged, "/b")]), &NOW);
         assert_eq!(take(&mut hub, first, 9), (vec![1], false, false, 1));
+
         assert!(hub.unwatch(first, &more) && !hub.unwatch(first, &more));
         hub.publish(Change::new(Zxid(2), vec![event(DataChanged, "/b")]), &NOW);
         assert_eq!(take(&mut hub, first, 9), (vec![], false, false, 2));
@@ -585,6 +662,7 @@ pub(super) mod tests {
         publish(&mut hub, 1..=4);
         assert_eq!((hub.counters().overflows, hub.counters().pending), (1, 0));
         assert_eq!(take(&mut hub, id, 9), (vec![], true, false, 0));
+
         publish(&mut hub, 5..=6);
         assert_eq!(take(&mut hub, id, 9), (vec![], true, false, 0), "lost until the restart");
         assert_eq!(hub.restart(id, Zxid(5)), Some(Start::Resumed));
@@ -598,7 +676,9 @@ pub(super) mod tests {
         let (writer, _) = subscribe(&mut hub, "/b", Some(Zxid(0)));
         hub.publish(Change::new(Zxid(1), vec![event(Created, "/b")]), &NOW);
         publish(&mut hub, 2..=9);
+
         assert_eq!(take(&mut hub, reader, 9), (vec![], true, false, 0), "found when it takes");
+
         hub.publish(Change::new(Zxid(10), vec![event(DataChanged, "/b")]), &NOW);
         assert_eq!(hub.counters().pending, 0, "found when it is written to");
         assert_eq!(take(&mut hub, writer, 9), (vec![], true, false, 0));
@@ -606,16 +686,18 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn when_all_mailboxes_are_full_together_those_above_their_share_overflow() {
+    fn mailboxes_above_their_share_overflow_at_the_total_limit() {
         let bounds = Bounds { mailbox_messages_total_max: 3, ..SMALL };
         let mut hub = Hub::new(Zxid(0), bounds);
         let (slow, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
         let (quick, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
+
         publish(&mut hub, 1..=1);
         take(&mut hub, quick, 9);
         publish(&mut hub, 2..=2);
         take(&mut hub, quick, 9);
         publish(&mut hub, 3..=4);
+
         assert_eq!(take(&mut hub, slow, 9), (vec![], true, false, 0));
         assert_eq!(take(&mut hub, quick, 9), (vec![3, 4], false, false, 4));
     }
@@ -627,37 +709,44 @@ pub(super) mod tests {
         let filters = vec![filter(WatchKind::Data, "/a").into()];
         let (id, _) = hub.subscribe(filters, Some(Zxid(0)), 0, wake).unwrap();
         let woken = || calls.load(Ordering::Relaxed);
+
         hub.publish(Change::new(Zxid(1), vec![event(Created, "/elsewhere")]), &NOW);
         assert_eq!(woken(), 0);
+
         publish(&mut hub, 2..=3);
         assert_eq!(woken(), 1);
         assert_eq!(take(&mut hub, id, 1), (vec![2], false, true, 2));
+
         publish(&mut hub, 4..=4);
         assert_eq!(woken(), 1, "it knows that there is more");
+
         take(&mut hub, id, 9);
         publish(&mut hub, 5..=5);
         assert_eq!(woken(), 2);
+
         take(&mut hub, id, 9);
         hub.reset_all(Zxid(9));
         assert_eq!(woken(), 3);
     }
 
     #[test]
-    fn up_to_where_it_is_told_everything_never_goes_back_while_something_waits() {
+    fn upto_never_goes_back_while_a_message_is_delayed() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let (id, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
         let at = |now_ms| Timing { at: moment(now_ms), window_ms: 100, ..NOW };
+
         hub.publish(Change::new(Zxid(1), vec![event(DataChanged, "/a")]), &at(10));
         assert_eq!(take(&mut hub, id, 9).0, [1]);
         hub.publish(Change::new(Zxid(7), vec![event(DataChanged, "/elsewhere")]), &at(15));
         assert_eq!(hub.upto(id), Some(Zxid(7)), "what happened concerns others");
+
         hub.publish(Change::new(Zxid(8), vec![event(DataChanged, "/a")]), &at(20));
         assert_eq!((hub.counters().held, hub.upto(id)), (1, Some(Zxid(7))));
         assert_eq!(take(&mut hub, id, 9), (vec![8], false, false, 8));
     }
 
     #[test]
-    fn who_was_told_a_moment_ago_is_woken_when_the_window_is_over_or_its_mailbox_half_full() {
+    fn a_paced_subscriber_is_woken_after_the_window_or_at_half_capacity() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let (wake, calls) = waker();
         let filters = vec![filter(WatchKind::Data, "/a").into()];
@@ -665,15 +754,19 @@ pub(super) mod tests {
         let woken = || calls.load(Ordering::Relaxed);
         let change = || vec![event(DataChanged, "/a")];
         let at = |now_ms| Timing { at: moment(now_ms), window_ms: 100, ..NOW };
+
         hub.publish(Change::new(Zxid(1), change()), &at(10));
         assert_eq!((woken(), take(&mut hub, id, 9).0), (1, vec![1]), "the first delivery");
+
         hub.publish(Change::new(Zxid(2), change()), &at(20));
         assert_eq!((woken(), hub.next_due_ms(), hub.counters().held), (1, Some(110), 1));
         assert_eq!(hub.upto(id), Some(Zxid(1)), "what waits is not delivered");
+
         hub.release_until(109, moment(109));
         assert_eq!(woken(), 1);
         hub.release_until(110, moment(110));
         assert_eq!((woken(), hub.counters().held, take(&mut hub, id, 9).0), (2, 0, vec![2]));
+
         hub.publish(Change::new(Zxid(3), change()), &at(120));
         assert_eq!(woken(), 2);
         hub.publish(Change::new(Zxid(4), change()), &at(130));
@@ -681,14 +774,14 @@ pub(super) mod tests {
         assert_eq!(take(&mut hub, id, 9).0, [3, 4]);
     }
 
-    /// An event that is spread over waves.
+    /// The timing for an event that is spread over waves.
     const SPREAD: Timing<'_> =
         Timing { waves: &[Some(Waves { count: 6, interval_ms: 10 })], ..NOW };
-    /// The wait of a subscriber that resumes.
+    /// The wait for a resuming subscriber.
     const WAIT: Wait = Wait { turn_ms: 50, round_ms: 60 };
 
     #[test]
-    fn who_waits_for_its_wave_does_so_though_its_mailbox_overflows_unless_something_is_urgent() {
+    fn only_an_urgent_event_cuts_short_the_wait_for_a_wave() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let (wake, calls) = waker();
         let filters = vec![filter(WatchKind::Data, "/a").into()];
@@ -698,41 +791,49 @@ pub(super) mod tests {
             hub.publish(Change::new(Zxid(zxid), vec![event(DataChanged, "/a")]), timing);
             (woken(), hub.next_due_ms(), hub.counters().overflows)
         };
+
         let windowed = Timing { window_ms: 1_000, ..SPREAD };
         for zxid in 1..=20 {
-            // The ring no longer has all of them either.
+            // The ring eventually drops some of these changes too.
             let overflows = u64::from(zxid > 3);
             assert_eq!(change(&mut hub, zxid, &windowed), (0, Some(50), overflows), "{zxid}");
         }
         assert_eq!((hub.counters().held, hub.counters().pending), (1, 0));
         assert_eq!(hub.upto(id), Some(Zxid(0)), "what it has lost was not delivered");
+
         hub.release_until(50, Moment { now_ms: 50, cluster_ms: 50 });
         assert_eq!((woken(), take(&mut hub, id, 9)), (1, (vec![], true, false, 0)));
         assert_eq!(hub.restart(id, Zxid(20)), Some(Start::Resumed));
-        // Once in a round: its wave runs, but it already had a delivery.
+
+        // The subscriber's wave is still active, but it has already had its one delivery in this
+        // round.
         let at = Moment { now_ms: 52, cluster_ms: 52 };
         let (next, urgent) = (Timing { at, ..SPREAD }, Timing { at, ..NOW });
         for zxid in 21..=24 {
             assert_eq!(change(&mut hub, zxid, &next).0, 1);
         }
         assert_eq!((hub.counters().overflows, hub.counters().held), (2, 1));
+
         assert_eq!(change(&mut hub, 25, &urgent), (2, None, 2), "woken at once because it is lost");
         assert_eq!(take(&mut hub, id, 9), (vec![], true, false, 20));
     }
 
     #[test]
-    fn who_resumes_may_be_held_back_unless_it_missed_something_that_is_not_told_in_waves() {
+    fn a_resumed_subscriber_is_deferred_only_for_changes_with_waves() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let change = |path| vec![event(DataChanged, path)];
         hub.publish(Change::new(Zxid(1), change("/a")), &NOW);
         hub.publish(Change::new(Zxid(2), change("/a")), &SPREAD);
         hub.publish(Change::new(Zxid(3), change("/elsewhere")), &NOW);
+
         let (id, _) = subscribe(&mut hub, "/a", Some(Zxid(1)));
         assert!(hub.defer(id, WAIT, 0) && hub.upto(id) == Some(Zxid(1)));
+
         hub.publish(Change::new(Zxid(4), change("/a")), &NOW);
         assert_eq!(hub.counters().held, 0, "what needs no wave does not wait for it");
         assert_eq!(take(&mut hub, id, 9), (vec![2], false, true, 3));
         assert_eq!(take(&mut hub, id, 9), (vec![4], false, false, 4));
+
         let (id, _) = subscribe(&mut hub, "/a", Some(Zxid(1)));
         assert!(!hub.defer(id, WAIT, 0) && hub.counters().held == 0);
         hub.skip(id);
@@ -740,13 +841,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_resumes_is_held_back_for_what_concerns_it_and_for_a_round_at_most() {
+    fn a_resumed_subscriber_is_deferred_for_at_most_one_round() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let at = |now_ms| Timing { at: moment(now_ms), ..SPREAD };
         hub.publish(Change::new(Zxid(1), vec![event(DataChanged, "/elsewhere")]), &at(10));
         let (id, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
         assert!(!hub.defer(id, WAIT, 20), "nothing concerns it");
         hub.unsubscribe(id);
+
         hub.publish(Change::new(Zxid(2), vec![event(DataChanged, "/a")]), &at(30));
         for (now_ms, until_ms) in [(35, Some(85)), (60, Some(90)), (89, Some(90)), (90, None)] {
             let (id, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
@@ -766,11 +868,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_installed_snapshot_loses_all_but_those_who_have_seen_it_elsewhere() {
+    fn installing_a_snapshot_resets_all_subscribers_that_are_not_ahead() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let (waiting, _) = subscribe(&mut hub, "/a", Some(Zxid(0)));
         publish(&mut hub, 1..=2);
         let (ahead, _) = subscribe(&mut hub, "/a", Some(Zxid(60)));
+
         hub.reset_all(Zxid(50));
         assert_eq!((hub.ring().last(), hub.counters().pending), (Zxid(50), 0));
         assert_eq!(take(&mut hub, waiting, 9), (vec![], true, false, 0));
@@ -779,7 +882,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn bounds_are_errors_and_leaving_makes_room() {
+    fn limits_are_enforced_and_unsubscribing_frees_capacity() {
         let mut hub = Hub::new(Zxid(0), SMALL);
         let try_filters = |hub: &mut Hub, count: usize| {
             let filters =
@@ -788,6 +891,7 @@ pub(super) mod tests {
         };
         assert!(matches!(try_filters(&mut hub, 0), Err(Error::Refused(_))));
         assert!(matches!(try_filters(&mut hub, 3), Err(Error::Refused(_))));
+
         let is_busy = |result, name: &str| match result {
             Err(Error::Busy { what, .. }) => what.contains(name),
             _ => false,
@@ -797,6 +901,7 @@ pub(super) mod tests {
         assert!(is_busy(try_filters(&mut hub, 2), "paths"));
         try_filters(&mut hub, 1).unwrap();
         assert!(is_busy(try_filters(&mut hub, 1), "subscriptions"));
+
         hub.unsubscribe(first);
         assert_eq!((hub.counters().subscriptions, hub.counters().filters), (2, 3));
         assert!(try_filters(&mut hub, 1).is_ok());

@@ -6,8 +6,11 @@ use bytes::Bytes;
 use super::Concerned;
 use crate::types::{Event, Stat, Zxid};
 
-/// The recent changes of this node, by zxid: every one above [`Ring::floor`] up to [`Ring::last`]. Transactions without events have no
-/// entry. Beyond its bounds, the oldest changes are removed, but the newest always stays.
+/// This node's recent changes, in zxid order.
+///
+/// The ring holds every change after [`Ring::floor`] up to [`Ring::last`]. Transactions without
+/// events have no entry. When a bound is exceeded, the oldest changes are evicted, but the newest
+/// one is always kept.
 #[derive(Debug)]
 pub struct Ring {
     changes: VecDeque<Arc<Change>>,
@@ -19,7 +22,8 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// Returns an empty ring after `floor` that keeps at most `txns_max` changes and about `bytes_max` bytes.
+    /// Creates an empty ring that starts after `floor` and keeps at most `txns_max` changes and
+    /// about `bytes_max` bytes.
     pub(super) fn new(floor: Zxid, txns_max: usize, bytes_max: usize) -> Ring {
         Ring { changes: VecDeque::new(), bytes: 0, floor, last: floor, txns_max, bytes_max }
     }
@@ -29,17 +33,18 @@ impl Ring {
         self.floor
     }
 
-    /// Returns the zxid of the latest transaction, with or without events.
+    /// Returns the zxid of the latest transaction, whether or not it had events.
     pub fn last(&self) -> Zxid {
         self.last
     }
 
-    /// Returns the approximate memory of the changes in bytes.
+    /// Returns the approximate memory usage of the changes in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Yields the changes above `zxid`, oldest first. `None` if the ring no longer has them all. Cost: O(log changes) and the changes taken.
+    /// Iterates over the changes after `zxid`, oldest first. Returns `None` if some of them have
+    /// been evicted. Finding the first one takes O(log changes).
     pub fn since(&self, zxid: Zxid) -> Option<impl Iterator<Item = &Arc<Change>>> {
         if zxid < self.floor {
             return None;
@@ -48,23 +53,25 @@ impl Ring {
         Some(self.changes.range(start..))
     }
 
-    /// Returns the change of a transaction. `None` if it had no events or was removed. Cost: O(log changes).
+    /// Returns the change for `zxid`, or `None` if that transaction had no events or has been
+    /// evicted. Takes O(log changes).
     pub fn get(&self, zxid: Zxid) -> Option<&Arc<Change>> {
         let index = self.changes.binary_search_by_key(&zxid, |change| change.zxid()).ok()?;
         self.changes.get(index)
     }
 
-    /// Notes a transaction without events.
+    /// Records a transaction without events.
     pub(super) fn advance(&mut self, zxid: Zxid) {
         debug_assert!(zxid > self.last, "{zxid} does not follow {}", self.last);
         self.last = zxid;
     }
 
-    /// Adds a transaction with events.
+    /// Adds a transaction with events, and evicts old ones if a bound is exceeded.
     pub(super) fn push(&mut self, change: Arc<Change>) {
         self.advance(change.zxid());
         self.bytes += change.bytes();
         self.changes.push_back(change);
+
         while self.changes.len() > 1
             && (self.changes.len() > self.txns_max || self.bytes > self.bytes_max)
         {
@@ -72,42 +79,51 @@ impl Ring {
             self.bytes -= oldest.bytes();
             self.floor = oldest.zxid();
         }
+        debug_assert!(self.floor < self.last, "the newest change must never be evicted");
     }
 
-    /// Removes everything: the node has installed a snapshot of the state at `floor` and does not know the changes before it.
+    /// Clears the ring after the node has installed a snapshot of the state at `floor`, because the
+    /// changes leading up to it are unknown.
     pub(super) fn reset(&mut self, floor: Zxid) {
         *self = Ring::new(floor, self.txns_max, self.bytes_max);
     }
 }
 
-/// Memory for one event without its path and data, in bytes: the event, its slot, and the fixed part of a JSON encoding (names of
-/// fields, eleven numbers of the stat).
+/// The estimated memory usage of an event, excluding its path and data. It covers the event, its
+/// cache slot, and the fixed part of its JSON encoding (the field names and the eleven numbers of
+/// the stat).
 const EVENT_BYTES: usize = 512;
 
-/// The events of one applied transaction. All subscribers share them.
+/// The events of one applied transaction, shared by all subscribers.
 #[derive(Debug)]
 pub struct Change {
     pub(super) zxid: Zxid,
     pub(super) events: Vec<Event>,
-    /// The service that each event concerns. Empty if they concern none.
+    /// The service that each event affects. Empty if no event affects a service.
     pub(super) services: Vec<Option<Concerned>>,
-    /// The encoding of each event for streams of znodes, created on demand.
+    /// A lazily filled cache of each event's encoding for znode streams.
     pub(super) encoded: OnceLock<Box<[OnceLock<Bytes>]>>,
-    /// When this node published the change, ms.
+    /// When this node published the change.
     pub(super) published_ms: u64,
     /// Whether every event is spread over waves.
     pub(super) is_spread: bool,
 }
 
 impl Change {
-    /// Wraps the events of one transaction in their order.
+    /// Creates a change from the events of one transaction, in the order in which they were
+    /// applied.
     pub fn new(zxid: Zxid, events: Vec<Event>) -> Change {
-        let (encoded, services) = Default::default();
-        let (published_ms, is_spread) = (0, false);
-        Change { zxid, events, services, encoded, published_ms, is_spread }
+        Change {
+            zxid,
+            events,
+            services: Vec::new(),
+            encoded: OnceLock::new(),
+            published_ms: 0,
+            is_spread: false,
+        }
     }
 
-    /// Returns the same change with the service whose instances each event may change.
+    /// Attaches, for each event, the service whose instances it may change.
     pub fn concerning(self, services: Vec<Option<Concerned>>) -> Change {
         let has_any = services.iter().any(Option::is_some);
         Change { services: if has_any { services } else { Vec::new() }, ..self }
@@ -123,60 +139,66 @@ impl Change {
         &self.events
     }
 
-    /// Returns the service that an event concerns.
+    /// Returns the service that the event at `index` affects, if any.
     pub fn concerned(&self, index: usize) -> Option<&Concerned> {
         self.services.get(index)?.as_ref()
     }
 
-    /// Returns the encoding of one event. `encode` runs for the first caller, so it must not depend on the subscriber.
+    /// Returns the cached encoding of the event at `index`. `encode` runs only for the first
+    /// caller, so it must not depend on the subscriber.
     pub fn encoded(&self, index: usize, encode: impl FnOnce(Zxid, &Event) -> Bytes) -> Bytes {
         let slots = || self.events.iter().map(|_| OnceLock::new()).collect();
         let slot = &self.encoded.get_or_init(slots)[index];
         slot.get_or_init(|| encode(self.zxid, &self.events[index])).clone()
     }
 
-    /// Returns the approximate memory for the change, rarely too little: in its encoding, data can be base64. Cost: O(events).
+    /// Estimates the memory usage of the change. The estimate allows for base64 data in the cached
+    /// encoding, so it is rarely too low. Takes O(events).
     pub fn bytes(&self) -> usize {
-        let event_bytes = |event: &Event| {
+        let mut total = 0;
+        for event in &self.events {
             let data_bytes = event.data.as_ref().map_or(0, |data| data.len());
-            let former = event.former.as_ref();
-            let former_bytes = former.map_or(0, |former| {
-                size_of::<Stat>() + former.0.as_ref().map_or(0, |data| data.len())
-            });
             let encoded_bytes = data_bytes.div_ceil(3) * 8;
-            EVENT_BYTES + 4 * event.path.as_str().len() + data_bytes + encoded_bytes + former_bytes
-        };
-        self.events.iter().map(event_bytes).sum()
+            total += EVENT_BYTES + 4 * event.path.as_str().len() + data_bytes + encoded_bytes;
+
+            if let Some((former_data, _)) = event.former.as_deref() {
+                total += size_of::<Stat>() + former_data.as_ref().map_or(0, |data| data.len());
+            }
+        }
+        total
     }
 }
 
-/// The events of a change that a subscriber gets, at least one. A clone is O(1).
+/// The non-empty subset of a change's events that a subscriber receives. Cloning is O(1).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection {
-    /// All of them. This is the usual case, because most transactions have one event.
+    /// All events. This is the usual case, because most transactions have only one.
     All,
-    /// The events with these indexes, ascending. Subscribers with the same filters share the list.
+    /// The events with these indexes, in ascending order. Subscribers with the same filters share
+    /// the list.
     Only(Arc<[u32]>),
 }
 
 impl Selection {
-    /// Returns the selection of these indexes, ascending and without duplicates, of `events` events.
-    pub(super) fn new(indexes: Vec<u32>, events: usize) -> Selection {
-        if indexes.len() == events { Selection::All } else { Selection::Only(indexes.into()) }
+    /// Creates a selection of `indexes` out of `event_count` events. `indexes` must be ascending
+    /// and free of duplicates.
+    pub(super) fn new(indexes: Vec<u32>, event_count: usize) -> Selection {
+        debug_assert!(!indexes.is_empty(), "a selection must contain at least one event");
+        if indexes.len() == event_count { Selection::All } else { Selection::Only(indexes.into()) }
     }
 }
 
-/// The part of a transaction that a subscriber gets.
+/// The part of a transaction that one subscriber receives.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// The transaction.
+    /// The whole transaction.
     pub change: Arc<Change>,
-    /// The selected events.
+    /// The events of `change` that match the subscriber's filters.
     pub which: Selection,
 }
 
 impl Message {
-    /// Yields the selected events in their order, each with its index in the change.
+    /// Iterates over the selected events in order, each with its index in the change.
     pub fn events(&self) -> impl Iterator<Item = (usize, &Event)> {
         let (all, only): (_, &[u32]) = match &self.which {
             Selection::All => (0..self.change.events.len(), &[]),
@@ -205,9 +227,10 @@ mod tests {
     }
 
     #[test]
-    fn since_yields_exactly_what_is_above_and_refuses_what_is_below_the_floor() {
+    fn since_yields_later_changes_and_fails_below_the_floor() {
         let mut ring = Ring::new(Zxid(10), 3, usize::MAX);
         assert_eq!((zxids(&ring, 10), zxids(&ring, 9)), (Ok(vec![]), Err(10)));
+
         ring.push(change(12));
         ring.advance(Zxid(13));
         ring.push(change(15));
@@ -219,23 +242,29 @@ mod tests {
     }
 
     #[test]
-    fn beyond_its_transactions_the_floor_is_the_last_one_dropped() {
+    fn the_floor_is_the_last_evicted_change() {
         let mut ring = Ring::new(Zxid(0), 2, usize::MAX);
-        (1..=4).for_each(|zxid| ring.push(change(zxid)));
+        for zxid in 1..=4 {
+            ring.push(change(zxid));
+        }
+
         assert_eq!((ring.floor(), ring.changes.len()), (Zxid(2), 2));
         assert_eq!((zxids(&ring, 2), zxids(&ring, 1)), (Ok(vec![3, 4]), Err(2)));
         assert!(ring.get(Zxid(2)).is_none() && ring.get(Zxid(3)).is_some());
     }
 
     #[test]
-    fn beyond_its_bytes_the_oldest_go_but_never_the_newest() {
-        let one = change(1).bytes();
-        let mut ring = Ring::new(Zxid(0), 100, 2 * one);
-        (1..=3).for_each(|zxid| ring.push(change(zxid)));
-        assert_eq!((ring.floor(), ring.bytes()), (Zxid(1), 2 * one));
+    fn the_size_limit_evicts_the_oldest_changes_but_never_the_newest() {
+        let change_bytes = change(1).bytes();
+        let mut ring = Ring::new(Zxid(0), 100, 2 * change_bytes);
+        for zxid in 1..=3 {
+            ring.push(change(zxid));
+        }
+        assert_eq!((ring.floor(), ring.bytes()), (Zxid(1), 2 * change_bytes));
+
         let large = (0..9).map(|_| event(Created, "/a")).collect();
         ring.push(Arc::new(Change::new(Zxid(4), large)));
-        assert_eq!((zxids(&ring, 3), ring.bytes()), (Ok(vec![4]), 9 * one));
+        assert_eq!((zxids(&ring, 3), ring.bytes()), (Ok(vec![4]), 9 * change_bytes));
     }
 
     #[test]
@@ -255,6 +284,7 @@ mod tests {
             calls.set(calls.get() + 1);
             Bytes::from(format!("{zxid} {}", event.path))
         };
+
         let first = change.encoded(1, encode);
         let again = change.encoded(1, encode);
         assert_eq!((&first[..], calls.get()), (&b"7 /b"[..], 1));
@@ -273,6 +303,7 @@ mod tests {
                 .map(|(index, event)| (index, event.path.to_string()))
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(
             indexes(Selection::new(vec![0, 2], 3)),
             [(0, "/a".to_owned()), (2, "/c".to_owned())]

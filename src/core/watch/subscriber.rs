@@ -4,45 +4,50 @@ use super::{Delay, Message, Ring, Selection, Watched};
 use crate::limits;
 use crate::types::Zxid;
 
-/// The id of a subscription within one hub. Ids grow and are not reused while the process runs.
+/// Identifies a subscriber within one hub. Ids increase and are not reused while the process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriberId(pub u64);
 
-/// Called when there is something to take, often under the hub's mutex. So it must not wait or call the hub.
+/// A callback that signals that there is something to take. It often runs under the hub's mutex, so
+/// it must not block or call the hub.
 pub type Wake = Box<dyn Fn() + Send + Sync>;
 
-/// Messages for which an empty mailbox keeps memory. The rest, which a burst has needed, is released.
+/// The capacity that a mailbox keeps when it becomes empty. Any extra memory from a burst is
+/// released.
 const MAILBOX_CAPACITY_KEPT: usize = 64;
 
-/// The messages that wait for a subscriber, oldest first: the zxid of a change in the ring, and the selected events.
+/// A subscriber's pending messages, oldest first. Each is the zxid of a change in the ring, and the
+/// selected events.
 pub(super) type Mailbox = VecDeque<(Zxid, Selection)>;
 
-/// The source of a subscriber's messages.
+/// Where a subscriber's next messages come from.
 pub(super) enum MessageSource {
-    /// From its mailbox, which `publish` fills.
+    /// The subscriber is up to date, and reads from the mailbox that `publish` fills.
     Live(Mailbox),
-    /// From the ring, after `upto`, until it has caught up.
+    /// The subscriber is catching up, and reads the ring after `upto`.
     Behind,
-    /// None: it needs a snapshot first.
+    /// The subscriber receives nothing until it has been sent a snapshot.
     Lost,
 }
 
 /// One stream, such as an SSE response or a long poll.
 pub struct Subscriber {
     pub(super) id: SubscriberId,
-    /// What it watches, in order.
+    /// What the subscriber watches, in sorted order.
     pub watched: Vec<Watched>,
-    /// Selects its wave if a policy spreads events over time.
+    /// Selects the subscriber's wave if a policy spreads events over time.
     pub(super) turn: u64,
-    /// The latest transaction when it subscribed.
+    /// The latest zxid at the time of subscribing.
     pub(super) joined: Zxid,
-    /// It was last known to have everything up to here. Greater than [`Ring::last`] only if the client has seen more on another node.
+    /// The zxid up to which the subscriber was last known to have received everything. It exceeds
+    /// [`Ring::last`] only if the client has seen more on another node.
     pub upto: Zxid,
     pub(super) source: MessageSource,
-    /// Whether it has been woken, or has to begin with `take`, and has not taken everything since.
+    /// Whether the subscriber is expected to call `take` without a further wake-up, because it has
+    /// just been woken or started and has not taken everything yet.
     pub(super) signalled: bool,
     pub(super) delay: Delay,
-    /// The IP address of its client, for operators; empty if it is unknown.
+    /// The client's IP address, for display to operators. Empty if unknown.
     pub address: Box<str>,
     pub(super) wake: Wake,
 }
@@ -53,7 +58,8 @@ impl Subscriber {
         matches!(&self.source, MessageSource::Live(mailbox) if mailbox.is_empty())
     }
 
-    /// Returns the number of messages in its mailbox. It is 0 while it is lost or catches up.
+    /// Returns the number of messages in the mailbox, which is 0 while the subscriber is lost or
+    /// catching up.
     pub fn pending(&self) -> usize {
         match &self.source {
             MessageSource::Live(mailbox) => mailbox.len(),
@@ -61,7 +67,7 @@ impl Subscriber {
         }
     }
 
-    /// Returns the transaction of the oldest message in the mailbox.
+    /// Returns the zxid of the oldest message in the mailbox.
     pub(super) fn oldest(&self) -> Option<Zxid> {
         match &self.source {
             MessageSource::Live(mailbox) => mailbox.front().map(|(zxid, _)| *zxid),
@@ -69,7 +75,7 @@ impl Subscriber {
         }
     }
 
-    /// Wakes it unless it has been woken and has not taken everything since.
+    /// Wakes the subscriber, unless it has already been signalled.
     pub(super) fn wake(&mut self) {
         if !self.signalled {
             self.signalled = true;
@@ -78,7 +84,8 @@ impl Subscriber {
     }
 }
 
-/// Takes the oldest messages out of a mailbox. `None` if the ring has dropped one of their changes.
+/// Takes up to `messages_max` of the oldest messages from `mailbox`. Returns `None` if the ring has
+/// evicted one of their changes.
 pub(super) fn from_mailbox(
     mailbox: &mut Mailbox,
     ring: &Ring,
@@ -89,40 +96,46 @@ pub(super) fn from_mailbox(
         ring.get(zxid).map(|change| Message { change: change.clone(), which })
     };
     let messages = mailbox.drain(..count).map(message).collect();
+
     if mailbox.is_empty() {
         mailbox.shrink_to(MAILBOX_CAPACITY_KEPT);
     }
     messages
 }
 
-/// How a stream begins, or begins again.
+/// How a stream starts or restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// It continues where the client stopped: `take` returns the missed messages, then new ones.
+    /// The stream continues where the client left off. `take` returns the missed messages, followed
+    /// by new ones.
     Resumed,
-    /// It needs a snapshot: the subscriber is lost until [`Hub::restart`](super::Hub::restart).
+    /// The stream needs a snapshot. The subscriber is lost until
+    /// [`Hub::restart`](super::Hub::restart) is called.
     Reset,
-    /// The client has seen more than this node has applied, and gets what follows that. A caller that does not trust it sends a snapshot
-    /// and calls [`Hub::restart`](super::Hub::restart).
+    /// The client has seen more than this node has applied, and will receive the changes after its
+    /// position. A caller that does not trust that position can send a snapshot and call
+    /// [`Hub::restart`](super::Hub::restart).
     Ahead,
 }
 
 /// The result of [`Hub::take`](super::Hub::take).
 #[derive(Debug)]
 pub struct Taken {
-    /// New messages, in the order of zxids.
+    /// The new messages, in zxid order.
     pub messages: Vec<Message>,
-    /// The missed messages are no longer available. More follow only after a snapshot and [`Hub::restart`](super::Hub::restart).
+    /// Whether missed messages are no longer available. If so, nothing more follows until a
+    /// snapshot is sent and [`Hub::restart`](super::Hub::restart) is called.
     pub lost: bool,
-    /// More messages are waiting. The subscriber is not woken for them.
+    /// Whether more messages are waiting. The subscriber will not be woken for them.
     pub more: bool,
-    /// The subscriber has everything up to here after these messages. A client may resume here.
+    /// The zxid up to which the subscriber has received everything, including these messages. A
+    /// client can resume from here.
     pub upto: Zxid,
 }
 
 macro_rules! bounds {
     ($($name:ident: $limit:ident,)*) => {
-        /// Limits of a hub. The default is that of the product. Tests use lower ones.
+        /// The limits of a hub. The defaults are the production values, and tests use lower ones.
         #[derive(Clone, Copy, Debug)]
         pub struct Bounds {
             $(
@@ -152,23 +165,23 @@ bounds! {
     watches_per_line_max: WATCHES_PER_LINE_MAX,
 }
 
-/// Metrics of a hub.
+/// The metrics of a hub. The cumulative counters start when the hub is created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HubMetrics {
-    /// Current subscribers.
+    /// The current number of subscribers.
     pub subscriptions: usize,
-    /// Their filters.
+    /// The total number of filters of all subscribers.
     pub filters: usize,
-    /// Subscribers whose messages are delayed.
+    /// The number of subscribers whose messages are delayed.
     pub held: usize,
-    /// Messages in all mailboxes.
+    /// The total number of messages in all mailboxes.
     pub pending: usize,
-    /// The approximate memory of the changes in the ring, in bytes.
+    /// The approximate memory usage of the ring in bytes.
     pub ring_bytes: usize,
-    /// Published transactions with events since the start.
+    /// The cumulative number of published transactions with events.
     pub published: u64,
-    /// Messages taken since the start.
+    /// The cumulative number of messages taken.
     pub delivered: u64,
-    /// How often a subscriber was too slow and lost messages, since the start.
+    /// The cumulative number of times that a subscriber was too slow and lost messages.
     pub overflows: u64,
 }

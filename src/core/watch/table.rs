@@ -5,16 +5,18 @@ use std::sync::Arc;
 use super::{Change, Concerned, Filter, Selection, ServiceName, SubscriberId, WatchKind, Watched};
 use crate::types::{Event, EventKind, ZnodePath};
 
-/// The subscribers of each path, service or namespace, ascending. What nobody watches has no entry.
+/// The sorted subscriber ids for each path, service or namespace. Keys without subscribers have no
+/// entry.
 type Audiences<K> = HashMap<K, Vec<SubscriberId>>;
 
-/// Subscribers, and the events of one change that match what they watch.
+/// An audience, and the indexes of the events in one change that match it.
 struct Hit<'a> {
     audience: &'a [SubscriberId],
     events: Vec<u32>,
 }
 
-/// Finds the subscribers of an event. Cost: O(depth + lengths of watched beginnings + matching subscribers).
+/// An index from events to their subscribers. A lookup takes O(depth + distinct lengths of watched
+/// prefixes + matching subscribers).
 #[derive(Default)]
 pub(super) struct Table {
     paths: [Audiences<ZnodePath>; WatchKind::ALL.len()],
@@ -22,15 +24,16 @@ pub(super) struct Table {
     namespaces: Audiences<Arc<str>>,
     names: Audiences<Arc<str>>,
     beginnings: Audiences<Arc<str>>,
-    /// How many of them have each length, in bytes.
+    /// The number of watched prefixes of each length in bytes. Lookups try only these lengths.
     lengths: BTreeMap<usize, usize>,
 }
 
 impl Table {
-    /// Adds a subscriber, or more that it watches. Cost: O(log audience) for each, if the subscriber is the newest one.
+    /// Registers subscriber `id` for everything in `watched`. Each entry takes O(log audience) if
+    /// the subscriber is the newest one.
     pub(super) fn insert(&mut self, id: SubscriberId, watched: &[Watched]) {
-        for one in watched {
-            let audience = match one {
+        for target in watched {
+            let audience = match target {
                 Watched::Znodes(Filter { path, kind }) => {
                     self.paths[*kind as usize].entry(path.clone()).or_default()
                 }
@@ -39,34 +42,35 @@ impl Table {
                     self.namespaces.entry(namespace.clone()).or_default()
                 }
                 Watched::Names(namespace) => self.names.entry(namespace.clone()).or_default(),
-                Watched::Beginning(text) => {
-                    if !self.beginnings.contains_key(text) {
-                        *self.lengths.entry(text.len()).or_default() += 1;
+                Watched::Beginning(prefix) => {
+                    if !self.beginnings.contains_key(prefix) {
+                        *self.lengths.entry(prefix.len()).or_default() += 1;
                     }
-                    self.beginnings.entry(text.clone()).or_default()
+                    self.beginnings.entry(prefix.clone()).or_default()
                 }
             };
-            if let Err(at) = audience.binary_search(&id) {
-                audience.insert(at, id);
+
+            if let Err(index) = audience.binary_search(&id) {
+                audience.insert(index, id);
             }
         }
     }
 
-    /// Removes something that a subscriber watches. Cost: O(audience) for each.
+    /// Unregisters subscriber `id` from everything in `watched`. Each entry takes O(audience).
     pub(super) fn remove(&mut self, id: SubscriberId, watched: &[Watched]) {
-        for one in watched {
-            match one {
+        for target in watched {
+            match target {
                 Watched::Znodes(Filter { path, kind }) => {
                     leave(&mut self.paths[*kind as usize], path, id);
                 }
                 Watched::Service(service) => leave(&mut self.services, service, id),
                 Watched::Services(namespace) => leave(&mut self.namespaces, namespace, id),
                 Watched::Names(namespace) => leave(&mut self.names, namespace, id),
-                Watched::Beginning(text) => {
-                    let was_watched = self.beginnings.contains_key(text);
-                    leave(&mut self.beginnings, text, id);
-                    if was_watched && !self.beginnings.contains_key(text) {
-                        self.lengths.entry(text.len()).and_modify(|count| *count -= 1);
+                Watched::Beginning(prefix) => {
+                    let was_watched = self.beginnings.contains_key(prefix);
+                    leave(&mut self.beginnings, prefix, id);
+                    if was_watched && !self.beginnings.contains_key(prefix) {
+                        self.lengths.entry(prefix.len()).and_modify(|count| *count -= 1);
                         self.lengths.retain(|_, count| *count > 0);
                     }
                 }
@@ -74,15 +78,16 @@ impl Table {
         }
     }
 
-    /// Returns whether a subscriber watches something that matches an event. Cost: O(depth · log audience).
+    /// Returns whether the event at index `event` of `change` matches anything that subscriber `id`
+    /// watches. Takes O(depth · log audience).
     pub(super) fn sees(&self, id: SubscriberId, change: &Change, event: usize) -> bool {
         let mut seen = false;
         self.visit(change, event, |audience| seen = seen || audience.binary_search(&id).is_ok());
         seen
     }
 
-    /// Returns the subscribers that watch one of the wanted events, with these, in the order of their ids. Subscribers that watch the same
-    /// share a selection.
+    /// Returns the subscribers that watch an event that satisfies `is_wanted`, in order of id, each
+    /// with its matching events. Subscribers that match the same audiences share one selection.
     pub(super) fn select(
         &self,
         change: &Change,
@@ -92,109 +97,131 @@ impl Table {
         if hits.is_empty() {
             return Vec::new();
         }
+
+        // Group the hits by subscriber.
         let mut pairs: Vec<(SubscriberId, usize)> = Vec::new();
         for (index, hit) in hits.iter().enumerate() {
             pairs.extend(hit.audience.iter().map(|id| (*id, index)));
         }
         pairs.sort_unstable();
-        let mut known: HashMap<Vec<usize>, Selection> = HashMap::new();
-        let mut paths = Vec::new();
+
+        // Merge each distinct combination of hits only once.
+        let mut cache: HashMap<Vec<usize>, Selection> = HashMap::new();
+        let mut hit_indexes = Vec::new();
         let mut selected = Vec::new();
         for group in pairs.chunk_by(|a, b| a.0 == b.0) {
-            paths.clear();
-            paths.extend(group.iter().map(|pair| pair.1));
-            let selection = match known.get(&paths) {
+            hit_indexes.clear();
+            hit_indexes.extend(group.iter().map(|pair| pair.1));
+            let selection = match cache.get(&hit_indexes) {
                 Some(selection) => selection.clone(),
                 None => {
-                    let selection = merge(&hits, &paths, change.events().len());
-                    known.insert(paths.clone(), selection.clone());
+                    let selection = merge(&hits, &hit_indexes, change.events().len());
+                    cache.insert(hit_indexes.clone(), selection.clone());
                     selection
                 }
             };
             selected.push((group[0].0, selection));
         }
+
         selected
     }
 
-    /// Returns the audiences of the wanted events.
+    /// Returns the audiences of the events that satisfy `is_wanted`.
     fn hits<'a>(&'a self, change: &Change, is_wanted: impl Fn(&Event) -> bool) -> Vec<Hit<'a>> {
         let mut hits: Vec<Hit<'a>> = Vec::new();
-        // By the address of the audience, which is never empty.
-        let mut known: HashMap<*const SubscriberId, usize> = HashMap::new();
+
+        // Identify each audience by its address, which is unique because an audience is never
+        // empty.
+        let mut positions: HashMap<*const SubscriberId, usize> = HashMap::new();
         for (index, event) in (0u32..).zip(change.events()) {
             if !is_wanted(event) {
                 continue;
             }
             self.visit(change, index as usize, |audience| {
-                let at = *known.entry(audience.as_ptr()).or_insert(hits.len());
-                if at == hits.len() {
+                let position = *positions.entry(audience.as_ptr()).or_insert(hits.len());
+                if position == hits.len() {
                     hits.push(Hit { audience, events: Vec::new() });
                 }
-                hits[at].events.push(index);
+                hits[position].events.push(index);
             });
         }
+
         hits
     }
 
-    /// Calls `found` for each audience of an event. Only this function defines who sees it.
+    /// Calls `visitor` for each audience of the event at index `event`. This is the only place that
+    /// defines who sees an event.
     fn visit<'a>(
         &'a self,
         change: &Change,
         event: usize,
-        mut found: impl FnMut(&'a [SubscriberId]),
+        mut visitor: impl FnMut(&'a [SubscriberId]),
     ) {
-        let concerned = change.concerned(event);
+        let affected = change.concerned(event);
         let event = &change.events()[event];
-        let comes_or_goes = event.kind != EventKind::DataChanged;
-        if let Some(Concerned { service, is_list }) = concerned {
+        let is_create_or_delete = event.kind != EventKind::DataChanged;
+
+        // Service watches.
+        if let Some(Concerned { service, is_list }) = affected {
             let namespace = &service.namespace;
-            let names = self.names.get(namespace).filter(|_| *is_list && comes_or_goes);
+            let names = self.names.get(namespace).filter(|_| *is_list && is_create_or_delete);
             let audiences = [self.services.get(service), self.namespaces.get(namespace), names];
-            audiences.into_iter().flatten().for_each(|audience| found(audience));
+            for audience in audiences.into_iter().flatten() {
+                visitor(audience);
+            }
         }
-        let mut look = |kind: WatchKind, path: &str| {
+
+        // Watches on the znode itself, on its parent, and on subtrees that contain it.
+        let mut visit_path = |kind: WatchKind, path: &str| {
             if let Some(audience) = self.paths[kind as usize].get(path) {
-                found(audience);
+                visitor(audience);
             }
         };
         let path = event.path.as_str();
-        look(WatchKind::Data, path);
-        if comes_or_goes {
-            look(WatchKind::Children, path);
-            look(WatchKind::ChildrenData, path);
+        visit_path(WatchKind::Data, path);
+        if is_create_or_delete {
+            visit_path(WatchKind::Children, path);
+            visit_path(WatchKind::ChildrenData, path);
         }
         if let Some(parent) = event.path.parent_str() {
-            look(WatchKind::ChildrenData, parent);
-            if comes_or_goes {
-                look(WatchKind::Children, parent);
+            visit_path(WatchKind::ChildrenData, parent);
+            if is_create_or_delete {
+                visit_path(WatchKind::Children, parent);
             }
         }
         for ancestor in event.path.self_and_ancestors() {
-            look(WatchKind::Subtree, ancestor);
+            visit_path(WatchKind::Subtree, ancestor);
         }
+
+        // Prefix watches.
         for length in self.lengths.keys() {
-            let audience = path.get(..*length).and_then(|text| self.beginnings.get(text));
-            audience.into_iter().for_each(|audience| found(audience));
+            if let Some(audience) =
+                path.get(..*length).and_then(|prefix| self.beginnings.get(prefix))
+            {
+                visitor(audience);
+            }
         }
     }
 }
 
+/// Removes `id` from the audience of `key`, and drops the audience if it becomes empty.
 fn leave<K: Hash + Eq>(audiences: &mut Audiences<K>, key: &K, id: SubscriberId) {
     let Some(audience) = audiences.get_mut(key) else { return };
-    if let Ok(at) = audience.binary_search(&id) {
-        audience.remove(at);
+    if let Ok(index) = audience.binary_search(&id) {
+        audience.remove(index);
     }
     if audience.is_empty() {
         audiences.remove(key);
     }
 }
 
-fn merge(hits: &[Hit<'_>], paths: &[usize], events: usize) -> Selection {
+/// Returns the union of the events of the hits at `hit_indexes`.
+fn merge(hits: &[Hit<'_>], hit_indexes: &[usize], event_count: usize) -> Selection {
     let mut indexes: Vec<u32> =
-        paths.iter().flat_map(|at| hits[*at].events.iter().copied()).collect();
+        hit_indexes.iter().flat_map(|index| hits[*index].events.iter().copied()).collect();
     indexes.sort_unstable();
     indexes.dedup();
-    Selection::new(indexes, events)
+    Selection::new(indexes, event_count)
 }
 
 #[cfg(test)]
@@ -211,10 +238,12 @@ mod tests {
         table.select(&Change::new(Zxid(1), events), |_| true)
     }
 
-    /// The events that a watch of this kind on `/a/b` gets, out of every kind at every path around it.
+    /// Fires every kind of event at paths around `/a/b`, and returns those that a watch of `kind`
+    /// on `/a/b` receives.
     fn seen(kind: WatchKind) -> Vec<String> {
         let mut table = Table::default();
         table.insert(SubscriberId(1), &[filter(kind, "/a/b").into()]);
+
         let mut seen = Vec::new();
         for path in ["/", "/a", "/a/b", "/a/bb", "/a/b/c", "/a/b/c/d", "/x"] {
             for kind in KINDS {
@@ -254,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subtree_watch_sees_everything_at_and_below_but_no_namesake() {
+    fn a_subtree_watch_sees_everything_under_its_path_but_no_similar_names() {
         let below = ["/a/b", "/a/b/c", "/a/b/c/d"];
         let expected: Vec<String> =
             below.iter().flat_map(|path| KINDS.map(|kind| format!("{kind:?} {path}"))).collect();
@@ -269,6 +298,7 @@ mod tests {
         for (id, kind) in (1..).zip(kinds) {
             table.insert(SubscriberId(id), &[filter(kind, "/").into()]);
         }
+
         let ids = |kind, path| {
             select(&table, vec![event(kind, path)]).iter().map(|(id, _)| id.0).collect::<Vec<_>>()
         };
@@ -287,12 +317,14 @@ mod tests {
         table.insert(SubscriberId(2), &overlapping);
         table.insert(SubscriberId(3), &[filter(WatchKind::Subtree, "/").into()]);
         table.insert(SubscriberId(4), &[filter(WatchKind::Data, "/z").into()]);
+
         let events = vec![
             event(Created, "/a/x"),
             event(Created, "/b"),
             event(DataChanged, "/a"),
             event(Deleted, "/a/x"),
         ];
+
         let selected = select(&table, events);
         let only = Selection::Only(Arc::from([0, 2, 3]));
         assert_eq!(
@@ -303,6 +335,7 @@ mod tests {
                 (SubscriberId(3), Selection::All)
             ]
         );
+
         let (Selection::Only(one), Selection::Only(two)) = (&selected[0].1, &selected[1].1) else {
             panic!("partial selections: {selected:?}");
         };
@@ -316,6 +349,7 @@ mod tests {
         let filters = filters.map(Watched::from);
         table.insert(SubscriberId(1), &filters);
         table.insert(SubscriberId(2), &filters[..1]);
+
         table.remove(SubscriberId(1), &filters);
         assert_eq!(select(&table, vec![event(Created, "/a")]), [(SubscriberId(2), Selection::All)]);
         table.remove(SubscriberId(2), &filters[..1]);
@@ -323,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_watched_in_any_case_and_with_all_of_its_namespace() {
+    fn service_watches_ignore_case_and_can_cover_a_namespace() {
         let mut table = Table::default();
         let watched = [
             Watched::Service(ServiceName::new("", "web")),
@@ -332,30 +366,32 @@ mod tests {
             Watched::Services("red".into()),
             Watched::Names("".into()),
         ];
-        for (id, one) in (1..).zip(&watched) {
-            table.insert(SubscriberId(id), std::slice::from_ref(one));
+        for (id, target) in (1..).zip(&watched) {
+            table.insert(SubscriberId(id), std::slice::from_ref(target));
         }
+
         let seen = |namespace: &str, name: &str, is_list: bool| {
             let concerned = Concerned { service: ServiceName::new(namespace, name), is_list };
             let change = Change::new(Zxid(1), vec![event(Created, "/x"), event(Created, "/y")]);
             let change = change.concerning(vec![Some(concerned), None]);
             let selected = table.select(&change, |_| true).into_iter();
-            let all = selected.map(|(id, which)| {
-                assert_eq!(which, Selection::Only(Arc::from([0])));
+            let ids = selected.map(|(id, selection)| {
+                assert_eq!(selection, Selection::Only(Arc::from([0])));
                 id.0
             });
-            all.collect::<Vec<_>>()
+            ids.collect::<Vec<_>>()
         };
         assert_eq!((seen("", "WEB", true), seen("", "db", false)), (vec![1, 3, 5], vec![3]));
         assert_eq!((seen("red", "web", false), seen("blue", "web", true)), (vec![2, 4], vec![]));
-        for (id, one) in (1..).zip(&watched) {
-            table.remove(SubscriberId(id), std::slice::from_ref(one));
+
+        for (id, target) in (1..).zip(&watched) {
+            table.remove(SubscriberId(id), std::slice::from_ref(target));
         }
         assert!(table.services.is_empty() && table.namespaces.is_empty() && table.names.is_empty());
     }
 
     #[test]
-    fn a_beginning_of_a_key_is_watched_in_directories_and_names() {
+    fn a_key_prefix_matches_both_directories_and_names() {
         let mut table = Table::default();
         let range = |key: &str, end: &str| KeyRange {
             key: Data::new(key.as_bytes()),
@@ -363,20 +399,23 @@ mod tests {
         };
         let watched = [("/s/user", "/s/uses"), ("/s/user/", "/s/user0"), ("/s/user", "")];
         let watched = watched.map(|(key, end)| Watched::keys(&range(key, end)).unwrap());
-        for (id, all) in (1..).zip(&watched) {
-            table.insert(SubscriberId(id), all);
+        for (id, targets) in (1..).zip(&watched) {
+            table.insert(SubscriberId(id), targets);
         }
+
         let seen = |key: &str| {
             let path = ZnodePath::of_key(key.as_bytes()).unwrap();
             let change = Change::new(Zxid(1), vec![event(DataChanged, path.as_str())]);
             table.select(&change, |_| true).iter().map(|(id, _)| id.0).collect::<Vec<_>>()
         };
-        let found = ["/s/user", "/s/user/1", "/s/users/1", "/s/users", "/s/use/r", "/s/us"];
-        assert_eq!(found.map(seen), [vec![1, 3], vec![1, 2], vec![1], vec![1], vec![], vec![]]);
-        for (id, all) in (1..).zip(&watched) {
-            table.remove(SubscriberId(id), all);
+        let keys = ["/s/user", "/s/user/1", "/s/users/1", "/s/users", "/s/use/r", "/s/us"];
+        assert_eq!(keys.map(seen), [vec![1, 3], vec![1, 2], vec![1], vec![1], vec![], vec![]]);
+
+        for (id, targets) in (1..).zip(&watched) {
+            table.remove(SubscriberId(id), targets);
         }
         assert!(table.beginnings.is_empty() && table.lengths.is_empty());
+
         let long = format!("/s/{}", "x".repeat(BEGINNING_BYTES_MAX));
         let directory = filter(WatchKind::Subtree, "/etcd/^/s").into();
         let long = range(&format!("{long}a"), &format!("{long}b"));

@@ -4,47 +4,58 @@ use std::collections::{HashMap, HashSet};
 use super::Bounds;
 use crate::types::{Event, EventKind, EventType, ZnodePath, Zxid};
 
-/// The id of a connection that watches paths, as long as it exists.
+/// Identifies a connection in [`Watches`] for as long as the connection exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatcherId(u32);
 
-/// Bits of a packed word that hold the mode.
+/// The number of low bits in a packed word that hold the mode.
 const MODE_BITS: u32 = 2;
-/// The greatest watcher or slot that fits into a word with a mode.
+/// The largest watcher id or slot index that fits into a packed word.
 const INDEX_MAX: u32 = u32::MAX >> MODE_BITS;
 
-/// The watches of all connections that follow ZooKeeper's rules. Most of them fire once. A watch costs 4 bytes at its path and
-/// about 8 at its connection, whatever the length of the path.
+/// The ZooKeeper-style watches of all connections, most of which fire only once.
 ///
-/// Two parts have to agree, and only `link` and `unlink` change them: the audience of a path, a sorted list of (watcher, mode),
-/// and the keys of a watcher, a set of (path, mode). A path without an audience has no slot.
+/// A watch takes 4 bytes in its path's entry and about 8 in its connection's, regardless of the
+/// length of the path. It is stored twice: in the path's audience, a sorted list of (watcher,
+/// mode), and in the watcher's keys, a set of (slot, mode). Only `link`, `unlink` and `collect`
+/// modify these, and they keep both in sync. A path without an audience has no slot.
 #[derive(Default)]
 pub struct Watches {
     watches_max: usize,
     watches_per_line_max: usize,
     slots: Vec<Slot>,
+
+    /// The indexes of unused slots.
     free: Vec<u32>,
     by_path: HashMap<ZnodePath, u32>,
     watchers: HashMap<WatcherId, Watcher>,
+
+    /// The most recently assigned watcher id.
     latest: u32,
+
+    /// The total number of watches.
     watches: usize,
+
+    /// The number of recursive watches.
     recursive: usize,
-    /// Buffers for the watchers of an event, reused for the next one.
+    /// The sorted watchers to notify of the current event. The buffer is reused across events.
     notified: Vec<WatcherId>,
+
+    /// The sorted watchers that have already been notified of the current event.
     notified_before: Vec<WatcherId>,
 }
 
 #[derive(Default)]
 struct Watcher {
-    /// A slot and a mode packed into each word.
+    /// The connection's watches, each a slot index and a mode packed into one word.
     keys: HashSet<u32>,
-    /// The bytes of the paths, each as often as it is watched.
+    /// The total length of the watched paths, counting each path once per watch.
     path_bytes: usize,
 }
 
 struct Slot {
     path: ZnodePath,
-    /// A watcher and a mode packed into each word, ascending.
+    /// The watches on `path` in ascending order, each a watcher id and a mode packed into one word.
     audience: Vec<u32>,
 }
 
@@ -57,58 +68,67 @@ fn unpack(word: u32) -> (u32, WatchMode) {
 }
 
 impl Watches {
-    /// Returns a table without connections.
+    /// Creates an empty table with the limits in `bounds`.
     pub fn new(bounds: Bounds) -> Watches {
         let Bounds { watches_max, watches_per_line_max, .. } = bounds;
         Watches { watches_max, watches_per_line_max, ..Watches::default() }
     }
 
-    /// Adds a connection without watches. `None` if there are 2^30 already.
+    /// Registers a connection and returns its id. Returns `None` if there are already 2^30
+    /// connections.
     pub fn enter(&mut self) -> Option<WatcherId> {
         if self.watchers.len() >= INDEX_MAX as usize {
             return None;
         }
-        // Ids are reused after 2^30 connections, except those still in use.
+
+        // Ids wrap around after 2^30 connections, so skip those that are still in use.
         loop {
             self.latest = if self.latest >= INDEX_MAX { 1 } else { self.latest + 1 };
             let id = WatcherId(self.latest);
-            if let Entry::Vacant(place) = self.watchers.entry(id) {
-                place.insert(Watcher::default());
+            if let Entry::Vacant(entry) = self.watchers.entry(id) {
+                entry.insert(Watcher::default());
                 return Some(id);
             }
         }
     }
 
-    /// Removes at most `max` watches of a closed connection, and then the connection. Returns whether that was all. Cost: O(max ·
-    /// log audience), and moving the audiences in memory.
+    /// Removes up to `max` watches of a closed connection, and the connection itself once it has
+    /// none left. Returns whether the connection is gone.
+    ///
+    /// Takes O(`max` · log audience), plus the cost of shifting the audiences in memory.
     pub fn leave(&mut self, id: WatcherId, max: usize) -> bool {
         let Some(watcher) = self.watchers.get(&id) else { return true };
-        let some: Vec<u32> = watcher.keys.iter().take(max).copied().collect();
-        for key in &some {
+        let keys: Vec<u32> = watcher.keys.iter().take(max).copied().collect();
+        for key in &keys {
             let (slot, mode) = unpack(*key);
             self.unlink(id, slot, mode);
         }
-        let is_all = self.watchers.get(&id).is_none_or(|watcher| watcher.keys.is_empty());
-        if is_all {
+
+        let is_done = self.watchers.get(&id).is_none_or(|watcher| watcher.keys.is_empty());
+        if is_done {
             self.watchers.remove(&id);
         }
-        is_all
+        is_done
     }
 
-    /// Sets a watch, unless it exists or the connection does not. Error: the node or the connection has reached its limit.
+    /// Sets a watch. Does nothing if the watch already exists or the connection is unknown. Fails
+    /// if the node or the connection has reached its limit.
     pub fn add(
         &mut self,
         id: WatcherId,
         path: &ZnodePath,
         mode: WatchMode,
     ) -> Result<(), WatchesFull> {
-        let Some(own) = self.watchers.get(&id).map(|it| it.keys.len()) else { return Ok(()) };
+        let Some(watch_count) = self.watchers.get(&id).map(|watcher| watcher.keys.len()) else {
+            return Ok(());
+        };
         if self.has(id, path.as_str(), mode) {
             return Ok(());
         }
-        if self.watches >= self.watches_max || own >= self.watches_per_line_max {
+        if self.watches >= self.watches_max || watch_count >= self.watches_per_line_max {
             return Err(WatchesFull);
         }
+
         let slot = self.slot(path);
         self.link(id, slot, mode);
         Ok(())
@@ -122,30 +142,33 @@ impl Watches {
         }
     }
 
-    /// Returns whether a watch exists.
+    /// Returns whether the given watch is set.
     pub fn has(&self, id: WatcherId, path: &str, mode: WatchMode) -> bool {
         let Some(slot) = self.by_path.get(path) else { return false };
-        self.watchers.get(&id).is_some_and(|it| it.keys.contains(&pack(*slot, mode)))
+        self.watchers.get(&id).is_some_and(|watcher| watcher.keys.contains(&pack(*slot, mode)))
     }
 
-    /// Fires the watches that match an event, and calls `tell` for each connection, at most once per table. Recursive watches on
-    /// `hidden_from` and its ancestors do not fire. Cost: O(depth + audience). Source: ZooKeeper `DataTree` and `WatchManager` of 3.9.
+    /// Fires the watches that match `event`, calling `notify` at most once per connection and
+    /// notification. Follows `DataTree` and `WatchManager` in ZooKeeper 3.9.
+    ///
+    /// Recursive watches on `hidden_from` and its ancestors do not fire. Takes O(depth + audience).
     pub fn fire(
         &mut self,
         event: &Event,
         hidden_from: Option<&str>,
-        tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
-        self.fire_for(Recipients::All, event, hidden_from, tell);
+        self.fire_for(Recipients::All, event, hidden_from, notify);
     }
 
-    /// Like [`Watches::fire`], for some connections. The one-time watches of the others stay set.
+    /// Like [`Watches::fire`], but only for `recipients`. The one-shot watches of other connections
+    /// stay set.
     pub fn fire_for(
         &mut self,
         recipients: Recipients,
         event: &Event,
         hidden_from: Option<&str>,
-        mut tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        mut notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
         let path = &event.path;
         let kind = match event.kind {
@@ -153,111 +176,127 @@ impl Watches {
             EventKind::Deleted => EventType::NodeDeleted,
             EventKind::DataChanged => EventType::NodeDataChanged,
         };
+
+        // Data, persistent and recursive watches see every event.
         self.notified_before.clear();
         self.collect(recipients, path.as_str(), |mode| mode != WatchMode::Child, WatchMode::Data);
         self.add_recursive(recipients, path, hidden_from.map_or(0, str::len));
-        self.pass_on(kind, path, Whose::Own, &mut tell);
+        self.pass_on(kind, path, Whose::Own, &mut notify);
+
+        // A deletion also fires the child watches of the znode itself, but a connection that has
+        // just been notified must not be notified twice.
         if event.kind == EventKind::Deleted {
             std::mem::swap(&mut self.notified, &mut self.notified_before);
             self.fire_child(recipients, path.as_str());
-            self.pass_on(kind, path, Whose::Own, &mut tell);
+            self.pass_on(kind, path, Whose::Own, &mut notify);
             self.notified_before.clear();
         }
+
         if event.kind != EventKind::DataChanged {
-            self.fire_parent(recipients, path, &mut tell);
+            self.fire_parent(recipients, path, &mut notify);
         }
     }
 
-    /// Like [`Watches::fire`] for a znode that appears in its list or disappears from it although it exists all the time: its own watches
-    /// do not fire.
+    /// Like [`Watches::fire`], for a znode that appears in or disappears from its parent's list
+    /// while it continues to exist. The watches on the znode itself do not fire.
     pub fn fire_listed(
         &mut self,
         event: &Event,
         hidden_from: Option<&str>,
-        tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
-        self.fire_listed_for(Recipients::All, event, hidden_from, tell);
+        self.fire_listed_for(Recipients::All, event, hidden_from, notify);
     }
 
-    /// Like [`Watches::fire_listed`], for some connections.
+    /// Like [`Watches::fire_listed`], but only for `recipients`.
     pub fn fire_listed_for(
         &mut self,
         recipients: Recipients,
         event: &Event,
         hidden_from: Option<&str>,
-        mut tell: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        mut notify: impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
         self.notified_before.clear();
         self.notified.clear();
         self.add_recursive(recipients, &event.path, hidden_from.map_or(0, str::len));
+
         let kind = match event.kind {
             EventKind::Deleted => EventType::NodeDeleted,
             _ => EventType::NodeCreated,
         };
-        self.pass_on(kind, &event.path, Whose::Own, &mut tell);
-        self.fire_parent(recipients, &event.path, &mut tell);
+        self.pass_on(kind, &event.path, Whose::Own, &mut notify);
+        self.fire_parent(recipients, &event.path, &mut notify);
     }
 
+    /// Fires the child watches on the parent of `path`.
     fn fire_parent(
         &mut self,
         recipients: Recipients,
         path: &ZnodePath,
-        tell: &mut impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        notify: &mut impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
         let Some(parent) = path.parent_str() else { return };
         let Some(slot) = self.by_path.get(parent) else { return };
         let parent = self.slots[*slot as usize].path.clone();
+
         self.fire_child(recipients, parent.as_str());
-        self.pass_on(EventType::NodeChildrenChanged, &parent, Whose::Parents, tell);
+        self.pass_on(EventType::NodeChildrenChanged, &parent, Whose::Parents, notify);
     }
 
-    /// Notifies the watchers in `notified`, except watchers already notified of the same event.
+    /// Calls `notify` for each watcher in `notified` that is not in `notified_before`.
     fn pass_on(
         &mut self,
         kind: EventType,
         path: &ZnodePath,
-        whose: Whose,
-        tell: &mut impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
+        acl_source: Whose,
+        notify: &mut impl FnMut(WatcherId, EventType, &ZnodePath, Whose),
     ) {
         for id in &self.notified {
             if self.notified_before.binary_search(id).is_err() {
-                tell(*id, kind, path, whose);
+                notify(*id, kind, path, acl_source);
             }
         }
     }
 
-    /// Adds the recursive watchers of the ancestors of a znode to `notified`, if their path has more than `hidden` bytes.
-    fn add_recursive(&mut self, recipients: Recipients, path: &ZnodePath, hidden: usize) {
+    /// Adds the recursive watchers on the ancestors of `path` to `notified`. Skips ancestors whose
+    /// path is at most `hidden_len` bytes long.
+    fn add_recursive(&mut self, recipients: Recipients, path: &ZnodePath, hidden_len: usize) {
         if self.recursive == 0 {
             return;
         }
-        for ancestor in path.self_and_ancestors().skip(1).take_while(|it| it.len() > hidden) {
+
+        for ancestor in
+            path.self_and_ancestors().skip(1).take_while(|ancestor| ancestor.len() > hidden_len)
+        {
             let Some(slot) = self.by_path.get(ancestor) else { continue };
             let words = self.slots[*slot as usize].audience.iter().map(|word| unpack(*word));
             let recursive = words.filter(|(_, mode)| *mode == WatchMode::Recursive);
             let ids = recursive.map(|(id, _)| WatcherId(id));
             self.notified.extend(ids.filter(|id| recipients.include(*id)));
         }
+
         self.notified.sort_unstable();
         self.notified.dedup();
     }
 
-    /// Collects the watchers of a znode's children and removes one-time watches.
+    /// Collects the watchers of the children of `path`, and removes their one-shot watches.
     fn fire_child(&mut self, recipients: Recipients, path: &str) {
         let wanted = |mode| matches!(mode, WatchMode::Child | WatchMode::Persistent);
         self.collect(recipients, path, wanted, WatchMode::Child);
     }
 
-    /// Puts the watchers of this path with a wanted mode into `notified`, in ascending order, and removes one-time watches.
+    /// Fills `notified`, in ascending order, with the watchers of `path` whose mode satisfies
+    /// `wanted`. Removes the watches with the mode `one_shot`.
     fn collect(
         &mut self,
         recipients: Recipients,
         path: &str,
         wanted: impl Fn(WatchMode) -> bool,
-        once: WatchMode,
+        one_shot: WatchMode,
     ) {
         self.notified.clear();
         let Some(slot) = self.by_path.get(path).copied() else { return };
+
         let Slot { audience, path } = &mut self.slots[slot as usize];
         let (notified, watchers, watches) =
             (&mut self.notified, &mut self.watchers, &mut self.watches);
@@ -271,27 +310,32 @@ impl Watches {
             if wanted(mode) && notified.last() != Some(&id) {
                 notified.push(id);
             }
-            let stays = mode != once;
-            if !stays {
-                *watches -= 1;
-                if let Some(watcher) = watchers.get_mut(&id) {
-                    watcher.keys.remove(&pack(slot, mode));
-                    watcher.path_bytes -= path.as_str().len();
-                    // After nearly all watches of a connection have fired, most of their memory is released.
-                    if watcher.keys.capacity() > 64.max(watcher.keys.len() * 8) {
-                        watcher.keys.shrink_to(watcher.keys.len() * 2);
-                    }
+            if mode != one_shot {
+                return true;
+            }
+
+            *watches -= 1;
+            if let Some(watcher) = watchers.get_mut(&id) {
+                watcher.keys.remove(&pack(slot, mode));
+                watcher.path_bytes -= path.as_str().len();
+
+                // Release memory once nearly all of a connection's watches have fired.
+                if watcher.keys.capacity() > 64.max(watcher.keys.len() * 8) {
+                    watcher.keys.shrink_to(watcher.keys.len() * 2);
                 }
             }
-            stays
+            false
         });
+
         self.release_if_empty(slot);
     }
 
+    /// Returns the index of the slot for `path`, allocating one if necessary.
     fn slot(&mut self, path: &ZnodePath) -> u32 {
         if let Some(slot) = self.by_path.get(path) {
             return *slot;
         }
+
         let fresh = Slot { path: path.clone(), audience: Vec::new() };
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -303,6 +347,7 @@ impl Watches {
                 self.slots.len() as u32 - 1
             }
         };
+
         self.by_path.insert(path.clone(), slot);
         slot
     }
@@ -312,30 +357,36 @@ impl Watches {
         let Slot { audience, path } = &mut self.slots[slot as usize];
         watcher.keys.insert(pack(slot, mode));
         watcher.path_bytes += path.as_str().len();
+
         let word = pack(id.0, mode);
-        if let Err(at) = audience.binary_search(&word) {
-            audience.insert(at, word);
+        if let Err(index) = audience.binary_search(&word) {
+            audience.insert(index, word);
         }
+
         self.watches += 1;
         self.recursive += usize::from(mode == WatchMode::Recursive);
     }
 
+    /// Removes a watch from both indexes. Returns whether it existed.
     fn unlink(&mut self, id: WatcherId, slot: u32, mode: WatchMode) -> bool {
         let Some(watcher) = self.watchers.get_mut(&id) else { return false };
         if !watcher.keys.remove(&pack(slot, mode)) {
             return false;
         }
+
         let Slot { audience, path } = &mut self.slots[slot as usize];
         watcher.path_bytes -= path.as_str().len();
-        if let Ok(at) = audience.binary_search(&pack(id.0, mode)) {
-            audience.remove(at);
+        if let Ok(index) = audience.binary_search(&pack(id.0, mode)) {
+            audience.remove(index);
         }
+
         self.watches -= 1;
         self.recursive -= usize::from(mode == WatchMode::Recursive);
         self.release_if_empty(slot);
         true
     }
 
+    /// Frees `slot` if its audience is empty.
     fn release_if_empty(&mut self, slot: u32) {
         let Slot { path, audience } = &mut self.slots[slot as usize];
         if audience.is_empty() {
@@ -346,7 +397,8 @@ impl Watches {
         }
     }
 
-    /// Returns the bytes of the paths that a connection watches, each as often as it is watched.
+    /// Returns the total length of the paths that a connection watches, counting each path once per
+    /// watch.
     pub fn path_bytes(&self, id: WatcherId) -> usize {
         self.watchers.get(&id).map_or(0, |watcher| watcher.path_bytes)
     }
@@ -366,49 +418,57 @@ impl Watches {
         self.by_path.len()
     }
 
-    /// Returns the number of connections with watches. Cost: O(connections).
+    /// Returns the number of connections that have at least one watch. Takes O(connections).
     pub fn watching(&self) -> usize {
-        self.watchers.values().filter(|it| !it.keys.is_empty()).count()
+        self.watchers.values().filter(|watcher| !watcher.keys.is_empty()).count()
     }
 
-    /// Returns how many connections watch a path for which `is_wanted` is true. Cost: O(paths + the audiences of those).
+    /// Counts the connections that watch a path that satisfies `is_wanted`. Takes O(paths + the
+    /// audiences of the matching paths).
     pub fn watching_any(&self, is_wanted: impl Fn(&str) -> bool) -> usize {
         let slots = self.by_path.iter().filter(|(path, _)| is_wanted(path.as_str()));
         let words = slots.flat_map(|(_, slot)| &self.slots[*slot as usize].audience);
         words.map(|word| unpack(*word).0).collect::<HashSet<u32>>().len()
     }
 
-    /// Returns the connections that would be notified of a new child ([`WatchMode::Child`]) or of new data ([`WatchMode::Data`]).
-    pub fn following(&self, path: &str, what: WatchMode) -> Vec<WatcherId> {
-        let mut found = Vec::new();
-        let mut at = path;
+    /// Returns the connections that would be notified if `path` got a new child (when `change` is
+    /// [`WatchMode::Child`]) or new data (when it is [`WatchMode::Data`]).
+    pub fn following(&self, path: &str, change: WatchMode) -> Vec<WatcherId> {
+        let mut watchers = Vec::new();
+
+        // Walk from `path` up to the root, because recursive watches on ancestors match too.
+        let mut current = path;
         loop {
-            let slot = self.by_path.get(at).map(|slot| &self.slots[*slot as usize]);
-            let words = slot.into_iter().flat_map(|slot| slot.audience.iter());
-            found.extend(words.filter_map(|word| {
-                let (index, mode) = unpack(*word);
-                let hears = match mode {
-                    WatchMode::Recursive => true,
-                    WatchMode::Persistent => at == path,
-                    once => once == what && at == path,
-                };
-                hears.then_some(WatcherId(index))
-            }));
-            match at.rsplit_once('/') {
-                Some(("", "")) | None => {
-                    found.sort_unstable();
-                    found.dedup();
-                    return found;
+            if let Some(slot) = self.by_path.get(current) {
+                for word in &self.slots[*slot as usize].audience {
+                    let (index, mode) = unpack(*word);
+                    let is_match = match mode {
+                        WatchMode::Recursive => true,
+                        WatchMode::Persistent => current == path,
+                        one_shot => one_shot == change && current == path,
+                    };
+                    if is_match {
+                        watchers.push(WatcherId(index));
+                    }
                 }
-                Some(("", _)) => at = "/",
-                Some((parent, _)) => at = parent,
             }
+
+            current = match current.rsplit_once('/') {
+                Some(("", "")) | None => break,
+                Some(("", _)) => "/",
+                Some((parent, _)) => parent,
+            };
         }
+
+        watchers.sort_unstable();
+        watchers.dedup();
+        watchers
     }
 
-    /// Returns the watched paths of one connection in order, each once. Cost: O(watches of it · log).
+    /// Returns the sorted, deduplicated paths that a connection watches. Takes O(n log n) in the
+    /// number of its watches.
     pub fn paths_of(&self, id: WatcherId) -> Vec<&ZnodePath> {
-        let keys = self.watchers.get(&id).into_iter().flat_map(|it| &it.keys);
+        let keys = self.watchers.get(&id).into_iter().flat_map(|watcher| &watcher.keys);
         let mut paths: Vec<_> = keys.map(|key| &self.slots[unpack(*key).0 as usize].path).collect();
         paths.sort_unstable();
         paths.dedup();
@@ -419,32 +479,34 @@ impl Watches {
 /// How a connection watches a path. A connection can use several modes for one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchMode {
-    /// Once: the znode is created or deleted, or its data changes. Source: ZooKeeper `exists`, `getData`.
+    /// Fires once when the znode is created or deleted, or its data changes. Set by ZooKeeper's
+    /// `exists` and `getData`.
     Data = 0,
-    /// Once: its list of children changes, or it is deleted. Source: ZooKeeper `getChildren`.
+    /// Fires once when the znode's list of children changes, or the znode is deleted. Set by
+    /// ZooKeeper's `getChildren`.
     Child = 1,
-    /// Both of the above, until removed.
+    /// Fires for the events of both `Data` and `Child`, until it is removed.
     Persistent = 2,
-    /// Like `Data`, for the znode and everything below it, until removed.
+    /// Fires like `Data` for the znode and all of its descendants, until it is removed.
     Recursive = 3,
 }
 
-/// All modes.
+/// All watch modes, indexed by their numeric value.
 pub const WATCH_MODES: [WatchMode; 4] =
     [WatchMode::Data, WatchMode::Child, WatchMode::Persistent, WatchMode::Recursive];
 
-/// A watch that fired.
+/// The notification that a fired watch sends to its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// The transaction that fired it.
+    /// The transaction that fired the watch.
     pub zxid: Zxid,
     /// The kind of change.
     pub kind: EventType,
-    /// The path.
+    /// The path that the notification is about.
     pub path: ZnodePath,
 }
 
-/// The connections whose watches an event fires.
+/// Selects the connections whose watches an event fires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recipients {
     /// Every connection.
@@ -465,15 +527,16 @@ impl Recipients {
     }
 }
 
-/// A watch could not be set: the node or the connection has reached its limit.
+/// The error returned when a watch cannot be set because the node or the connection has reached its
+/// limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchesFull;
 
-/// The access control list that decides whether a client gets a notice.
+/// Which access control list decides whether a client receives a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whose {
     /// The list of the event's znode.
     Own,
-    /// The list of its parent.
+    /// The list of the znode's parent.
     Parents,
 }
