@@ -1,5 +1,5 @@
-//! Compares the OpenAPI document with a real node over TCP: the node carries out and answers valid requests as the document says, and
-//! refuses other requests as it says.
+//! Checks the OpenAPI document against a real node, over TCP. The node must respond to valid
+//! requests, and reject invalid ones, as the document says.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -25,18 +25,19 @@ use crate::node::Node;
 use crate::peer::MemoryLinks;
 use crate::tree::Tree;
 
-/// Requests of one run of hostile ones; ROOST_API_CASES asks for more.
+/// The default number of fuzzed requests per run. Set `ROOST_API_CASES` for more.
 const HOSTILE_CASES: u64 = 1_500;
-/// The statuses that docs/HTTP.md has for requests that are at fault.
+/// The status codes that `docs/HTTP.md` lists for client errors.
 const REFUSALS: [u16; 10] = [400, 401, 403, 404, 405, 409, 410, 412, 413, 429];
 
-/// Two nodes, of which the first has an open interface and is a cluster of its own.
+/// Two nodes that have not joined a cluster. The first one serves the HTTP API.
 struct Bed {
     nodes: [Node; 2],
     address: SocketAddr,
     http: Client,
     document: Value,
-    /// By schema, as text: compiling one takes a thousand times as long as using it.
+    /// Compiled validators, keyed by the text of their schema. Compiling one takes a thousand times
+    /// as long as using it.
     validators: Mutex<HashMap<String, Arc<Validator>>>,
     stop: CancellationToken,
     serving: JoinHandle<std::io::Result<()>>,
@@ -46,11 +47,13 @@ impl Bed {
     async fn new() -> Bed {
         let links = MemoryLinks::default();
         let nodes = [Node::lone_at(&links, 1).await, Node::lone_at(&links, 2).await];
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
         let extras = Arc::default();
         let serving = tokio::spawn(serve(listener, nodes[0].clone(), extras, stop.clone()));
+
         let http = Client::new();
         let document = http.get(format!("http://{address}/openapi.json")).send().await.unwrap();
         let document = document.json().await.unwrap();
@@ -67,42 +70,49 @@ impl Bed {
         request.body(call.body.clone()).send().await.unwrap()
     }
 
-    /// Checks an answer against the document. Returns its JSON, null for what is not JSON.
+    /// Checks a response against the document. Returns its body, or null if that is not JSON.
     async fn check(&self, call: &Call, response: Response) -> Value {
         let status = response.status().as_u16();
         for name in ["roost-zxid", "roost-node"] {
             let value = response.headers().get(name).and_then(|value| value.to_str().ok());
             assert!(
-                value.is_some_and(|it| it.parse::<u64>().is_ok()),
+                value.is_some_and(|number| number.parse::<u64>().is_ok()),
                 "{call:?}: {name} {value:?}"
             );
         }
+
         let item = &self.document["paths"][&call.template];
         let responses = &item[&call.method]["responses"];
         let described = match responses.get(status.to_string()) {
             Some(described) => described,
             None => {
                 assert!(!(200..300).contains(&status), "{call:?}: {status} is not in the document");
-                // Of a method that the URL does not have there is nothing in the document but what holds for all.
+                // The document has no entry for an unsupported method, so use the common error
+                // response.
                 responses
                     .get("default")
                     .unwrap_or(&self.document["paths"]["/healthz"]["get"]["responses"]["default"])
             }
         };
-        let kind =
-            response.headers().get("content-type").map(|kind| kind.to_str().unwrap().to_owned());
+
+        let content_type = response
+            .headers()
+            .get("content-type")
+            .map(|content_type| content_type.to_str().unwrap().to_owned());
         if call.method == "head" {
             return Value::Null;
         }
-        let kind = kind.unwrap_or_else(|| panic!("{call:?}: {status} without a content type"));
+        let content_type =
+            content_type.unwrap_or_else(|| panic!("{call:?}: {status} without a content type"));
         let documented =
             described["content"].as_object().unwrap_or_else(|| panic!("{call:?}: {status}"));
-        let found = documented.iter().find(|(name, _)| kind.starts_with(name.as_str()));
-        let (name, content) =
-            found.unwrap_or_else(|| panic!("{call:?}: {status} {kind} is not in the document"));
+        let found = documented.iter().find(|(name, _)| content_type.starts_with(name.as_str()));
+        let (name, content) = found
+            .unwrap_or_else(|| panic!("{call:?}: {status} {content_type} is not in the document"));
         if name == "text/event-stream" {
             return Value::Null;
         }
+
         let body = response.bytes().await.unwrap();
         if name != "application/json" {
             return Value::Null;
@@ -114,15 +124,15 @@ impl Bed {
     }
 
     fn errors(&self, schema: &Value, body: &Value) -> Vec<String> {
-        let compiled = || {
-            let mut whole = self.document.clone();
+        let compile = || {
+            let mut root = self.document.clone();
             for (name, value) in schema.as_object().unwrap() {
-                whole[name] = value.clone();
+                root[name] = value.clone();
             }
-            Arc::new(jsonschema::draft202012::new(&whole).unwrap())
+            Arc::new(jsonschema::draft202012::new(&root).unwrap())
         };
         let validator =
-            self.validators.lock().entry(schema.to_string()).or_insert_with(compiled).clone();
+            self.validators.lock().entry(schema.to_string()).or_insert_with(compile).clone();
         validator.iter_errors(body).map(|error| error.to_string()).collect()
     }
 
@@ -145,7 +155,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Reads a line such as `put /v1/znodes/a text`.
+    /// Parses a line such as `put /v1/znodes/a text`.
     fn of(line: &str, document: &Value) -> Call {
         let request = Request::parse(line);
         let operation = request.operation(document);
@@ -161,12 +171,12 @@ impl Call {
     }
 }
 
-/// Returns everything that a new cluster and its first client do.
+/// Returns a sequence of valid calls that sets up a new cluster and exercises its API.
 fn valid_calls(document: &Value) -> Vec<Call> {
     lines(include_str!("calls.txt")).map(|line| Call::of(line, document)).collect()
 }
 
-/// Returns a call that begins the cluster of the first node with a backup.
+/// Returns a call that initialises the first node's cluster from a backup.
 fn restore(document: &Value) -> Call {
     let tree = Tree::new();
     let mut writer = Writer::new(tree.clone(), Head::of(&tree, None, None));
@@ -177,37 +187,44 @@ fn restore(document: &Value) -> Call {
 }
 
 #[tokio::test]
-async fn every_operation_of_the_document_works_and_answers_as_it_says() {
+async fn every_operation_of_the_document_responds_as_documented() {
     let mut called = BTreeSet::new();
-    let bed = Bed::new().await;
-    let call = restore(&bed.document);
-    let response = bed.send(&call).await;
-    let status = response.status();
-    assert_eq!(status, 200, "{:?}", bed.check(&call, response).await);
-    called.insert(format!("{} {}", call.method, call.template));
-    bed.stop().await;
 
-    let bed = Bed::new().await;
+    // A restore needs a fresh node of its own.
+    let api = Bed::new().await;
+    let call = restore(&api.document);
+    let response = api.send(&call).await;
+    let status = response.status();
+    assert_eq!(status, 200, "{:?}", api.check(&call, response).await);
+    called.insert(format!("{} {}", call.method, call.template));
+    api.stop().await;
+
+    let api = Bed::new().await;
     let (mut session, mut token) = (String::new(), String::new());
     let mut token_id = String::new();
-    for mut call in valid_calls(&bed.document) {
+    for mut call in valid_calls(&api.document) {
         called.insert(format!("{} {}", call.method, call.template));
         call.uri = call.uri.replace("SESSION", &session).replace("TOKEN_ID", &token_id);
         if !token.is_empty() {
             call = call.with("roost-session", &token);
         }
+
         let response = loop {
-            let response = bed.send(&call).await;
-            // While leadership moves, the client has to retry. On a busy machine the transfer can fail.
-            let is_late = response.status() == 409 && call.template == "/v1/cluster/transfer";
-            if response.status() != 503 && !is_late {
+            let response = api.send(&call).await;
+            // Retry while leadership is moving. On a busy machine the transfer itself can fail.
+            let transfer_failed =
+                response.status() == 409 && call.template == "/v1/cluster/transfer";
+            if response.status() != 503 && !transfer_failed {
                 break response;
             }
-            bed.check(&call, response).await;
+            api.check(&call, response).await;
         };
+
         let status = response.status();
-        let body = bed.check(&call, response).await;
+        let body = api.check(&call, response).await;
         assert!(status.is_success(), "{call:?}: {status} {body}");
+
+        // Remember the token and session that later calls refer to.
         if let Some(id) = body["id"].as_str().filter(|_| body["token"].is_string()) {
             token_id = id.to_owned();
         }
@@ -218,53 +235,62 @@ async fn every_operation_of_the_document_works_and_answers_as_it_says() {
             token.clear();
         }
     }
-    assert_eq!(called, operations(&bed.document));
-    bed.stop().await;
+
+    assert_eq!(called, operations(&api.document));
+    api.stop().await;
 }
 
 #[tokio::test]
-async fn whatever_is_sent_is_answered_as_documented_and_never_breaks_the_node() {
-    let number = |name: &str, default: u64| {
+async fn fuzzed_requests_get_documented_responses() {
+    let env_number = |name: &str, default: u64| {
         std::env::var(name).ok().map_or(default, |text| text.parse().expect(name))
     };
-    let (seed, cases) = (number("ROOST_SEED", 1), number("ROOST_API_CASES", HOSTILE_CASES));
+    let (seed, cases) = (env_number("ROOST_SEED", 1), env_number("ROOST_API_CASES", HOSTILE_CASES));
     eprintln!("ROOST_SEED={seed} ROOST_API_CASES={cases}");
     let mut rng = StdRng::seed_from_u64(seed);
-    let bed = Bed::new().await;
-    let calls = valid_calls(&bed.document);
+
+    // The first calls initialise the cluster and open a session.
+    let api = Bed::new().await;
+    let calls = valid_calls(&api.document);
     let mut opened = Value::Null;
     for call in &calls[..3] {
-        let response = bed.send(call).await;
-        let body = bed.check(call, response).await;
+        let response = api.send(call).await;
+        let body = api.check(call, response).await;
         if body["token"].is_string() {
             opened = body;
         }
     }
     let token = opened["token"].as_str().unwrap();
-    let mut refused = 0;
+
+    let mut rejected = 0;
     for case in 0..cases {
         let call = calls.choose(&mut rng).unwrap().clone();
-        // Valid changes of the membership would take the node away from under the test.
-        let is_change = call.template.starts_with("/v1/cluster/");
-        let mut call = hostile(&mut rng, &bed.document, call, token);
-        if is_change
+        // A valid membership change would remove the node under test, so invalidate its node ID.
+        let is_cluster_call = call.template.starts_with("/v1/cluster/");
+        let mut call = hostile(&mut rng, &api.document, call, token);
+        if is_cluster_call
             && serde_json::from_slice::<Value>(&call.body).is_ok_and(|body| body["node"].is_u64())
         {
             call.body = br#"{"node":0}"#.to_vec();
         }
-        let response = bed.send(&call).await;
+
+        let response = api.send(&call).await;
         let status = response.status().as_u16();
         assert!(
             (200..300).contains(&status) || REFUSALS.contains(&status),
             "case {case}: {call:?}: {status} {:?}",
             response.text().await
         );
-        refused += u64::from(status >= 400);
-        bed.check(&call, response).await;
+        rejected += u64::from(status >= 400);
+        api.check(&call, response).await;
     }
-    assert!(refused > cases / 3, "{refused} of {cases} were refused: they are not hostile enough");
-    assert!(refused < cases, "nothing got through");
-    let alive = Call::of("post /v1/znodes/still-here", &bed.document);
-    assert_eq!(bed.send(&alive).await.status(), 201);
-    bed.stop().await;
+
+    assert!(
+        rejected > cases / 3,
+        "{rejected} of {cases} were refused: they are not hostile enough"
+    );
+    assert!(rejected < cases, "nothing got through");
+    let alive = Call::of("post /v1/znodes/still-here", &api.document);
+    assert_eq!(api.send(&alive).await.status(), 201);
+    api.stop().await;
 }

@@ -66,14 +66,12 @@ pub(crate) struct LineBody {
     who: Vec<String>,
     /// The client's session.
     session: Option<String>,
-    /// The action.
-    ///
-    /// - Changes: `create`, `set`, `set_acl`, `delete`, `expire` (a TTL ran out) and `deregister`
-    ///   (of another client's instance).
-    /// - Actions of providers on instances that may be their own: `register`, `update` and `leave`.
-    /// - Denials: `login`, `write`, `subscribe`, or the name of the missing permission.
-    /// - What a policy with `mode: observe` would have done: `disconnect` and `override`.
-    /// - `restore`: the node loaded a complete state, so earlier entries may be missing.
+    /// The action. Changes are `create`, `set`, `set_acl`, `delete`, `expire` (a TTL ran out) and
+    /// `deregister` (of another client's instance). Providers acting on instances that may be their
+    /// own are logged as `register`, `update` and `leave`. Denials are `login`, `write`,
+    /// `subscribe`, or the name of the missing permission. `disconnect` and `override` show what a
+    /// policy with `mode: observe` would have done. `restore` means that the node loaded a complete
+    /// state, so earlier entries may be missing.
     op: &'static str,
     /// The path of the znode.
     path: String,

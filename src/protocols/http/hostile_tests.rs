@@ -1,4 +1,4 @@
-//! Requests that are at fault, made of valid ones by chance.
+//! Generates invalid requests by randomly mutating valid ones.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -60,7 +60,7 @@ fn in_url(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// Any JSON, of names that the operations know.
+/// Generates random JSON that uses the API's field names.
 fn any_json(rng: &mut StdRng, depth: u32) -> Value {
     const NAMES: [&str; 22] = [
         "ops",
@@ -88,6 +88,7 @@ fn any_json(rng: &mut StdRng, depth: u32) -> Value {
     ];
     const WORDS: [&str; 9] =
         ["create", "set", "delete", "check", "base64", "ttl", "ephemeral", "cdrwa", "/a/b"];
+
     match rng.random_range(0..if depth == 0 { 5 } else { 8 }) {
         0 => Value::Null,
         1 => json!(rng.random::<bool>()),
@@ -104,12 +105,12 @@ fn any_json(rng: &mut StdRng, depth: u32) -> Value {
     }
 }
 
-/// Breaks a body: a value somewhere in it becomes another, or a field is added.
+/// Corrupts a body, either by replacing a random value in it or by adding an unknown field.
 fn break_json(rng: &mut StdRng, value: &mut Value) {
     match value {
         Value::Object(fields) if !fields.is_empty() && rng.random_range(0..8) > 0 => {
-            let at = rng.random_range(0..fields.len());
-            let inner = fields.values_mut().nth(at).unwrap();
+            let index = rng.random_range(0..fields.len());
+            let inner = fields.values_mut().nth(index).unwrap();
             break_json(rng, inner);
         }
         Value::Object(fields) => drop(fields.insert("unknown".to_owned(), json!(1))),
@@ -136,9 +137,12 @@ fn hostile_body(rng: &mut StdRng, valid: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Makes something hostile of a valid call. It asks for no wait of minutes, which it would get.
+/// Mutates a valid call into a hostile one. It never sets a long `wait_ms` or a future `min_zxid`,
+/// because the node would really wait.
 pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token: &str) -> Call {
     let operation = &document["paths"][&call.template][&call.method];
+
+    // Fill the path parameters with random text, but sometimes keep the valid path.
     let mut uri = String::new();
     for (index, part) in call.template.split('/').enumerate() {
         if index > 0 {
@@ -149,9 +153,11 @@ pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token:
     if rng.random_range(0..3) == 0 {
         uri = call.uri.split('?').next().unwrap().to_owned();
     }
-    let known = operation["parameters"].as_array().cloned().unwrap_or_default();
+
+    // Add random values for some of the query parameters, and sometimes an unknown parameter.
+    let parameters = operation["parameters"].as_array().cloned().unwrap_or_default();
     let mut separator = '?';
-    for parameter in known.iter().filter(|parameter| parameter["in"] == "query") {
+    for parameter in parameters.iter().filter(|parameter| parameter["in"] == "query") {
         if rng.random_range(0..3) > 0 {
             continue;
         }
@@ -170,8 +176,10 @@ pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token:
     if rng.random_range(0..10) == 0 {
         uri.push_str(&format!("{separator}{}={}", in_url(&text(rng)), in_url(&text(rng))));
     }
+
     call.uri = uri;
     call.body = hostile_body(rng, &call.body);
+
     call.headers.clear();
     for name in
         ["roost-session", "if-match", "idempotency-key", "last-event-id", "accept", "content-type"]
@@ -186,6 +194,7 @@ pub(super) fn hostile(rng: &mut StdRng, document: &Value, mut call: Call, token:
             call = call.with(name, &value);
         }
     }
+
     if rng.random_range(0..20) == 0 {
         let methods = ["get", "put", "post", "delete", "patch"];
         call.method = (*methods.choose(rng).unwrap()).to_owned();

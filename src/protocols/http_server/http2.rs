@@ -1,4 +1,4 @@
-//! HTTP/2 connections, on which a client has many requests at the same time, and how they begin.
+//! HTTP/2 connections: detecting the protocol, and running a client's concurrent requests.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -35,44 +35,50 @@ use crate::limits::{
     HTTP2_SILENCE_MS_MAX, HTTP2_UNREAD_BYTES_MAX,
 };
 
-/// How an interface offers HTTP/2 besides HTTP/1.1. Without TLS, its clients begin with it.
+/// Enables HTTP/2 alongside HTTP/1.1 for a protocol. Without TLS, clients must use prior knowledge.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Http2 {
-    /// Requests that a client can have at the same time on one connection. Its library keeps further ones until there is room.
+    /// The maximum number of concurrent requests on one connection. The client's library queues any
+    /// further ones.
     pub(crate) requests_max: u32,
-    /// Whether TLS handshakes offer it. Otherwise no client changes its version by itself.
+    /// Whether to offer HTTP/2 through ALPN in TLS handshakes. If not, no client switches to it
+    /// automatically.
     pub(crate) is_in_handshake: bool,
 }
 
-/// How often a connection and its requests go on without a pause. Then other clients have their turn.
+/// How many times in a row a connection and its requests are polled before the task yields to other
+/// clients.
 const ROUNDS_MAX: usize = 4;
 
-/// How each connection with HTTP/2 begins (RFC 9113, section 3.4).
+/// The client connection preface of HTTP/2 (RFC 9113, section 3.4).
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Waits for the first bytes if HTTP/2 is offered. Returns the connection, which repeats them, and whether the client speaks it.
+/// Detects whether the client speaks HTTP/2, by reading its first bytes if `offers_http2` is set.
+/// Returns a socket that replays those bytes, and the result.
 pub(super) async fn examine<S: AsyncRead + AsyncWrite + Send + Unpin>(
     mut socket: S,
     offers_http2: bool,
 ) -> io::Result<(ExaminedSocket<S>, bool)> {
-    let mut first = Vec::new();
-    while offers_http2 && first.len() < PREFACE.len() && PREFACE.starts_with(&first) {
-        let missing = PREFACE.len() - first.len();
-        if socket.read_buf(&mut (&mut first).limit(missing)).await? == 0 {
+    let mut prefix = Vec::new();
+    while offers_http2 && prefix.len() < PREFACE.len() && PREFACE.starts_with(&prefix) {
+        let missing = PREFACE.len() - prefix.len();
+        if socket.read_buf(&mut (&mut prefix).limit(missing)).await? == 0 {
             break;
         }
     }
-    let is_http2 = first == PREFACE;
-    Ok((ExaminedSocket { first: first.into(), socket, takes_pieces: !is_http2 }, is_http2))
+
+    let is_http2 = prefix == PREFACE;
+    Ok((ExaminedSocket { first: prefix.into(), socket, takes_pieces: !is_http2 }, is_http2))
 }
 
-/// A connection whose first bytes were read to know the version.
+/// A socket that replays the bytes that were read to detect the HTTP version.
 pub(super) struct ExaminedSocket<S> {
-    /// What was read and is still to be repeated.
+    /// The bytes that remain to be replayed.
     first: Bytes,
     socket: S,
-    /// Whether it says that it can write several pieces with one system call. It always can. But if it says so when h2 begins, h2 needs a system
-    /// call for each answer of 256 bytes or more, and otherwise only for those of 1,024 bytes or more.
+    /// Whether to advertise vectored writes. The socket always supports them. But if h2 sees that
+    /// at startup, it makes a separate system call for every response of 256 bytes or more, instead
+    /// of 1,024 bytes or more. So this is `false` for HTTP/2 until the first write.
     takes_pieces: bool,
 }
 
@@ -104,9 +110,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ExaminedSocket<S> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.socket).poll_write_vectored(context, pieces)
+        Pin::new(&mut self.socket).poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -122,22 +128,27 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ExaminedSocket<S> {
     }
 }
 
-/// The HTTP/2 connection of a request, as an extension. Requests by HTTP/1.1 have none.
+/// A request extension that identifies the request's HTTP/2 connection. HTTP/1.1 requests do not
+/// have it.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
-    /// No other connection to the same port ever has it.
+    /// Unique among all connections to the same port.
     pub(crate) id: u64,
-    /// The room for the messages that all clients of the port are sending, in bytes.
+    /// The memory budget, in bytes, for the incoming messages of all clients of the port.
     pub(super) messages: FairLimit,
-    /// Cancel it to tell the client to use another connection, which may lead to another node. This one ends with its requests.
+    /// Cancel this to send a GOAWAY, so that the client opens a new connection, possibly to another
+    /// node. This connection closes once its requests have finished.
     pub(crate) leaving: CancellationToken,
-    /// Set when the client begins to introduce itself, if its protocol requires that, and cancelled when it has done so.
+    /// Set when the protocol's handshake starts, if it has one, and cancelled when the handshake is
+    /// complete.
     pub(crate) introduction: Arc<OnceLock<CancellationToken>>,
 }
 
-/// Serves a connection until its client closes it. If no request has been in progress for `patience`, or `ending` is ready, the client is
-/// told to use another connection, and this one ends with its requests. It ends at once if its client, the `reader`, hangs. Then this returns
-/// `None`. The client can have `requests_max` requests at the same time.
+/// Serves a connection until the client closes it, allowing `requests_max` concurrent requests.
+///
+/// The connection is shut down gracefully if no request has been in progress for `idle_timeout`, or
+/// when `shutdown` completes. It is dropped immediately if `reader` detects that the client has
+/// stopped reading. In all of these cases the result is `None`.
 ///
 /// h2 closes a connection that looks abusive. This is how gRPC clients stay within its limits:
 ///
@@ -150,11 +161,11 @@ pub(crate) struct Connection {
 pub(super) async fn serve<S>(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     service: S,
-    patience: Duration,
+    idle_timeout: Duration,
     requests_max: u32,
     reader: &AnswerReader,
     bodies: Arc<BodyReaders>,
-    ending: impl Future<Output = ()>,
+    shutdown: impl Future<Output = ()>,
 ) -> Option<hyper::Result<()>>
 where
     S: HttpService<Incoming, ResBody = Body, Future: Send + 'static>,
@@ -174,14 +185,17 @@ where
         .max_send_buf_size(HTTP_UNSENT_BYTES_MAX)
         .keep_alive_interval(Duration::from_millis(HTTP2_PING_MS))
         .keep_alive_timeout(Duration::from_millis(HTTP2_SILENCE_MS_MAX));
+
     let connection = http.serve_connection(TokioIo::new(socket), service);
     tokio::pin!(connection);
+
     tokio::select! {
         result = requests.serve(connection.as_mut()) => return Some(result),
         () = reader.hangs() => return None,
-        () = requests.have_ended(patience) => {}
-        () = ending => {}
+        () = requests.have_ended(idle_timeout) => {}
+        () = shutdown => {}
     }
+
     connection.as_mut().graceful_shutdown();
     tokio::select! {
         _ = requests.serve(connection) => {}
@@ -190,28 +204,31 @@ where
     None
 }
 
-/// The requests of a connection that are in progress. They run in its task: answers that are ready together are sent with one system call, and
-/// no request wakes another thread. While one of them keeps the thread busy, only the others of this client wait.
+/// The in-flight requests of one connection. They run in the connection's task, so responses that
+/// are ready together are sent with one system call, and no request wakes another thread. A request
+/// that keeps the thread busy delays only the same client's other requests.
 #[derive(Default)]
 struct Requests {
-    /// They begin when the connection has read all that has arrived.
+    /// Requests that start once the connection has read everything that has arrived.
     new: Mutex<Vec<BoxFuture<'static, ()>>>,
     running: Mutex<FuturesUnordered<BoxFuture<'static, ()>>>,
-    /// Since when there has been none. `None` while there is one.
+    /// When the last request finished, or `None` while any is running.
     idle_since: Mutex<Option<Instant>>,
     bodies: Arc<BodyReaders>,
     batch: FrameBatch,
 }
 
 impl Requests {
-    /// Serves the connection until it ends. Another call continues after this one was cancelled.
+    /// Drives the connection and its requests until the connection ends. If this future is dropped,
+    /// a new call continues where it left off.
     async fn serve<C: Future>(&self, mut connection: Pin<&mut C>) -> C::Output {
-        let bell = Arc::new(Bell { is_rung: true.into(), task: AtomicWaker::new() });
-        let waker = Waker::from(bell.clone());
+        let wake_flag = Arc::new(Bell { is_rung: true.into(), task: AtomicWaker::new() });
+        let waker = Waker::from(wake_flag.clone());
+
         poll_fn(|task| {
             let mut running = self.running.lock();
             let mut rounds = 0..ROUNDS_MAX;
-            while rounds.next().is_some() && bell.is_rung.swap(false, Ordering::SeqCst) {
+            while rounds.next().is_some() && wake_flag.is_rung.swap(false, Ordering::SeqCst) {
                 let context = &mut Context::from_waker(&waker);
                 if let Poll::Ready(result) = connection.as_mut().poll(context) {
                     return Poll::Ready(result);
@@ -223,28 +240,34 @@ impl Requests {
                 running.extend(mem::take(&mut *self.new.lock()));
                 while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
             }
-            bell.task.register(task.waker());
-            if bell.is_rung.load(Ordering::SeqCst) {
+
+            // Register the task's waker only now, then check for a wakeup that was missed
+            // meanwhile.
+            wake_flag.task.register(task.waker());
+            if wake_flag.is_rung.load(Ordering::SeqCst) {
                 task.waker().wake_by_ref();
             }
+
             let mut idle_since = self.idle_since.lock();
-            *idle_since = match running.is_empty() {
-                true => idle_since.or_else(|| Some(Instant::now())),
-                false => None,
-            };
+            if running.is_empty() {
+                idle_since.get_or_insert_with(Instant::now);
+            } else {
+                *idle_since = None;
+            }
             Poll::Pending
         })
         .await
     }
 
-    /// Waits until there has been none for so long.
-    async fn have_ended(&self, patience: Duration) {
-        has_lasted(patience, || *self.idle_since.lock()).await;
+    /// Waits until no request has been running for `timeout`.
+    async fn have_ended(&self, timeout: Duration) {
+        has_lasted(timeout, || *self.idle_since.lock()).await;
     }
 }
 
-/// Wakes the task of a connection. While that serves, it is only told to go on: it would wait behind other tasks, and wake another thread for
-/// them.
+/// The waker for everything that runs in a connection's task. While the task is running, a wakeup
+/// only sets a flag that makes it loop again. A real wakeup would queue it behind other tasks, and
+/// wake another thread to run those.
 struct Bell {
     is_rung: AtomicBool,
     task: AtomicWaker,
@@ -257,14 +280,16 @@ impl Wake for Bell {
     }
 }
 
-/// Begins requests. It does not own them, because each of them has a clone of it.
+/// The executor through which hyper starts requests. It holds a weak reference, because each
+/// request owns a clone of it.
 #[derive(Clone)]
 struct RequestStarter(Weak<Requests>);
 
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for RequestStarter {
     fn execute(&self, request: F) {
         if let Some(requests) = self.0.upgrade() {
-            // Otherwise, after about a hundred answers, tokio would let the task find the others not ready, one by one.
+            // Opt out of tokio's cooperative budget. Otherwise, after about a hundred responses,
+            // each of the remaining requests would be polled only to return `Pending`.
             requests.new.lock().push(Box::pin(unconstrained(request)));
         }
     }
@@ -290,14 +315,16 @@ mod tests {
     use crate::http_server::unread::UnreadAnswers;
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_request_keeps_its_connection_open() {
+    async fn a_pending_request_keeps_its_connection_open() {
         let requests = Arc::new(Requests::default());
         let serving = requests.clone();
         tokio::spawn(async move { serving.serve(pin!(pending::<()>())).await });
         let end = CancellationToken::new();
         RequestStarter(Arc::downgrade(&requests)).execute(end.clone().cancelled_owned());
+
         let (minute, days) = (Duration::from_secs(60), Duration::from_secs(300_000));
         assert!(timeout(days, requests.have_ended(minute)).await.is_err());
+
         end.cancel();
         assert!(timeout(minute * 2, requests.have_ended(minute)).await.is_ok());
     }
@@ -321,10 +348,10 @@ mod tests {
         fn poll_write_vectored(
             self: Pin<&mut Self>,
             context: &mut Context<'_>,
-            pieces: &[IoSlice<'_>],
+            slices: &[IoSlice<'_>],
         ) -> Poll<io::Result<usize>> {
-            let pieces: Vec<&[u8]> = pieces.iter().map(|piece| &**piece).collect();
-            self.poll_write(context, &pieces.concat())
+            let slices: Vec<&[u8]> = slices.iter().map(|slice| &**slice).collect();
+            self.poll_write(context, &slices.concat())
         }
 
         fn is_write_vectored(&self) -> bool {
@@ -344,24 +371,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_that_are_ready_together_are_sent_with_one_system_call() {
+    async fn responses_that_are_ready_together_are_sent_with_one_system_call() {
         const REQUESTS: usize = 8;
-        // As etcd returns a small value.
-        const ANSWER_BYTES: usize = 500;
+        // About the size of etcd's response for a small value.
+        const RESPONSE_BYTES: usize = 500;
+
         let (client, server) = tokio::io::duplex(1 << 20);
         let (reader, writer) = tokio::io::split(server);
         let (writes, arrived): (Arc<AtomicUsize>, Arc<AtomicUsize>) = Default::default();
         let socket = tokio::io::join(reader, CountedWriter { writer, writes: writes.clone() });
-        let (noted, go_on) = (arrived.clone(), CancellationToken::new());
-        let released = go_on.clone();
+
+        let (arrival_counter, release) = (arrived.clone(), CancellationToken::new());
+        let released = release.clone();
         let service = service_fn(move |_: hyper::Request<Incoming>| {
-            noted.fetch_add(1, Ordering::Relaxed);
+            arrival_counter.fetch_add(1, Ordering::Relaxed);
             let released = released.clone();
             async move {
                 released.cancelled().await;
-                Ok::<_, Infallible>(Response::new(Body::from(vec![7; ANSWER_BYTES])))
+                Ok::<_, Infallible>(Response::new(Body::from(vec![7; RESPONSE_BYTES])))
             }
         });
+
         let serving = tokio::spawn(async move {
             let site = ClientNetwork::named("10.0.0.1");
             let reader = AnswerReader::new(&UnreadAnswers::new(FairLimit::new(0)), site, true);
@@ -369,30 +399,35 @@ mod tests {
             let idle_timeout = Duration::from_secs(60);
             serve(socket, service, idle_timeout, 100, &reader, Arc::default(), pending()).await
         });
+
         let opening = handshake(TokioExecutor::new(), TokioIo::new(client));
         let (requests, connection) = opening.await.unwrap();
         tokio::spawn(connection);
-        let answers = (0..REQUESTS).map(|_| {
+
+        // Hold all requests in the handler, then release them together.
+        let responses = (0..REQUESTS).map(|_| {
             let request = hyper::Request::get("http://roost/").body(Body::empty()).unwrap();
-            let answer = requests.clone().send_request(request);
-            tokio::spawn(async move { answer.await.unwrap().collect().await.unwrap().to_bytes() })
+            let response = requests.clone().send_request(request);
+            tokio::spawn(async move { response.await.unwrap().collect().await.unwrap().to_bytes() })
         });
-        let answers: Vec<_> = answers.collect();
+        let responses: Vec<_> = responses.collect();
         while arrived.load(Ordering::Relaxed) < REQUESTS {
             tokio::task::yield_now().await;
         }
+
         let before = writes.load(Ordering::Relaxed);
-        go_on.cancel();
-        for answer in answers {
-            assert_eq!(answer.await.unwrap().len(), ANSWER_BYTES);
+        release.cancel();
+        for response in responses {
+            assert_eq!(response.await.unwrap().len(), RESPONSE_BYTES);
         }
         assert_eq!(writes.load(Ordering::Relaxed), before + 1);
+
         drop(requests);
         assert!(serving.await.unwrap().is_some());
     }
 
     #[tokio::test]
-    async fn the_first_bytes_tell_the_version_however_they_arrive() {
+    async fn the_version_is_detected_however_the_first_bytes_arrive() {
         let http2 = [PREFACE, b"\0\0\0"].concat();
         let messages: [(&[u8], bool); 4] = [
             (&http2, true),
@@ -400,19 +435,20 @@ mod tests {
             (b"PRI * HTTP/2.0\r\n\r\nS", false),
             (b"", false),
         ];
+
         for (sent, expected) in messages {
             for step in [1, 1_000] {
                 let (mut client, server) = tokio::io::duplex(1_000);
                 let sending = async move {
-                    for piece in sent.chunks(step) {
-                        client.write_all(piece).await.unwrap();
+                    for chunk in sent.chunks(step) {
+                        client.write_all(chunk).await.unwrap();
                         tokio::task::yield_now().await;
                     }
                 };
                 let receiving = async {
-                    let (mut begun, is_http2) = examine(server, true).await.unwrap();
+                    let (mut socket, is_http2) = examine(server, true).await.unwrap();
                     let mut received = Vec::new();
-                    begun.read_to_end(&mut received).await.unwrap();
+                    socket.read_to_end(&mut received).await.unwrap();
                     (received, is_http2)
                 };
                 let ((), received) = tokio::join!(sending, receiving);

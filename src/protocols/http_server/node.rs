@@ -1,4 +1,5 @@
-//! When clients should use another node: it ends, or has no room for their requests or answers.
+//! Helpers that send clients to another node when this one is shutting down, is isolated, or has no
+//! capacity for their requests or responses.
 
 use std::time::Duration;
 
@@ -13,12 +14,13 @@ use crate::node::{AnswerMemory, Node};
 use crate::services::ServiceError;
 use crate::types::Error;
 
-/// When a client should retry if there is no room, ms.
+/// The retry delay in ms for a request that is rejected for lack of capacity.
 const RETRY_AFTER_MS: u64 = 1_000;
-/// Bytes of an answer that are written in about the time that an instance of a service takes.
+/// The number of response bytes that take about as long to encode as one service instance.
 const INSTANCE_BYTES: usize = 512;
 
-/// Waits until clients should use another node than this one, which ends with `stop`.
+/// Completes when clients should move to another node: `stop` is cancelled, or another node would
+/// serve them better.
 pub(crate) async fn ends(node: &Node, stop: &CancellationToken) {
     tokio::select! {
         biased;
@@ -27,56 +29,66 @@ pub(crate) async fn ends(node: &Node, stop: &CancellationToken) {
     }
 }
 
-/// Checks that this node can serve readers as well as others. Error: they should use another one.
+/// Fails if this node cannot serve reads as well as others can, so that the client should use
+/// another node.
 pub(crate) fn check_readiness(node: &Node) -> Result<(), ServiceError> {
     if node.cluster().refuses_readers() {
         return Err(Error::NoLeader.into());
     }
-    // Clients would replace their lists by old ones.
-    let why = "this node has not heard from a leader since its start";
-    node.present()?.age_ms.map(drop).ok_or_else(|| ServiceError::not_ready(why.to_owned()))
+
+    // Without this check, clients would replace their lists with older ones.
+    if node.present()?.age_ms.is_none() {
+        let reason = "this node has not heard from a leader since its start";
+        return Err(ServiceError::not_ready(reason.to_owned()));
+    }
+    Ok(())
 }
 
-/// Returns the site whose clients share places with the client of a request.
+/// Returns the network of a request's client. Clients in the same network share their limits.
 pub(crate) fn site_of(extensions: &Extensions) -> ClientNetwork {
     Peer::site_of(extensions.get())
 }
 
-/// Waits until there is memory to make a large answer, and keeps it until the result is dropped. Error: it would be refused.
+/// Reserves memory to build a response of `bytes`, waiting if necessary. The reservation lasts
+/// until the result is dropped. Fails if the response would be rejected anyway, because too many
+/// earlier ones are unread.
 pub(crate) async fn answer_memory(
     node: &Node,
     site: ClientNetwork,
     bytes: usize,
 ) -> Result<AnswerMemory, ServiceError> {
-    let why = "the clients of this node, or those at your address, have not read their earlier answers: use another node, or retry";
+    let reason = "the clients of this node, or those at your address, have not read their earlier answers: use another node, or retry";
     let memory = node.sessions().answer_memory(site, bytes).await;
-    memory.ok_or_else(|| ServiceError::busy(why, RETRY_AFTER_MS))
+    memory.ok_or_else(|| ServiceError::busy(reason, RETRY_AFTER_MS))
 }
 
-/// Makes an answer of so many bytes, a large one when there is memory for it. Error: it would be refused.
+/// Runs `build` to produce a response of about `bytes`. A large response first reserves memory, and
+/// fails if it cannot.
 pub(crate) async fn make_answer<T>(
     node: &Node,
     site: ClientNetwork,
     bytes: usize,
-    make: impl FnOnce() -> T,
+    build: impl FnOnce() -> T,
 ) -> Result<T, ServiceError> {
     let count = bytes / INSTANCE_BYTES;
     let _memory =
         if count > SMALL_MAX { Some(answer_memory(node, site, bytes).await?) } else { None };
-    Ok(work_on(count, make))
+    Ok(work_on(count, build))
 }
 
-/// Waits for the answer to a request. Error: there are too many `requests` at a time, or the answer takes longer than the client waits before
-/// it uses another node.
+/// Runs `handler` with a permit from `requests`. Fails if there are too many concurrent requests,
+/// or after `client_timeout`, when the client would give up and try another node.
 pub(crate) async fn in_time<T>(
     requests: &FairLimit,
     site: ClientNetwork,
-    patience: Duration,
-    answering: impl Future<Output = Result<T, ServiceError>>,
+    client_timeout: Duration,
+    handler: impl Future<Output = Result<T, ServiceError>>,
 ) -> Result<T, ServiceError> {
-    let Some(_place) = requests.take(site, 1) else {
-        let why = "this node has too many requests at a time: use another node";
-        return Err(ServiceError::busy(why, RETRY_AFTER_MS));
+    let Some(_permit) = requests.take(site, 1) else {
+        let reason = "this node has too many requests at a time: use another node";
+        return Err(ServiceError::busy(reason, RETRY_AFTER_MS));
     };
-    timeout(patience, answering).await.unwrap_or_else(|_| Err(Error::Timeout("the request").into()))
+    timeout(client_timeout, handler)
+        .await
+        .unwrap_or_else(|_| Err(Error::Timeout("the request").into()))
 }

@@ -1,4 +1,4 @@
-//! The bodies of answers, compressed for clients that can read that.
+//! Response bodies that are compressed for clients that accept gzip.
 
 use std::io::Write;
 
@@ -8,10 +8,10 @@ use axum::response::{IntoResponse, Response};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-/// Shorter texts are not compressed.
+/// Bodies shorter than this are not compressed.
 const PACKED_BYTES_MIN: usize = 1_024;
 
-/// The body of an answer. Many clients can share it.
+/// A response body, possibly compressed. Cheap to clone, so that many clients can share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Packed {
     body: Bytes,
@@ -19,25 +19,25 @@ pub(crate) struct Packed {
 }
 
 impl Packed {
-    /// Returns a text as a body, compressed if the client takes gzip.
-    pub(crate) fn new(text: String, takes_gzip: bool) -> Packed {
-        let is_packed = takes_gzip && text.len() >= PACKED_BYTES_MIN;
+    /// Creates a body from `text`, compressing it if the client accepts gzip and it is long enough.
+    pub(crate) fn new(text: String, accepts_gzip: bool) -> Packed {
+        let is_packed = accepts_gzip && text.len() >= PACKED_BYTES_MIN;
         let body = if is_packed { gzip(text.as_bytes()) } else { text.into() };
         Packed { body, is_packed }
     }
 
-    /// Returns its size in bytes.
+    /// Returns the encoded size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.body.len()
     }
 
-    /// Returns an answer with this body.
+    /// Builds a response with this body.
     pub(crate) fn answer(&self, content_type: &'static str) -> Response {
-        let kind = [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))];
-        let mut response = (kind, self.body.clone()).into_response();
+        let headers = [(header::CONTENT_TYPE, HeaderValue::from_static(content_type))];
+        let mut response = (headers, self.body.clone()).into_response();
         if self.is_packed {
-            let packed = HeaderValue::from_static("gzip");
-            response.headers_mut().insert(header::CONTENT_ENCODING, packed);
+            let encoding = HeaderValue::from_static("gzip");
+            response.headers_mut().insert(header::CONTENT_ENCODING, encoding);
         }
         response
     }
@@ -49,11 +49,13 @@ pub(super) fn gzip(text: &[u8]) -> Bytes {
     written.expect("it is written to memory").into()
 }
 
-/// Returns whether a client takes answers that are compressed with gzip.
+/// Returns whether the request's `Accept-Encoding` allows gzip.
 pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
-    let accepted = headers.get_all(header::ACCEPT_ENCODING).iter();
-    let codings = accepted.filter_map(|value| value.to_str().ok()).flat_map(|it| it.split(','));
-    codings.map(|coding| coding.split_once(';').unwrap_or((coding, ""))).any(|(name, quality)| {
+    let values = headers.get_all(header::ACCEPT_ENCODING).iter();
+    let mut codings =
+        values.filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
+    codings.any(|coding| {
+        let (name, quality) = coding.split_once(';').unwrap_or((coding, ""));
         let quality = quality.trim().strip_prefix("q=").map(str::parse::<f32>);
         name.trim().eq_ignore_ascii_case("gzip") && quality != Some(Ok(0.0))
     })
@@ -64,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_takes_gzip_unless_it_gives_it_no_weight() {
+    fn gzip_is_accepted_unless_its_quality_is_zero() {
         for (accepted, expected) in [
             ("gzip", true),
             ("deflate, GZIP ;q=0.5", true),

@@ -1,15 +1,16 @@
 use axum::http::Uri;
 use percent_encoding::percent_decode_str;
 
-/// Returns the names and values in the query of a URL. What is not UTF-8 is replaced, and belongs to no known name.
+/// Parses a URL's query string into name-value pairs. Invalid UTF-8 is replaced, so such a name
+/// never matches a known parameter.
 pub(crate) fn parameters(uri: &Uri) -> Vec<(String, String)> {
-    let decoded = |text: &str| {
+    let decode = |text: &str| {
         let text = text.replace('+', " ");
         percent_decode_str(&text).decode_utf8_lossy().into_owned()
     };
     let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
     let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.map(|(name, value)| (decoded(name), decoded(value))).collect()
+    pairs.map(|(name, value)| (decode(name), decode(value))).collect()
 }
 
 #[cfg(test)]
@@ -25,9 +26,9 @@ mod tests {
             ("?", &[]),
             ("", &[]),
         ] {
-            let read = parameters(&format!("/x{query}").parse().unwrap());
-            let read: Vec<_> = read.iter().map(|(name, value)| (&**name, &**value)).collect();
-            assert_eq!(read, expected, "{query}");
+            let parsed = parameters(&format!("/x{query}").parse().unwrap());
+            let parsed: Vec<_> = parsed.iter().map(|(name, value)| (&**name, &**value)).collect();
+            assert_eq!(parsed, expected, "{query}");
         }
     }
 }

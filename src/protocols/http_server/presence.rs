@@ -1,4 +1,5 @@
-//! Notes for which session a connection is used, so that the node can report that the client has closed it.
+//! Tracks which sessions use a connection, so that the node can report a disconnect when the client
+//! closes it.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,17 +11,19 @@ use crate::limits::LEASES_TRACKED_PER_CONNECTION_MAX;
 use crate::node::Node;
 use crate::types::SessionId;
 
-/// What a connection was used for. A clone is the same one.
+/// The sessions and leases that a connection has been used for. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Presence(Arc<Mutex<Used>>);
 
 #[derive(Debug, Default)]
 struct Used {
     session: Option<SessionId>,
-    /// When requests spoke for the session for the first and for the last time, µs.
+    /// The times of the first and the last request made with the session, in µs.
     spoken_us: Option<(u64, u64)>,
+
+    /// Whether the connection has served several sessions or very many leases, as a proxy does.
     is_shared: bool,
-    /// The session lives as long as a request on this connection.
+    /// Whether the session is tied to a request that stays open on this connection.
     is_kept_open: bool,
     /// The etcd leases that were renewed on this connection. One application often has several.
     leases: BTreeMap<SessionId, LeaseUse>,
@@ -40,25 +43,28 @@ struct LeaseUse {
 /// A keep-alive stream that stays open for this long, in µs, is not a one-off renewal.
 const STREAMED_US: u64 = 1_000_000;
 
-/// A client renews its session this many times within the timeout, at least.
+/// A client renews its session at least this many times per timeout.
 const RENEWALS_PER_TIMEOUT: u64 = 4;
 
 impl Presence {
-    /// Notes that a request speaks for a session at this time.
+    /// Records that a request was made with `session`.
     pub(crate) fn speaks_for(&self, session: SessionId, now_us: u64) {
-        let mut used = self.0.lock();
-        used.is_shared |= used.session.replace(session).is_some_and(|before| before != session);
-        let first_us = used.spoken_us.map_or(now_us, |(first_us, _)| first_us);
-        used.spoken_us = Some((first_us, now_us));
+        let mut usage = self.0.lock();
+        usage.is_shared |=
+            usage.session.replace(session).is_some_and(|previous| previous != session);
+        let first_us = usage.spoken_us.map_or(now_us, |(first_us, _)| first_us);
+        usage.spoken_us = Some((first_us, now_us));
     }
 
-    /// Notes that a session lives as long as a request on this connection.
+    /// Records that `session` is tied to a request that stays open on this connection.
     pub(crate) fn keeps(&self, session: SessionId) {
-        let mut used = self.0.lock();
-        let before = used.session.replace(session);
-        // After its session has expired, the registration has another one.
-        used.is_shared |= !used.is_kept_open && before.is_some_and(|before| before != session);
-        used.is_kept_open = true;
+        let mut usage = self.0.lock();
+        let previous = usage.session.replace(session);
+        // A live registration gets a new session if its old one expires. That does not make the
+        // connection shared.
+        usage.is_shared |=
+            !usage.is_kept_open && previous.is_some_and(|previous| previous != session);
+        usage.is_kept_open = true;
     }
 
     /// Records that the client has renewed `lease`. `exists` tells which leases are still alive.
@@ -68,22 +74,23 @@ impl Presence {
         now_us: u64,
         exists: impl Fn(SessionId) -> bool,
     ) {
-        let mut used = self.0.lock();
-        used.last_renewal_us = Some(now_us);
-        if used.is_shared {
+        let mut usage = self.0.lock();
+        usage.last_renewal_us = Some(now_us);
+        if usage.is_shared {
             return;
         }
 
         let first =
             LeaseUse { first_renewal_us: now_us, last_renewal_us: now_us, is_streamed: false };
-        used.leases.entry(lease).or_insert(first).last_renewal_us = now_us;
+        usage.leases.entry(lease).or_insert(first).last_renewal_us = now_us;
 
-        if used.leases.len() > LEASES_TRACKED_PER_CONNECTION_MAX {
-            used.leases.retain(|lease, _| exists(*lease));
+        // If too many leases are still alive, assume that this is a proxy, and stop tracking them.
+        if usage.leases.len() > LEASES_TRACKED_PER_CONNECTION_MAX {
+            usage.leases.retain(|lease, _| exists(*lease));
         }
-        if used.leases.len() > LEASES_TRACKED_PER_CONNECTION_MAX {
-            used.leases.clear();
-            used.is_shared = true;
+        if usage.leases.len() > LEASES_TRACKED_PER_CONNECTION_MAX {
+            usage.leases.clear();
+            usage.is_shared = true;
         }
     }
 
@@ -100,10 +107,10 @@ impl Presence {
         }
     }
 
-    /// Returns the only session for which the connection was used, if there is one.
+    /// Returns the connection's session, or `SessionId::NONE` unless there is exactly one.
     fn session(&self) -> SessionId {
-        let used = self.0.lock();
-        used.session.filter(|_| !used.is_shared).unwrap_or(SessionId::NONE)
+        let usage = self.0.lock();
+        usage.session.filter(|_| !usage.is_shared).unwrap_or(SessionId::NONE)
     }
 
     /// Reports that the client at `host` has closed the connection, and which sessions it has
@@ -138,16 +145,23 @@ impl Presence {
         left
     }
 
-    /// Returns the session whose client has left by closing the connection. It must have kept the connection for a live
-    /// registration, or from one renewal of the session to the next. Other clients close connections while they go on: they
-    /// open one for each request, or keep idle ones for a few seconds. And a proxy speaks for many sessions.
+    /// Returns the session whose client has disconnected by closing this connection.
+    ///
+    /// That conclusion is safe only if the client kept the connection open for a live registration,
+    /// or from one renewal to the next. Other clients close connections while they keep running:
+    /// they open one per request, or drop idle ones after a few seconds. And a proxy carries many
+    /// sessions.
     fn session_left(&self, timeout_ms: impl Fn(SessionId) -> Option<u32>) -> Option<SessionId> {
-        let used = self.0.lock();
-        let session = used.session.filter(|_| !used.is_shared)?;
-        let (first_us, last_us) = used.spoken_us.unwrap_or_default();
+        let usage = self.0.lock();
+        let session = usage.session.filter(|_| !usage.is_shared)?;
+        if usage.is_kept_open {
+            return Some(session);
+        }
+
+        let (first_us, last_us) = usage.spoken_us.unwrap_or_default();
         let kept_ms = last_us.saturating_sub(first_us) / 1_000;
-        let is_kept = || Some(kept_ms * RENEWALS_PER_TIMEOUT >= u64::from(timeout_ms(session)?));
-        (used.is_kept_open || is_kept()?).then_some(session)
+        let spans_renewal = kept_ms * RENEWALS_PER_TIMEOUT >= u64::from(timeout_ms(session)?);
+        spans_renewal.then_some(session)
     }
 }
 
@@ -183,18 +197,21 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_connection_means_that_the_client_has_left_only_if_it_was_kept_for_one_session() {
+    fn closing_is_a_disconnect_only_if_the_connection_was_kept_for_one_session() {
         let (a, b) = (SessionId(1), SessionId(2));
+
+        // Each use is a request at the given time, or a live registration if there is no time.
         let after = |uses: &[(SessionId, Option<u64>)]| {
             let presence = Presence::default();
-            for (session, spoken_ms) in uses {
-                match spoken_ms {
+            for (session, request_ms) in uses {
+                match request_ms {
                     Some(ms) => presence.speaks_for(*session, ms * 1_000),
                     None => presence.keeps(*session),
                 }
             }
             presence.session_left(|_| Some(10_000))
         };
+
         assert_eq!(after(&[(a, Some(7))]), None);
         assert_eq!(
             after(&[(a, Some(7)), (a, Some(2_006))]),

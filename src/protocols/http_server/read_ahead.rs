@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use crate::fair_limit::Permit;
 use crate::limits::{GRPC_DISCARD_MS_MAX, GRPC_READ_AHEAD_BYTES_MAX};
 
-/// Why the body of a call could not be read to its end.
+/// The reason why a call's body could not be read to the end.
 #[derive(Debug)]
 pub(super) enum ReadAheadError {
     OutOfMemory,
@@ -90,7 +90,7 @@ async fn read(mut body: Incoming, buffer: Arc<Mutex<BodyBuffer>>) {
     }
 }
 
-/// The part of a body that has arrived, and that the handler has not taken yet.
+/// The part of a body that has arrived, but that the handler has not taken yet.
 struct BodyBuffer {
     bytes: BytesMut,
     memory: Permit,

@@ -1,4 +1,5 @@
-//! Answers that many clients ask for, as after each change that they wait for. Each is made once for a state.
+//! A cache for responses that many clients request at once, such as after a change that they were
+//! all waiting for. Each response is built once per version of the state.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,16 +12,19 @@ use crate::blocking::{SMALL_MAX, work_on};
 use crate::limits::ANSWERS_BYTES_MAX;
 use crate::process::memory_part;
 
-/// An answer for which no client asks for so long is forgotten.
+/// An entry that has not been requested for this long is evicted.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// The time between two looks for such answers.
+/// The interval between sweeps for idle entries. When the cache is full, this is also the idle
+/// limit.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// An answer that clients share.
+/// A response that can be cached and shared among clients.
 pub(crate) trait CachedResponse: Clone {
+    /// Returns the size of the response in bytes.
     fn bytes(&self) -> usize;
 
-    /// Returns for how long it is used although the state has changed.
+    /// Returns how long after it was built the response may be served even if the state has
+    /// changed.
     fn rest(&self) -> Duration {
         Duration::ZERO
     }
@@ -32,19 +36,24 @@ impl CachedResponse for Bytes {
     }
 }
 
-/// What an answer is about: a hash of everything that it depends on besides the state, and the state.
+/// Identifies a response: a hash of the request, covering everything that the response depends on
+/// except the state, and the version of the state.
 pub(crate) type ResponseKey = (u64, u64);
 
 struct CacheEntry<A> {
     state: u64,
+
+    /// Until this time, the entry is served for any version of the state.
     rests_until: Instant,
     used_at: Instant,
     answer: A,
 }
 
+/// Caches the latest response to each distinct request, within a memory limit.
 pub(crate) struct ResponseCache<A> {
     kept: Mutex<All<A>>,
-    /// Held while a long answer is made, so that many clients do not make the same one.
+    /// Held while a large response is built, so that concurrent clients do not all build the same
+    /// one.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -57,75 +66,97 @@ struct All<A> {
 
 impl<A: CachedResponse> Default for ResponseCache<A> {
     fn default() -> ResponseCache<A> {
-        let (by_question, tidied_at) = (HashMap::new(), Instant::now());
-        let bytes_max = memory_part(ANSWERS_BYTES_MAX);
-        let all = All { by_question, bytes: 0, bytes_max, tidied_at };
-        ResponseCache { kept: Mutex::new(all), turn: tokio::sync::Mutex::default() }
+        let entries = All {
+            by_question: HashMap::new(),
+            bytes: 0,
+            bytes_max: memory_part(ANSWERS_BYTES_MAX),
+            tidied_at: Instant::now(),
+        };
+        ResponseCache { kept: Mutex::new(entries), turn: tokio::sync::Mutex::default() }
     }
 }
 
 impl<A: CachedResponse> ResponseCache<A> {
-    /// Returns the answer in a state, if there is one that can be used.
-    pub(crate) fn get(&self, (question, state): ResponseKey) -> Option<A> {
-        let (mut all, now) = (self.kept.lock(), Instant::now());
-        let kept = all.by_question.get_mut(&question)?;
-        if kept.state != state && kept.rests_until <= now {
+    /// Returns the cached response for a key, if it is still valid.
+    pub(crate) fn get(&self, (request, state): ResponseKey) -> Option<A> {
+        let mut entries = self.kept.lock();
+        let now = Instant::now();
+        let entry = entries.by_question.get_mut(&request)?;
+        if entry.state != state && entry.rests_until <= now {
             return None;
         }
-        kept.used_at = now;
-        Some(kept.answer.clone())
+
+        entry.used_at = now;
+        Some(entry.answer.clone())
     }
 
-    /// Makes the answer in a state from so many instances.
+    /// Builds a response with `build`, and caches it. `instances` estimates the work. Large
+    /// responses are built one at a time, and the cache is checked again first.
     pub(crate) async fn make(
         &self,
-        (question, state): ResponseKey,
+        (request, state): ResponseKey,
         instances: usize,
-        make: impl FnOnce() -> A,
+        build: impl FnOnce() -> A,
     ) -> A {
-        let mut turn = None;
+        let mut guard = None;
         if instances > SMALL_MAX {
-            turn = Some(self.turn.lock().await);
-            if let Some(answer) = self.get((question, state)) {
-                return answer;
+            guard = Some(self.turn.lock().await);
+            if let Some(response) = self.get((request, state)) {
+                return response;
             }
         }
-        let answer = work_on(instances, make);
-        drop(turn);
-        self.kept.lock().keep(question, state, answer.clone());
-        answer
+
+        let response = work_on(instances, build);
+        drop(guard);
+        self.kept.lock().keep(request, state, response.clone());
+        response
     }
 }
 
 impl<A: CachedResponse> All<A> {
-    fn keep(&mut self, question: u64, state: u64, answer: A) {
+    fn keep(&mut self, request: u64, state: u64, response: A) {
         let now = Instant::now();
-        self.bytes += size(&answer);
-        let kept = CacheEntry { state, rests_until: now + answer.rest(), used_at: now, answer };
-        let earlier = self.by_question.insert(question, kept);
-        self.bytes -= earlier.map_or(0, |earlier| size(&earlier.answer));
-        let is_full = |all: &All<A>| all.bytes > all.bytes_max;
-        if is_full(self) || self.tidied_at.elapsed() >= PAUSE {
-            let idle_max = if is_full(self) { PAUSE } else { IDLE_MAX };
-            self.by_question.retain(|_, kept| kept.used_at.elapsed() < idle_max);
-            self.bytes = self.by_question.values().map(|kept| size(&kept.answer)).sum();
+        self.bytes += size(&response);
+        let entry = CacheEntry {
+            state,
+            rests_until: now + response.rest(),
+            used_at: now,
+            answer: response,
+        };
+        if let Some(replaced) = self.by_question.insert(request, entry) {
+            self.bytes -= size(&replaced.answer);
+        }
+
+        // Evict idle entries, more aggressively if the cache is full.
+        if self.is_full() || self.tidied_at.elapsed() >= PAUSE {
+            let idle_max = if self.is_full() { PAUSE } else { IDLE_MAX };
+            self.by_question.retain(|_, entry| entry.used_at.elapsed() < idle_max);
+            self.bytes = self.by_question.values().map(|entry| size(&entry.answer)).sum();
             self.tidied_at = now;
         }
-        if is_full(self) {
-            (self.by_question, self.bytes) = (HashMap::new(), 0);
+
+        // If that was not enough, start over.
+        if self.is_full() {
+            self.by_question = HashMap::new();
+            self.bytes = 0;
         }
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes > self.bytes_max
     }
 }
 
-fn size<A: CachedResponse>(answer: &A) -> usize {
-    answer.bytes() + size_of::<CacheEntry<A>>()
+fn size<A: CachedResponse>(response: &A) -> usize {
+    response.bytes() + size_of::<CacheEntry<A>>()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Its size, and for how many seconds it rests.
+    /// A fake response: its size, and for how many seconds it may be served after the state
+    /// changes.
     #[derive(Clone, Debug, PartialEq)]
     struct Text(usize, u64);
 
@@ -140,25 +171,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_answer_is_kept_for_its_state_while_clients_ask_for_it() {
-        let answers = ResponseCache::default();
+    async fn responses_are_cached_per_state_until_idle_or_full() {
+        let cache = ResponseCache::default();
         let make = async |key, text: Text| {
             let instances = text.0;
-            answers.make(key, instances, || text).await;
+            cache.make(key, instances, || text).await;
         };
-        assert_eq!(answers.get((1, 1)), None);
+
+        assert_eq!(cache.get((1, 1)), None);
         make((1, 1), Text(7, 0)).await;
         make((2, 1), Text(8_000, 2)).await;
-        assert_eq!((answers.get((1, 1)), answers.get((1, 2))), (Some(Text(7, 0)), None));
-        assert_eq!(answers.get((2, 2)), Some(Text(8_000, 2)), "it rests");
+        assert_eq!((cache.get((1, 1)), cache.get((1, 2))), (Some(Text(7, 0)), None));
+        assert_eq!(cache.get((2, 2)), Some(Text(8_000, 2)), "it rests");
+
         tokio::time::advance(IDLE_MAX / 2).await;
-        assert!(answers.get((2, 1)).is_some() && answers.get((2, 2)).is_none());
+        assert!(cache.get((2, 1)).is_some() && cache.get((2, 2)).is_none());
+
         tokio::time::advance(IDLE_MAX / 2).await;
         make((3, 1), Text(ANSWERS_BYTES_MAX / 2, 0)).await;
-        let known = || [1, 2, 3, 4].map(|question| answers.get((question, 1)).is_some());
-        assert_eq!(known(), [false, true, true, false], "nobody has asked for the first one");
+        let cached = || [1, 2, 3, 4].map(|request| cache.get((request, 1)).is_some());
+        assert_eq!(cached(), [false, true, true, false], "nobody has asked for the first one");
+
         tokio::time::advance(PAUSE).await;
         make((4, 1), Text(ANSWERS_BYTES_MAX / 2, 0)).await;
-        assert_eq!(known(), [false, false, false, true], "there is no room for all");
+        assert_eq!(cached(), [false, false, false, true], "there is no room for all");
     }
 }

@@ -15,27 +15,30 @@ use tokio::time::{Sleep, sleep};
 
 use crate::limits::HTTP_UNREAD_MS_MAX;
 
-/// The socket of a connection, which the handlers of its requests can reach by its [`Wire`].
+/// A connection's TCP socket. Writes time out if the client stops reading, and request handlers can
+/// configure the socket through its `SocketHandle`.
 pub(crate) struct Socket {
-    /// Does not ask the system for more if a read has not filled its buffer.
+    /// Unlike `try_read`, this skips the extra system call after a read that did not fill the
+    /// buffer.
     reader: OwnedReadHalf,
     shared: Arc<SharedSocket>,
-    /// Runs while the client does not read.
+    /// The write timeout, which runs while the client is not reading.
     unread: Option<Pin<Box<Sleep>>>,
 }
 
 #[derive(Debug)]
 struct SharedSocket {
     writer: OwnedWriteHalf,
-    /// Whether the answer that is being sent has a time limit of its own.
+    /// Whether the current response has its own time limit, which disables the write timeout.
     is_patient: AtomicBool,
 }
 
-/// An extension of an answer that has a time limit of its own for clients that do not read it.
+/// A response extension that disables the write timeout, because the response enforces its own
+/// limit on slow clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OwnTimeLimit;
 
-/// Leads from a request to the socket of its connection.
+/// A request extension that gives handlers access to their connection's socket.
 #[derive(Clone, Debug)]
 pub(crate) struct Wire(Weak<SharedSocket>);
 
@@ -49,26 +52,28 @@ impl Socket {
 }
 
 impl Wire {
-    /// Notes which answer is next. If its client does not read it, the connection ends after [`HTTP_UNREAD_MS_MAX`], unless the answer has
-    /// an [`OwnTimeLimit`].
-    pub(super) fn send(&self, answer: &Response) {
+    /// Applies the write timeout for `response`, which is about to be sent. If the client does not
+    /// read it, the connection is closed after [`HTTP_UNREAD_MS_MAX`], unless the response has an
+    /// [`OwnTimeLimit`].
+    pub(super) fn send(&self, response: &Response) {
         if let Some(socket) = self.0.upgrade() {
-            let is_patient = answer.extensions().get::<OwnTimeLimit>().is_some();
+            let is_patient = response.extensions().get::<OwnTimeLimit>().is_some();
             socket.is_patient.store(is_patient, Ordering::Relaxed);
         }
     }
 
-    /// Ends the connection when its client has not acknowledged for so long what was sent to it; `None`: when the system does,
-    /// which takes a quarter of an hour.
-    pub(crate) fn end_when_silent(&self, patience: Option<Duration>) {
+    /// Sets `TCP_USER_TIMEOUT`, which closes the connection if the client does not acknowledge sent
+    /// data within `timeout`. `None` restores the system's default of about 15 minutes. Has an
+    /// effect only on Linux.
+    pub(crate) fn end_when_silent(&self, timeout: Option<Duration>) {
         #[cfg(target_os = "linux")]
         if let Some(socket) = self.0.upgrade()
-            && let Err(error) = SockRef::from(socket.stream()).set_tcp_user_timeout(patience)
+            && let Err(error) = SockRef::from(socket.stream()).set_tcp_user_timeout(timeout)
         {
             tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT");
         }
         #[cfg(not(target_os = "linux"))]
-        let _ = patience;
+        let _ = timeout;
     }
 }
 
@@ -89,7 +94,7 @@ impl AsyncRead for Socket {
 }
 
 impl Socket {
-    /// Writes as soon as there is room. Error: the client has not read for too long.
+    /// Calls `write` once the socket is writable. Fails if the client has not read for too long.
     fn poll_writing(
         &mut self,
         context: &mut Context<'_>,
@@ -109,14 +114,15 @@ impl Socket {
         }
     }
 
-    /// Fails when the client has not read for too long.
+    /// Polls the write timeout, starting it if necessary. Completes with an error when it expires.
     fn poll_unread(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.shared.is_patient.load(Ordering::Relaxed) {
             return Poll::Pending;
         }
-        let patience = Duration::from_millis(HTTP_UNREAD_MS_MAX);
-        let unread = self.unread.get_or_insert_with(|| Box::pin(sleep(patience)));
-        ready!(unread.as_mut().poll(context));
+
+        let timeout = Duration::from_millis(HTTP_UNREAD_MS_MAX);
+        let timer = self.unread.get_or_insert_with(|| Box::pin(sleep(timeout)));
+        ready!(timer.as_mut().poll(context));
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
             "the client does not read its answer",
@@ -136,9 +142,9 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        pieces: &[IoSlice<'_>],
+        slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_writing(context, |stream| stream.try_write_vectored(pieces))
+        self.poll_writing(context, |stream| stream.try_write_vectored(slices))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -162,12 +168,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_does_not_read_its_answer_is_given_up() {
+    async fn writes_time_out_if_the_client_does_not_read() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let (mut socket, _) = Socket::new(stream);
-        // More than the system keeps for a client.
+
+        // Write more than the kernel's socket buffers hold.
         let sent = socket.write_all(&vec![0; 64 << 20]).await;
         assert_eq!(sent.unwrap_err().kind(), io::ErrorKind::TimedOut);
         drop(client);

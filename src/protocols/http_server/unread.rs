@@ -1,5 +1,5 @@
-//! What clients have not read yet of their answers. Its memory has a limit for one address and for all together, and its time one for each
-//! client.
+//! Accounts for the response bytes that clients have not read yet. Their memory is limited both per
+//! client network and in total, and each client has a time limit for reading them.
 
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
@@ -21,20 +21,22 @@ use super::grpc::{self, Status};
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::limits::HTTP_UNREAD_MS_MAX;
 
-/// The connection gets so much of an answer at a time, in bytes. More follows as the client reads.
+/// The maximum size of the chunks that are passed to the connection. More follow as the client
+/// reads.
 const PIECE_BYTES_MAX: usize = 16 << 10;
-/// Shorter parts of answers do not count: a request takes as much memory anyway. In bytes.
+/// Parts of a response that are shorter than this are not charged, because any request takes that
+/// much memory anyway.
 const COUNTED_BYTES_MIN: usize = 4 << 10;
 
-/// The answers that the clients of a port have not read.
+/// Tracks the responses that a port's clients have not read yet.
 pub(super) struct UnreadAnswers {
-    /// The memory for the answers of all ports, in bytes.
+    /// The memory budget in bytes, shared by all ports.
     room: FairLimit,
-    /// What is being sent, by the hash of its bytes.
+    /// The buffers being sent, keyed by the hash of their content.
     sent: Mutex<HashMap<u64, Weak<SentBytes>>>,
 }
 
-/// Bytes that are being sent to one client or more. Equal answers share them.
+/// A buffer that is being sent to one or more clients. Identical responses share it.
 struct SentBytes {
     bytes: Bytes,
     hash: u64,
@@ -44,106 +46,118 @@ struct SentBytes {
 
 impl Drop for SentBytes {
     fn drop(&mut self) {
-        let mut sent = self.answers.sent.lock();
-        // An equal answer can have begun meanwhile.
-        if sent.get(&self.hash).is_some_and(|sent| sent.strong_count() == 0) {
-            sent.remove(&self.hash);
+        let mut in_flight = self.answers.sent.lock();
+        // An identical response may have replaced this entry. Remove the entry only if it is
+        // unused.
+        if in_flight.get(&self.hash).is_some_and(|entry| entry.strong_count() == 0) {
+            in_flight.remove(&self.hash);
         }
     }
 }
 
 impl UnreadAnswers {
-    pub(super) fn new(room: FairLimit) -> Arc<UnreadAnswers> {
-        Arc::new(UnreadAnswers { room, sent: Mutex::default() })
+    pub(super) fn new(memory: FairLimit) -> Arc<UnreadAnswers> {
+        Arc::new(UnreadAnswers { room: memory, sent: Mutex::default() })
     }
 
-    /// Takes the memory for bytes that are sent to a client. If another client is getting equal ones, they replace these.
+    /// Charges `bytes` to the client network `site`, or returns `None` if there is no capacity. If
+    /// identical bytes are already being sent, shares those instead, at no cost.
     fn take(self: &Arc<Self>, site: ClientNetwork, bytes: Bytes) -> Option<Arc<SentBytes>> {
         let hash = xxh3_64(&bytes);
-        let known = self.sent.lock().get(&hash).and_then(Weak::upgrade);
-        let is_same = |sent: &Arc<SentBytes>| {
-            bytes.len() == sent.bytes.len()
-                && (bytes.as_ptr() == sent.bytes.as_ptr() || bytes == sent.bytes)
+        let existing = self.sent.lock().get(&hash).and_then(Weak::upgrade);
+        let is_same = |buffer: &Arc<SentBytes>| {
+            bytes.len() == buffer.bytes.len()
+                && (bytes.as_ptr() == buffer.bytes.as_ptr() || bytes == buffer.bytes)
         };
-        if let Some(sent) = known.filter(is_same) {
-            return Some(sent);
+        if let Some(buffer) = existing.filter(is_same) {
+            return Some(buffer);
         }
-        // What is longer than the share of one address has to be sent as well, but alone.
-        let room = self.room.take(site, bytes.len().min(self.room.share_max()))?;
-        let sent = Arc::new(SentBytes { bytes, hash, answers: self.clone(), _room: room });
-        self.sent.lock().insert(hash, Arc::downgrade(&sent));
-        Some(sent)
+
+        // A response that is larger than a network's whole share must still be sent, so charge it
+        // as exactly that share.
+        let memory = self.room.take(site, bytes.len().min(self.room.share_max()))?;
+        let buffer = Arc::new(SentBytes { bytes, hash, answers: self.clone(), _room: memory });
+        self.sent.lock().insert(hash, Arc::downgrade(&buffer));
+        Some(buffer)
     }
 }
 
-/// The client of a connection, who reads answers.
+/// Tracks how the client of one connection reads its responses.
 pub(super) struct AnswerReader {
     answers: Arc<UnreadAnswers>,
     site: ClientNetwork,
-    /// What the connection has of the answers and the client has not read. Only for HTTP/2, where the socket also sends other messages: with
-    /// HTTP/1, it knows whether the client reads.
+    /// The chunks that were passed to the connection, but not yet read. Tracked only for HTTP/2,
+    /// where the socket also carries other frames. With HTTP/1, the socket itself shows whether the
+    /// client is reading.
     unread: Option<Mutex<UnreadPieces>>,
 }
 
 struct UnreadPieces {
     count: usize,
-    /// When the client has last read a piece of any answer, or got the first one.
+    /// When the client last read a chunk of any response, or when `count` rose above zero.
     since: Instant,
 }
 
-/// There is no memory for an answer.
+/// The memory budget has no capacity for a request or response.
 pub(super) struct NoRoom;
 
 impl AnswerReader {
     pub(super) fn new(
-        answers: &Arc<UnreadAnswers>,
+        responses: &Arc<UnreadAnswers>,
         site: ClientNetwork,
         is_http2: bool,
     ) -> Arc<AnswerReader> {
-        let none = || Mutex::new(UnreadPieces { count: 0, since: Instant::now() });
-        let (answers, unread) = (answers.clone(), is_http2.then(none));
-        Arc::new(AnswerReader { answers, site, unread })
+        let unread = is_http2.then(|| Mutex::new(UnreadPieces { count: 0, since: Instant::now() }));
+        Arc::new(AnswerReader { answers: responses.clone(), site, unread })
     }
 
-    /// Takes a place for a request.
+    /// Acquires a permit for one request from `requests`.
     pub(super) fn place(&self, requests: &FairLimit) -> Result<Option<Permit>, NoRoom> {
         requests.take(self.site, 1).map(Some).ok_or(NoRoom)
     }
 
-    /// Returns an answer that counts until the client has read it, or the connection has ended. The client keeps `place` as long.
+    /// Wraps `response` so that it is charged until the client has read it, or the connection is
+    /// closed. `permit` is held for just as long.
     pub(super) fn count(
         self: &Arc<Self>,
         response: Response,
-        place: Option<Permit>,
+        permit: Option<Permit>,
     ) -> Result<Response, NoRoom> {
         let hint = response.body().size_hint();
         let is_small = hint.upper().is_some_and(|bytes| bytes < COUNTED_BYTES_MIN as u64);
         if response.body().is_end_stream() || is_small && self.unread.is_none() {
             return Ok(response);
         }
+
         let (head, mut rest) = response.into_parts();
         let mut parts = VecDeque::new();
         if hint.exact().is_some() {
-            // It is in memory as a whole, so it can still be refused.
+            // The whole body is already in memory. Charge it now, while it can still be rejected.
             while let Some(Some(Ok(frame))) = rest.frame().now_or_never() {
                 parts.extend(self.part(frame.into_data().unwrap_or_default())?);
             }
         }
+
         let (reader, is_call) = (self.clone(), grpc::is_call(&head.headers));
-        let body = CountedBody { reader, parts, rest, is_call, is_over: false, _place: place };
+        let body = CountedBody { reader, parts, rest, is_call, is_over: false, _place: permit };
         Ok(Response::from_parts(head, Body::new(body)))
     }
 
-    /// Takes the memory for a part of an answer. `None` if it is empty.
+    /// Charges one part of a response. Returns `None` if the part is empty.
     fn part(&self, bytes: Bytes) -> Result<Option<AnswerPart>, NoRoom> {
-        if bytes.len() < COUNTED_BYTES_MIN {
-            return Ok(Some(AnswerPart { bytes, sent: None }).filter(|part| !part.bytes.is_empty()));
+        if bytes.is_empty() {
+            return Ok(None);
         }
+        if bytes.len() < COUNTED_BYTES_MIN {
+            return Ok(Some(AnswerPart { bytes, sent: None }));
+        }
+
         let sent = self.answers.take(self.site, bytes).ok_or(NoRoom)?;
         Ok(Some(AnswerPart { bytes: sent.bytes.clone(), sent: Some(sent) }))
     }
 
-    /// Waits until the client has read nothing of its answers for [`HTTP_UNREAD_MS_MAX`].
+    /// Completes when the client has had unread chunks, and has read none of them, for
+    /// [`HTTP_UNREAD_MS_MAX`]. Never completes for HTTP/1.
     pub(super) async fn hangs(&self) {
         let Some(unread) = &self.unread else { return std::future::pending().await };
         let unread_since = || {
@@ -153,7 +167,8 @@ impl AnswerReader {
         has_lasted(Duration::from_millis(HTTP_UNREAD_MS_MAX), unread_since).await;
     }
 
-    /// Notes how many pieces the client has not read now.
+    /// Updates the number of unread chunks. The timer restarts for the first chunk, and whenever
+    /// the client reads one.
     fn note(&self, change: impl FnOnce(usize) -> usize) {
         let Some(unread) = &self.unread else { return };
         let mut unread = unread.lock();
@@ -165,38 +180,40 @@ impl AnswerReader {
     }
 }
 
-/// Waits until something has lasted for so long. `since` returns when it has begun; `None` if it is not the case now.
-pub(super) async fn has_lasted(patience: Duration, since: impl Fn() -> Option<Instant>) {
+/// Completes once a condition has held for `duration`. `since` returns when the condition started
+/// to hold, or `None` if it does not hold now.
+pub(super) async fn has_lasted(duration: Duration, since: impl Fn() -> Option<Instant>) {
     loop {
         let now = Instant::now();
-        // What begins from now on is not due before that.
-        let due = since().unwrap_or(now) + patience;
-        if due <= now {
+        // If the condition does not hold yet, it cannot have held for long enough before
+        // `now + duration`.
+        let deadline = since().unwrap_or(now) + duration;
+        if deadline <= now {
             return;
         }
-        sleep_until(due).await;
+        sleep_until(deadline).await;
     }
 }
 
-/// Bytes of an answer, and their memory if they count.
+/// A part of a response, with its memory charge if it is large enough to have one.
 struct AnswerPart {
     bytes: Bytes,
     sent: Option<Arc<SentBytes>>,
 }
 
-/// The body of an answer that counts.
+/// A response body whose unread bytes are charged to the client.
 struct CountedBody {
     reader: Arc<AnswerReader>,
-    /// What was made and the connection does not have yet.
+    /// Parts that have been produced, but not yet passed to the connection.
     parts: VecDeque<AnswerPart>,
-    /// What is made later.
+    /// The source of the remaining parts.
     rest: Body,
     is_call: bool,
     is_over: bool,
     _place: Option<Permit>,
 }
 
-/// What the connection has and the client has not read.
+/// A chunk that was passed to the connection. Dropping it means that the client has read it.
 struct UnreadPiece {
     bytes: Bytes,
     _sent: Option<Arc<SentBytes>>,
@@ -217,20 +234,21 @@ impl Drop for UnreadPiece {
 
 impl CountedBody {
     fn next_piece(&mut self) -> Option<Bytes> {
-        let AnswerPart { bytes, sent } = self.parts.front_mut()?;
-        let piece = bytes.split_to(bytes.len().min(PIECE_BYTES_MAX));
-        let (reader, sent) = (self.reader.clone(), sent.clone());
+        let AnswerPart { bytes, sent: charge } = self.parts.front_mut()?;
+        let chunk = bytes.split_to(bytes.len().min(PIECE_BYTES_MAX));
+        let (reader, charge) = (self.reader.clone(), charge.clone());
         if bytes.is_empty() {
             self.parts.pop_front();
         }
-        if sent.is_none() && reader.unread.is_none() {
-            return Some(piece);
+
+        if charge.is_none() && reader.unread.is_none() {
+            return Some(chunk);
         }
         reader.note(|count| count + 1);
-        Some(Bytes::from_owner(UnreadPiece { bytes: piece, _sent: sent, reader }))
+        Some(Bytes::from_owner(UnreadPiece { bytes: chunk, _sent: charge, reader }))
     }
 
-    /// Ends an answer that was not in memory when it began.
+    /// Aborts a streaming response whose next part does not fit in the memory budget.
     fn break_off(&mut self) -> Result<Frame<Bytes>, axum::Error> {
         self.is_over = true;
         self.rest = Body::empty();
@@ -250,12 +268,13 @@ impl HttpBody for CountedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         loop {
-            if let Some(piece) = self.next_piece() {
-                return Poll::Ready(Some(Ok(Frame::data(piece))));
+            if let Some(chunk) = self.next_piece() {
+                return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }
             if self.is_over {
                 return Poll::Ready(None);
             }
+
             let frame = match ready!(Pin::new(&mut self.rest).poll_frame(context)) {
                 Some(Ok(frame)) => frame,
                 end => return Poll::Ready(end),
@@ -273,11 +292,14 @@ impl HttpBody for CountedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let made: u64 = self.parts.iter().map(|part| part.bytes.len() as u64).sum();
+        let buffered: u64 = self.parts.iter().map(|part| part.bytes.len() as u64).sum();
         let rest = self.rest.size_hint();
+
         let mut hint = SizeHint::new();
-        hint.set_lower(made + rest.lower());
-        rest.upper().into_iter().for_each(|upper| hint.set_upper(made + upper));
+        hint.set_lower(buffered + rest.lower());
+        if let Some(upper) = rest.upper() {
+            hint.set_upper(buffered + upper);
+        }
         hint
     }
 }
@@ -293,84 +315,94 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn equal_answers_take_memory_once_and_others_until_it_is_used_up() {
-        let room = FairLimit::new(100_000);
-        let answers = UnreadAnswers::new(room.clone());
+    async fn identical_responses_are_charged_only_once() {
+        let memory = FairLimit::new(100_000);
+        let responses = UnreadAnswers::new(memory.clone());
         let [first, second] = ["10.0.0.1", "10.0.0.2"]
-            .map(|address| AnswerReader::new(&answers, ClientNetwork::named(address), false));
+            .map(|address| AnswerReader::new(&responses, ClientNetwork::named(address), false));
+
         let mut sent = Vec::new();
         for reader in [&first, &first, &second] {
             sent.push(reader.count(answer(1, 70_000), None).ok().unwrap());
         }
-        assert_eq!(room.taken(), 70_000);
+        assert_eq!(memory.taken(), 70_000);
+
         assert!(first.count(answer(2, 10_000), None).is_err(), "its address has its share");
         assert!(first.count(answer(2, 1_000), None).is_ok(), "a small one needs none");
         sent.push(second.count(answer(2, 10_000), None).ok().unwrap());
-        assert_eq!(room.taken(), 80_000);
+        assert_eq!(memory.taken(), 80_000);
+
         for response in sent {
             let length = response.body().size_hint().exact().unwrap();
             let body = response.into_body().collect().await.unwrap().to_bytes();
             assert_eq!(body.len() as u64, length);
         }
-        assert_eq!(room.taken(), 0);
-        assert!(answers.sent.lock().is_empty());
-        // There is never room for it, so it is sent alone.
+        assert_eq!(memory.taken(), 0);
+        assert!(responses.sent.lock().is_empty());
+
+        // This one exceeds the client's whole share, so it is sent on its own.
         let long = first.count(answer(3, 1_000_000), None).ok().unwrap();
         assert!(first.count(answer(2, 10_000), None).is_err());
         drop(long);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_reads_is_kept_however_slow_it_is_and_one_that_does_not_is_given_up() {
-        let answers = UnreadAnswers::new(FairLimit::new(1 << 20));
-        let reader = AnswerReader::new(&answers, ClientNetwork::named("10.0.0.1"), true);
+    async fn a_slow_reader_is_kept_and_a_stalled_one_is_detected() {
+        let responses = UnreadAnswers::new(FairLimit::new(1 << 20));
+        let reader = AnswerReader::new(&responses, ClientNetwork::named("10.0.0.1"), true);
         let long = reader.count(answer(1, 10 * PIECE_BYTES_MAX), None).ok().unwrap();
         let mut body = long.into_body();
-        // It comes after the long one.
+
+        // A second response, which stays unread behind the long one.
         let other = reader.count(answer(2, 100), None).ok().unwrap();
         let _other = other.into_body().frame().await.unwrap().unwrap();
+
         let mut unread = VecDeque::from([body.frame().await.unwrap().unwrap()]);
-        while let Some(piece) = body.frame().await {
-            unread.push_back(piece.unwrap());
+        while let Some(chunk) = body.frame().await {
+            unread.push_back(chunk.unwrap());
             let slow = Duration::from_millis(HTTP_UNREAD_MS_MAX * 2 / 3);
             assert!(timeout(slow, reader.hangs()).await.is_err());
             unread.pop_front();
         }
+
         assert_eq!(unread.len(), 1);
         reader.hangs().await;
     }
 
     #[tokio::test]
-    async fn a_stream_ends_when_there_is_no_memory_for_what_follows() {
-        let answers = UnreadAnswers::new(FairLimit::new(100_000));
-        let reader = AnswerReader::new(&answers, ClientNetwork::named("10.0.0.1"), true);
-        let pieces = [1_u8, 2].map(|byte| Ok::<_, std::io::Error>(vec![byte; 50_000]));
-        let body = Body::from_stream(futures::stream::iter(pieces));
+    async fn a_stream_ends_when_there_is_no_memory_for_its_next_part() {
+        let responses = UnreadAnswers::new(FairLimit::new(100_000));
+        let reader = AnswerReader::new(&responses, ClientNetwork::named("10.0.0.1"), true);
+        let chunks = [1_u8, 2].map(|byte| Ok::<_, std::io::Error>(vec![byte; 50_000]));
+        let body = Body::from_stream(futures::stream::iter(chunks));
         let mut body = reader.count(Response::new(body), None).ok().unwrap().into_body();
+
         let mut unread = Vec::new();
-        let ended = loop {
+        let err = loop {
             match body.frame().await.unwrap() {
-                Ok(piece) => unread.push(piece),
+                Ok(chunk) => unread.push(chunk),
                 Err(error) => break error,
             }
         };
-        assert!(ended.to_string().contains("no memory"), "{ended}");
-        let length: usize = unread.iter().map(|piece| piece.data_ref().unwrap().len()).sum();
+
+        assert!(err.to_string().contains("no memory"), "{err}");
+        let length: usize = unread.iter().map(|chunk| chunk.data_ref().unwrap().len()).sum();
         assert_eq!(length, 50_000);
         assert!(body.frame().await.is_none());
     }
 
     #[tokio::test]
-    async fn a_call_for_which_there_is_no_memory_can_go_on_at_another_node() {
-        let answers = UnreadAnswers::new(FairLimit::new(100_000));
-        let reader = AnswerReader::new(&answers, ClientNetwork::named("10.0.0.1"), true);
+    async fn a_grpc_call_without_memory_ends_with_unavailable() {
+        let responses = UnreadAnswers::new(FairLimit::new(100_000));
+        let reader = AnswerReader::new(&responses, ClientNetwork::named("10.0.0.1"), true);
         let messages = [1_u8, 2].map(|byte| Ok::<_, Status>(Bytes::from(vec![byte; 50_000])));
         let call = grpc::stream(futures::stream::iter(messages));
         let mut body = reader.count(call, None).ok().unwrap().into_body();
+
         let mut unread = Vec::new();
         let trailers = loop {
             match body.frame().await.unwrap().unwrap().into_data() {
-                Ok(piece) => unread.push(piece),
+                Ok(chunk) => unread.push(chunk),
                 Err(frame) => break frame.into_trailers().unwrap(),
             }
         };

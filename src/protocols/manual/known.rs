@@ -1,4 +1,5 @@
-//! The parts of the manual that the source has already, as Markdown.
+//! Generates the reference sections of the manual, as Markdown, from what the source code already
+//! states.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,7 +9,8 @@ use serde_json::Value;
 use super::{ErrorCode, html};
 use crate::limits::{LISTED, Limit};
 
-/// The example of a configuration, which has every key with its default and meaning. `tests/tidy.rs` compares it with the code.
+/// The example configuration, which lists every key with its default and description.
+/// `tests/tidy.rs` checks it against the code.
 const CONFIGURATION: &str = include_str!("../../../config/node.toml");
 
 macro_rules! interface_limits {
@@ -17,10 +19,10 @@ macro_rules! interface_limits {
     };
 }
 
-/// The page of each interface for clients of other registries, and its limits.
+/// The manual page and the limits of each protocol for other registries' clients.
 const INTERFACES: &[(&str, &[Limit])] = &with_interfaces!(interface_limits);
 
-/// A table that grows by rows.
+/// A Markdown table that is built row by row.
 struct Table(String);
 
 impl Table {
@@ -37,7 +39,7 @@ impl Table {
     }
 }
 
-/// Returns a text in which each `docs/NAME.md` is a link.
+/// Turns every `docs/NAME.md` in `text` into a link.
 fn linked(text: &str) -> String {
     let mut parts = text.split("docs/");
     let mut linked = parts.next().unwrap_or_default().to_owned();
@@ -51,57 +53,64 @@ fn linked(text: &str) -> String {
     linked
 }
 
-/// Returns all keys of the configuration, by section.
+/// Renders the configuration reference: a table of keys for each section.
 pub(super) fn configuration() -> String {
     let is_name = |key: &str| key.chars().all(|c| c.is_ascii_lowercase() || c == '_');
     let mut sections = String::new();
     let mut table: Option<Table> = None;
-    let mut about = String::new();
-    let close = |table: &mut Option<Table>, sections: &mut String| {
+    let mut description = String::new();
+
+    let finish_table = |table: &mut Option<Table>, sections: &mut String| {
         *sections += &table.take().map(|table| table.0).unwrap_or_default();
     };
+
     for line in CONFIGURATION.lines() {
         if let Some(section) = line.strip_prefix('[') {
-            close(&mut table, &mut sections);
+            finish_table(&mut table, &mut sections);
             sections += &format!("\n## [{section}\n\n");
             table = Some(Table::new(&["key", "default", "meaning"]));
-            about.clear();
+            description.clear();
             continue;
         }
+
+        // A commented-out key shows its default. Other comments describe the next key.
         let Some(table) = &mut table else { continue };
-        let bare = line.strip_prefix("# ").unwrap_or(line);
-        match bare.split_once(" = ").filter(|(key, _)| is_name(key)) {
+        let uncommented = line.strip_prefix("# ").unwrap_or(line);
+        match uncommented.split_once(" = ").filter(|(key, _)| is_name(key)) {
             Some((key, value)) => {
-                let default = if bare == line { String::new() } else { format!("`{value}`") };
-                table.row(&[&format!("`{key}`"), &default, &linked(about.trim())]);
-                about.clear();
+                let default =
+                    if uncommented == line { String::new() } else { format!("`{value}`") };
+                table.row(&[&format!("`{key}`"), &default, &linked(description.trim())]);
+                description.clear();
             }
-            None => about = format!("{about} {bare}"),
+            None => description = format!("{description} {uncommented}"),
         }
     }
-    close(&mut table, &mut sections);
+
+    finish_table(&mut table, &mut sections);
     sections
 }
 
-/// Returns the limits that users can reach or set.
+/// Renders the limits that users can reach or configure.
 pub(super) fn limits() -> String {
-    let own = INTERFACES.iter().map(|(page, limits)| {
+    let per_protocol = INTERFACES.iter().map(|(page, limits)| {
         let heading = page.lines().next().unwrap_or_default();
         (heading.trim_start_matches("# "), *limits)
     });
+
     let mut text = String::new();
-    for (heading, limits) in LISTED.into_iter().chain(own) {
+    for (heading, limits) in LISTED.into_iter().chain(per_protocol) {
         let mut table = Table::new(&["name", "value", "meaning, and what happens beyond"]);
         for limit in limits {
-            let about = limit.about.replace("[`", "`").replace("`]", "`");
-            table.row(&[&format!("`{}`", limit.name), &readable(limit), about.trim()]);
+            let description = limit.about.replace("[`", "`").replace("`]", "`");
+            table.row(&[&format!("`{}`", limit.name), &readable(limit), description.trim()]);
         }
         text += &format!("\n## {heading}\n\n{}", table.0);
     }
     text
 }
 
-/// Returns the value of a limit as people read it: 4,194,304 of a name in bytes is 4 MiB.
+/// Formats a limit's value for people. For example, a byte limit of 4,194,304 becomes "4 MiB".
 fn readable(limit: &Limit) -> String {
     let value = limit.value;
     if limit.name.contains("BYTES") && value.is_multiple_of(1 << 20) {
@@ -116,8 +125,8 @@ fn readable(limit: &Limit) -> String {
 fn thousands(value: u64) -> String {
     let digits = value.to_string();
     let mut grouped = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             grouped.push(',');
         }
         grouped.push(digit);
@@ -125,16 +134,16 @@ fn thousands(value: u64) -> String {
     grouped
 }
 
-/// Returns all metrics.
+/// Renders the table of all metrics.
 pub(super) fn metrics() -> String {
     let mut table = Table::new(&["metric", "meaning"]);
-    for (name, about) in crate::metrics::all() {
-        table.row(&[&format!("`{name}`"), about]);
+    for (name, description) in crate::metrics::all() {
+        table.row(&[&format!("`{name}`"), description]);
     }
     table.0
 }
 
-/// Returns the codes of failed requests.
+/// Renders the list of error codes.
 pub(super) fn errors(mut codes: Vec<ErrorCode>) -> String {
     codes.sort();
     let mut text = String::new();
@@ -145,10 +154,10 @@ pub(super) fn errors(mut codes: Vec<ErrorCode>) -> String {
     text
 }
 
-/// Yields the requests of the OpenAPI document: group, heading, and what the document says.
+/// Iterates over the operations in the OpenAPI document, as their tag, heading and definition.
 fn operations(document: &Value) -> impl Iterator<Item = (&str, String, &Value)> {
     let paths = document["paths"].as_object().into_iter().flatten();
-    // The same requests exist for the services of a namespace.
+    // Skip the namespaced variants, which duplicate other operations.
     paths.filter(|(url, _)| !url.starts_with("/v1/ns/")).flat_map(|(url, item)| {
         item.as_object().into_iter().flatten().map(move |(method, operation)| {
             let group = operation["tags"][0].as_str().unwrap_or_default();
@@ -157,7 +166,7 @@ fn operations(document: &Value) -> impl Iterator<Item = (&str, String, &Value)> 
     })
 }
 
-/// Returns a list of all requests, by their groups. Each leads to its description.
+/// Renders an index of all operations, grouped by tag, with links to their descriptions.
 pub(super) fn all_requests(document: &str) -> String {
     let document: Value = serde_json::from_str(document).unwrap_or_default();
     let mut groups: BTreeMap<&str, Table> = BTreeMap::new();
@@ -167,6 +176,7 @@ pub(super) fn all_requests(document: &str) -> String {
         let table = groups.entry(group).or_insert_with(|| Table::new(&["request", "does"]));
         table.row(&[&link, operation["summary"].as_str().unwrap_or_default()]);
     }
+
     let sections = groups.into_iter().map(|(group, table)| {
         let (first, rest) = group.split_at(group.len().min(1));
         format!("\n## {}{rest}\n\n{}", first.to_uppercase(), table.0)
@@ -174,76 +184,100 @@ pub(super) fn all_requests(document: &str) -> String {
     sections.collect()
 }
 
-/// Returns the requests of a group with their fields.
+/// Renders the operations that have the tag `group`, with their fields.
 pub(super) fn requests(document: &str, group: &str) -> String {
     let document: Value = serde_json::from_str(document).unwrap_or_default();
-    let of_group = operations(&document).filter(|(tag, ..)| *tag == group);
-    of_group
-        .map(|(_, heading, operation)| {
-            format!("\n## {heading}\n\n{}", request(&document, operation))
-        })
-        .collect()
+    let mut text = String::new();
+    for (tag, heading, operation) in operations(&document) {
+        if tag == group {
+            text += &format!("\n## {heading}\n\n{}", request(&document, operation));
+        }
+    }
+    text
 }
 
-/// Headers that nearly every request takes, by the beginning of their descriptions. docs/HTTP.md explains them.
+/// The headers that nearly every operation accepts, identified by the start of their descriptions.
+/// They are left out of the tables, because `docs/HTTP.md` explains them.
 const COMMON_HEADERS: [&str; 2] = ["The token of a session.", "Makes the request safe to repeat"];
 
-/// Returns what a request does, and the fields of the request and of its answers.
+/// Renders one operation: its description, and the fields of its request and responses.
 fn request(document: &Value, operation: &Value) -> String {
     let text_of = |value: &Value| linked(value.as_str().unwrap_or_default());
-    let place = |place: &str, is_required: bool| match is_required {
-        true => format!("{place}, required"),
-        false => place.to_owned(),
-    };
     let mut text =
         format!("{} {}\n", text_of(&operation["summary"]), text_of(&operation["description"]));
     let mut table = Table::new(&["field", "in", "meaning"]);
+
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
-        let about = text_of(&parameter["description"]);
-        if COMMON_HEADERS.iter().any(|common| about.starts_with(common)) {
+        let description = text_of(&parameter["description"]);
+        if COMMON_HEADERS.iter().any(|common| description.starts_with(common)) {
             continue;
         }
         let name = parameter["name"].as_str().unwrap_or_default();
         let kind = parameter["in"].as_str().unwrap_or_default();
-        let place = place(kind, kind != "path" && parameter["required"] == true);
-        let about = with_values(document, &about, &[&parameter["schema"]]);
-        table.row(&[&format!("`{name}`"), &place, &about]);
+        let location = format_location(kind, kind != "path" && parameter["required"] == true);
+        let description = with_values(document, &description, &[&parameter["schema"]]);
+        table.row(&[&format!("`{name}`"), &location, &description]);
     }
-    let mut add = |content: &Value, kind: &str, defaults: &str| {
-        for body in content.as_object().into_iter().flat_map(|kinds| kinds.values()) {
-            fields(document, &body["schema"], "", 0, &mut |name, is_required, about| {
-                let has_default = defaults.contains(&format!("Default for `{name}`"));
-                let place = place(kind, is_required && kind == "body" && !has_default);
-                table.row(&[&format!("`{name}`"), &place, &linked(about)]);
-            });
-        }
-    };
-    let about = text_of(&operation["requestBody"]["description"]);
-    if !about.is_empty() {
-        text += &format!("\nBody: {about}.\n");
+
+    let body_description = text_of(&operation["requestBody"]["description"]);
+    if !body_description.is_empty() {
+        text += &format!("\nBody: {body_description}.\n");
     }
-    add(&operation["requestBody"]["content"], "body", &about);
+    add_body_rows(
+        &mut table,
+        document,
+        &operation["requestBody"]["content"],
+        "body",
+        &body_description,
+    );
+
     for (status, response) in operation["responses"].as_object().into_iter().flatten() {
         if status != "default" {
-            add(&response["content"], status, "");
-            let about = text_of(&response["description"]);
-            text += &format!("\n{status}: {about}.\n");
+            add_body_rows(&mut table, document, &response["content"], status, "");
+            let description = text_of(&response["description"]);
+            text += &format!("\n{status}: {description}.\n");
         }
     }
+
+    // Omit the table if it has only its two header lines.
     if table.0.lines().count() > 2 {
         text += &format!("\n{}", table.0);
     }
     text
 }
 
-/// Returns the schema to which another one refers, or this one.
+/// Adds a row for each field of a request or response body. `kind` is `body` for a request, or the
+/// status code of a response. A field is not marked as required if `body_description` gives a
+/// default for it.
+fn add_body_rows(
+    table: &mut Table,
+    document: &Value,
+    content: &Value,
+    kind: &str,
+    body_description: &str,
+) {
+    for body in content.as_object().into_iter().flat_map(|kinds| kinds.values()) {
+        fields(document, &body["schema"], "", 0, &mut |name, is_required, description| {
+            let has_default = body_description.contains(&format!("Default for `{name}`"));
+            let location = format_location(kind, is_required && kind == "body" && !has_default);
+            table.row(&[&format!("`{name}`"), &location, &linked(description)]);
+        });
+    }
+}
+
+fn format_location(location: &str, is_required: bool) -> String {
+    if is_required { format!("{location}, required") } else { location.to_owned() }
+}
+
+/// Follows a schema's `$ref`, if it has one.
 fn resolved<'a>(document: &'a Value, schema: &'a Value) -> &'a Value {
     let named = schema["$ref"].as_str().map(|name| name.trim_start_matches('#'));
     named.and_then(|name| document.pointer(name)).unwrap_or(schema)
 }
 
-/// Returns a description with the values that the first of these schemas permits, if it has a list of them.
-fn with_values(document: &Value, about: &str, schemas: &[&Value]) -> String {
+/// Appends the allowed values to `description`, taking them from the first of `schemas` that is an
+/// enum.
+fn with_values(document: &Value, description: &str, schemas: &[&Value]) -> String {
     let values = schemas.iter().find_map(|schema| resolved(document, schema)["enum"].as_array());
     let values: Vec<String> = values
         .into_iter()
@@ -251,56 +285,61 @@ fn with_values(document: &Value, about: &str, schemas: &[&Value]) -> String {
         .filter_map(|value| value.as_str().map(|value| format!("`{value}`")))
         .collect();
     match values.is_empty() {
-        true => about.to_owned(),
-        false => format!("{about} Values: {}.", values.join(", ")).trim_start().to_owned(),
+        true => description.to_owned(),
+        false => format!("{description} Values: {}.", values.join(", ")).trim_start().to_owned(),
     }
 }
 
-/// How deep the fields of fields are shown.
+/// How many levels of nested fields are listed.
 const DEPTH_MAX: usize = 2;
 
-/// Passes on each field of a schema, whether it is required, and its description.
+/// Calls `visit` for each field of `schema`, with its name, whether it is required, and its
+/// description.
 fn fields(
     document: &Value,
     schema: &Value,
     prefix: &str,
     depth: usize,
-    add: &mut dyn FnMut(&str, bool, &str),
+    visit: &mut dyn FnMut(&str, bool, &str),
 ) {
     let schema = resolved(document, schema);
     for part in ["allOf", "oneOf", "anyOf"] {
-        let parts = schema[part].as_array().into_iter().flatten();
-        parts.for_each(|part| fields(document, part, prefix, depth, add));
+        for variant in schema[part].as_array().into_iter().flatten() {
+            fields(document, variant, prefix, depth, visit);
+        }
     }
     if schema["items"].is_object() {
-        fields(document, &schema["items"], &format!("{prefix}[]"), depth, add);
+        fields(document, &schema["items"], &format!("{prefix}[]"), depth, visit);
     }
+
     let required: Vec<&str> =
         schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let mut properties: Vec<(&String, &Value)> =
         schema["properties"].as_object().into_iter().flatten().collect();
-    // Objects of several kinds begin with the field that has the name of the kind.
-    let is_kind = |field: &Value| field["enum"].as_array().is_some_and(|values| values.len() == 1);
-    properties.sort_by_key(|(_, field)| !is_kind(field));
+    // For a tagged union, list the tag field first.
+    let is_tag = |field: &Value| field["enum"].as_array().is_some_and(|values| values.len() == 1);
+    properties.sort_by_key(|(_, field)| !is_tag(field));
+
     for (name, field) in properties {
-        // A field that can be null has its description in one of these parts.
+        // A nullable field has its description in one of its `oneOf` alternatives.
         let mut parts = vec![field];
         parts.extend(field["oneOf"].as_array().into_iter().flatten());
-        let about = parts.iter().find_map(|part| part["description"].as_str());
-        let about = match name.as_str() {
-            _ if is_kind(field) => schema["description"].as_str(),
-            "zxid" => about.or(Some("The same as the header `Roost-Zxid`.")),
-            _ => about,
+        let description = parts.iter().find_map(|part| part["description"].as_str());
+        let description = match name.as_str() {
+            _ if is_tag(field) => schema["description"].as_str(),
+            "zxid" => description.or(Some("The same as the header `Roost-Zxid`.")),
+            _ => description,
         };
-        let about = with_values(document, about.unwrap_or_default(), &parts);
+        let description = with_values(document, description.unwrap_or_default(), &parts);
+
         let is_required = required.contains(&name.as_str());
         let name = match prefix {
             "" | "[]" => format!("{prefix}{name}"),
             _ => format!("{prefix}.{name}"),
         };
-        add(&name, is_required, &about);
+        visit(&name, is_required, &description);
         if depth < DEPTH_MAX {
-            fields(document, field, &name, depth + 1, add);
+            fields(document, field, &name, depth + 1, visit);
         }
     }
 }

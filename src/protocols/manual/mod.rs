@@ -1,8 +1,15 @@
-//! The manual: the pages of `docs/` with what the program knows about itself, as Markdown and as a site with a search.
+//! The built-in manual: the pages in `docs/` plus reference material generated from the code, as
+//! Markdown and as a searchable site.
 //!
-//! Each node serves the site at `/docs/`, and `roost manual --site` writes it. `PAGES` is the list of pages, in their order.
-//! A page can end with a line `<!-- generated: NAME -->`: `known` makes the text for it from the source, so nobody writes it
-//! twice. What follows that line stands only in the file, where it says how to read the whole page. `html` turns Markdown into HTML and lets no raw HTML pass. The look and the search are in `web/`.
+//! Every node serves the site at `/docs/`, and `roost manual --site` writes it to disk. `PAGES`
+//! lists the pages in order.
+//!
+//! A page can end with a `<!-- generated: NAME -->` line, which `known` replaces with text
+//! generated from the source code, so that nothing is written twice. Anything after that line
+//! appears only in the file itself, where it tells readers how to get the complete page.
+//!
+//! `html` converts Markdown to HTML, and escapes raw HTML. The stylesheet and the search script are
+//! in `web/`.
 
 mod html;
 mod known;
@@ -14,39 +21,43 @@ use std::sync::OnceLock;
 
 use html::{LinkTarget, Section, escaped};
 
-/// Texts from other layers, as functions, because most nodes never need them.
+/// Reference material that other layers supply. These are functions, because most nodes never need
+/// the text.
 #[derive(Clone, Copy, Debug)]
 pub struct Sources {
-    /// All commands, as Markdown.
+    /// The reference for all CLI commands, as Markdown.
     pub commands: fn() -> String,
     /// The OpenAPI document.
     pub requests: fn() -> String,
-    /// The codes of failed requests.
+    /// The error codes of the HTTP API.
     pub errors: fn() -> Vec<ErrorCode>,
 }
 
-/// A code of failed requests. They are listed in the order of these fields.
+/// An error code of the HTTP API. The manual sorts the codes by these fields, in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ErrorCode {
-    /// The status of the HTTP answer.
+    /// The HTTP status code.
     pub status: u16,
-    /// The name in the answer.
+    /// The value of `code` in the error response.
     pub name: &'static str,
-    /// ZooKeeper's number for it, if there is one.
+    /// The equivalent ZooKeeper error code, if there is one.
     pub number: Option<i32>,
-    /// What happened, or what to do.
+    /// What the error means, or what to do about it.
     pub meaning: String,
 }
 
-/// A page: the part of the manual to which it belongs, its name, its file and the content of that.
+/// A page of the manual.
 struct Page {
+    /// The heading that the page is listed under in the navigation.
     part: &'static str,
     name: &'static str,
+
+    /// The path of the source file in the repository.
     file: &'static str,
     text: &'static str,
 }
 
-/// Without a file, a page is the one of this name in `docs/`.
+/// Embeds a page. The file defaults to `docs/NAME.md`.
 macro_rules! page {
     ($part:literal $name:literal) => {
         page!($part $name = "docs/" $name ".md")
@@ -80,7 +91,7 @@ macro_rules! all_pages {
     };
 }
 
-/// All pages. The first one is the beginning of the site.
+/// All pages, in order. The first one is the site's home page.
 const PAGES: &[Page] = with_interfaces!(all_pages);
 
 macro_rules! files {
@@ -89,7 +100,8 @@ macro_rules! files {
     };
 }
 
-/// Files that the pages use, or to which they lead. The site has them under their names without folders.
+/// The files that pages embed or link to. The site serves them by file name, without their
+/// directories.
 const FILES: &[(&str, &[u8])] = files! {
     "docs/console.png" "docs/concepts.svg" "docs/faults.svg" "docs/storm.svg"
     "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
@@ -97,52 +109,54 @@ const FILES: &[(&str, &[u8])] = files! {
     "config/envoy-endpoints.json.j2"
     "config/monitoring/prometheus-rules.yml" "config/monitoring/grafana-dashboard.json" "packaging/kubernetes/roost.yaml"
 };
-/// The script with the text of all sections, in which the search looks.
+/// The generated script that contains the search index: the text of every section.
 const SECTIONS: &str = "sections.js";
 
-/// The manual of this version.
+/// The manual for this version of roost.
 #[derive(Debug)]
 pub struct Manual {
     sources: Sources,
-    /// Where the web console is, as seen from the pages.
+    /// The URL of the web console, relative to the pages.
     console: Option<&'static str>,
     site: OnceLock<BTreeMap<String, Vec<u8>>>,
 }
 
 impl Manual {
-    /// Returns the manual. Its site is built at the first request for a file.
+    /// Creates the manual. The site is built lazily, on first use.
     pub fn new(sources: Sources) -> Manual {
         Manual { sources, console: None, site: OnceLock::new() }
     }
 
-    /// Returns the manual with a link to the web console in each page of its site.
+    /// Adds a link to the web console to every page of the site.
     pub fn beside_console(self, console: &'static str) -> Manual {
         Manual { console: Some(console), ..self }
     }
 
-    /// Yields the names and titles of all pages.
+    /// Returns the name and title of every page.
     pub fn pages(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         PAGES.iter().map(|page| (page.name, page.title()))
     }
 
-    /// Returns a page as Markdown, in any case and with or without the ending of its file.
+    /// Returns a page as Markdown. `name` is case-insensitive, and may include the `docs/` prefix
+    /// and the `.md` extension.
     pub fn markdown(&self, name: &str) -> Option<String> {
         let name = name.trim_start_matches("docs/").trim_end_matches(".md");
-        let named = |page: &&Page| page.name.eq_ignore_ascii_case(name);
-        PAGES.iter().find(named).map(|page| self.complete(page))
+        let has_name = |page: &&Page| page.name.eq_ignore_ascii_case(name);
+        PAGES.iter().find(has_name).map(|page| self.complete(page))
     }
 
-    /// Returns all files of the site by their names.
+    /// Returns all files of the site, keyed by name.
     pub fn site(&self) -> &BTreeMap<String, Vec<u8>> {
         self.site.get_or_init(|| self.build())
     }
 
-    /// Returns the text of a page with the generated parts.
+    /// Returns a page's Markdown with its generated part filled in.
     fn complete(&self, page: &Page) -> String {
         let Some((before, rest)) = page.text.split_once("<!-- generated: ") else {
             return page.text.to_owned();
         };
         let (name, _) = rest.split_once(" -->").unwrap_or((rest, ""));
+
         let text = match name {
             "commands" => (self.sources.commands)(),
             "configuration" => known::configuration(),
@@ -163,19 +177,27 @@ impl Manual {
         for (file, bytes) in FILES {
             site.insert(name_of(file).to_owned(), bytes.to_vec());
         }
+
+        // Render the pages, and build the search index from their sections.
         let mut sections = Vec::new();
         let mut bodies = Vec::new();
         for page in PAGES {
-            let (body, found) = html::render(&self.complete(page), |to| target(page.file, to));
-            sections.extend(found.into_iter().map(|section| entry(page, section)));
+            let (body, page_sections) =
+                html::render(&self.complete(page), |link| target(page.file, link));
+            sections.extend(page_sections.into_iter().map(|section| entry(page, section)));
             bodies.push((page, body));
         }
         let sections = serde_json::Value::Array(sections);
         site.insert(SECTIONS.to_owned(), format!("const SECTIONS = {sections};\n").into_bytes());
-        // Browsers keep the files of one version, and fetch those of another.
-        let mut sum = crc32fast::Hasher::new();
-        site.values().for_each(|bytes| sum.update(bytes));
-        let version = format!("{:08x}", sum.finalize());
+
+        // Asset URLs include a checksum, so that browsers can cache them and still fetch new
+        // versions.
+        let mut checksum = crc32fast::Hasher::new();
+        for bytes in site.values() {
+            checksum.update(bytes);
+        }
+        let version = format!("{:08x}", checksum.finalize());
+
         for (page, body) in bodies {
             let document = self.document(page, &body, &version);
             site.insert(format!("{}.html", page.name), document.into());
@@ -183,19 +205,20 @@ impl Manual {
         site
     }
 
-    /// Returns the document of a page.
+    /// Wraps a page's `body` in a complete HTML document, with the navigation.
     fn document(&self, page: &Page, body: &str, version: &str) -> String {
         let mut parts = String::new();
-        let mut part = "";
-        for one in PAGES {
-            if one.part != part {
-                part = one.part;
-                parts += &format!("<h2>{part}</h2>");
+        let mut current_part = "";
+        for entry in PAGES {
+            if entry.part != current_part {
+                current_part = entry.part;
+                parts += &format!("<h2>{current_part}</h2>");
             }
-            let current = if one.name == page.name { " aria-current=\"page\"" } else { "" };
-            let title = escaped(one.title());
-            parts += &format!("<a href=\"{}.html\"{current}>{title}</a>", one.name);
+            let current = if entry.name == page.name { " aria-current=\"page\"" } else { "" };
+            let title = escaped(entry.title());
+            parts += &format!("<a href=\"{}.html\"{current}>{title}</a>", entry.name);
         }
+
         let console = self.console.map(|console| format!("<a href=\"{console}\">Console</a>"));
         format!(
             "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n\
@@ -223,31 +246,34 @@ impl Page {
     }
 }
 
-/// Returns a section as the search reads it: address, page, heading, text.
+/// Returns a section's entry in the search index: URL, page title, heading and text.
 fn entry(page: &Page, Section { anchor, heading, text }: Section) -> serde_json::Value {
     serde_json::json!([format!("{}.html#{anchor}", page.name), page.title(), heading, text])
 }
 
-/// Returns the name of a file without its folders.
+/// Returns the file name in a path.
 fn name_of(file: &str) -> &str {
     file.rsplit('/').next().unwrap_or(file)
 }
 
-/// Returns where a link in a file of the project leads in the site. `None` if the site does not have what it names.
+/// Resolves the link `to`, found in the repository file `from`, to its target on the site. Returns
+/// `None` if the site does not have that file.
 fn target(from: &str, to: &str) -> Option<LinkTarget> {
     if to.starts_with("https://") || to.starts_with("http://") || to.starts_with('#') {
         return Some(LinkTarget { address: to.to_owned(), title: None });
     }
+
     let (path, anchor) = to.split_once('#').unwrap_or((to, ""));
-    let mut folders: Vec<&str> = from.split('/').collect();
-    folders.pop();
-    for part in path.split('/') {
-        match part {
-            ".." => drop(folders.pop()),
-            part => folders.push(part),
+    let mut segments: Vec<&str> = from.split('/').collect();
+    segments.pop();
+    for segment in path.split('/') {
+        match segment {
+            ".." => drop(segments.pop()),
+            segment => segments.push(segment),
         }
     }
-    let path = folders.join("/");
+    let path = segments.join("/");
+
     if FILES.iter().any(|(file, _)| *file == path) {
         return Some(LinkTarget { address: name_of(&path).to_owned(), title: None });
     }

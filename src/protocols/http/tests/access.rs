@@ -3,27 +3,31 @@ use serde_json::{Value, json};
 use super::{Bed, event};
 
 #[tokio::test]
-async fn a_list_that_is_closed_to_its_watcher_tells_it_nothing_any_more() {
-    let bed = Bed::new().await;
+async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
+    let api = Bed::new().await;
     for path in ["/v1/znodes/p", "/v1/znodes/p/a"] {
-        assert_eq!(bed.post(path, "").await.status, 201);
+        assert_eq!(api.post(path, "").await.status, 201);
     }
+
     let watches = ["children:/p", "children_data:/p", "data:/p/a", "subtree:/p"];
-    let since = bed.get("/v1/poll?watch=data:/p").await.json()["zxid"].as_u64().unwrap();
+    let since = api.get("/v1/poll?watch=data:/p").await.json()["zxid"].as_u64().unwrap();
     let mut streams = Vec::new();
     for watch in watches {
         let response =
-            bed.raw(&format!("GET /v1/watch?watch={watch}&since={since}"), &[], "").await;
+            api.raw(&format!("GET /v1/watch?watch={watch}&since={since}"), &[], "").await;
         assert_eq!(response.status(), 200);
         streams.push(response.into_body().into_data_stream());
     }
+
+    // Revoke read access to `/p`, then make changes under it.
     let rules = json!({"acl": [{"perms": "cdwa", "scheme": "ip", "id": "127.0.0.1"}]}).to_string();
-    assert_eq!(bed.send("PUT /v1/acl/p", &[], rules).await.status, 200);
-    assert_eq!(bed.send("PUT /v1/znodes/p/a", &[], "x").await.status, 200);
-    assert_eq!(bed.post("/v1/znodes/p/b", "").await.status, 201);
-    let last = bed.send("PUT /v1/znodes/p", &[], "x").await.json()["zxid"].as_u64().unwrap();
+    assert_eq!(api.send("PUT /v1/acl/p", &[], rules).await.status, 200);
+    assert_eq!(api.send("PUT /v1/znodes/p/a", &[], "x").await.status, 200);
+    assert_eq!(api.post("/v1/znodes/p/b", "").await.status, 201);
+    let last = api.send("PUT /v1/znodes/p", &[], "x").await.json()["zxid"].as_u64().unwrap();
+
     tokio::time::pause();
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     for mut stream in streams {
         let (mut paths, mut buffer) = (Vec::new(), String::new());
         loop {
@@ -34,50 +38,57 @@ async fn a_list_that_is_closed_to_its_watcher_tells_it_nothing_any_more() {
             let changes = data["changes"].as_array().cloned().unwrap_or_default();
             paths.extend(changes.iter().map(|change| change["path"].as_str().unwrap().to_owned()));
         }
-        heard.push(paths);
+        received.push(paths);
     }
-    // What is open itself is heard of by its own path, and below a subtree.
-    assert_eq!(heard, [vec![], vec![], vec!["/p/a"], vec!["/p/a", "/p/b"]]);
+
+    // The children are still readable, so a watch on the child itself or on the subtree gets their
+    // events.
+    assert_eq!(received, [vec![], vec![], vec!["/p/a"], vec!["/p/a", "/p/b"]]);
 }
 
 #[tokio::test]
-async fn an_operator_learns_which_clients_without_a_login_need_a_grant() {
+async fn anonymous_clients_are_at_risk_without_a_grant() {
     const ROOT: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
-    let bed = Bed::new().await;
-    let (session, token) = bed.session().await;
-    let registered = bed.register(&token, "web", json!({"host": "10.0.0.9", "port": 80})).await;
+    let api = Bed::new().await;
+    let (session, token) = api.session().await;
+    let registered = api.register(&token, "web", json!({"host": "10.0.0.9", "port": 80})).await;
     assert_eq!(registered.status, 201);
+
     let is_at_risk = async |query: &str| {
-        let got = bed.send(&format!("GET /v1/access/clients{query}"), &ROOT, "").await.json();
-        let [client] = &got["clients"].as_array().unwrap()[..] else { panic!("{got}") };
+        let body = api.send(&format!("GET /v1/access/clients{query}"), &ROOT, "").await.json();
+        let [client] = &body["clients"].as_array().unwrap()[..] else { panic!("{body}") };
         let expected = (&json!(session), &json!("127.0.0.1"));
         assert_eq!((&client["session"], &client["address"]), expected);
-        assert!(client["ephemerals"][0].as_str().unwrap().starts_with("/services/web/"), "{got}");
+        assert!(client["ephemerals"][0].as_str().unwrap().starts_with("/services/web/"), "{body}");
         client["at_risk"].as_bool().unwrap()
     };
+
     assert!(is_at_risk("").await, "logins would end its registration");
     let grant = json!({"may": "register", "pattern": "/services/**", "to": ["anyone"]}).to_string();
-    assert!(bed.send("PUT /v1/access/grants/all", &ROOT, grant).await.status < 300);
+    assert!(api.send("PUT /v1/access/grants/all", &ROOT, grant).await.status < 300);
     assert!(!is_at_risk("").await && is_at_risk("?without=all").await);
     assert!(!is_at_risk("?without=other").await);
 }
 
 #[tokio::test]
-async fn an_operator_learns_who_needs_a_user_a_group_or_a_grant_before_it_changes() {
+async fn clients_that_depend_on_a_user_group_or_grant_are_listed() {
     const ROOT: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
-    let bed = Bed::new().await;
-    let put = async |what: &str, body: Value| {
-        let got = bed.send(&format!("PUT /v1/access/{what}"), &ROOT, body.to_string()).await;
-        assert!(got.status < 300, "{}", got.json());
+    let api = Bed::new().await;
+    let put = async |resource: &str, body: Value| {
+        let response =
+            api.send(&format!("PUT /v1/access/{resource}"), &ROOT, body.to_string()).await;
+        assert!(response.status < 300, "{}", response.json());
     };
     put("users/ann", json!({"password": "correct horse", "groups": ["apps"]})).await;
     put("grants/g", json!({"may": "register", "pattern": "/services/**", "to": ["group:apps"]}))
         .await;
-    let (session, token) = bed.session().await;
+
+    let (session, token) = api.session().await;
     let ann = [("authorization", "Basic YW5uOmNvcnJlY3QgaG9yc2U="), ("roost-session", &token)];
     let provider = json!({"id": "a", "host": "10.0.0.9", "port": 80}).to_string();
-    let registered = bed.send("POST /v1/services/web/providers", &ann, provider).await;
+    let registered = api.send("POST /v1/services/web/providers", &ann, provider).await;
     assert_eq!(registered.status, 201, "{}", registered.json());
+
     for (change, instead, is_needed) in [
         ("user:ann", None, true),
         ("user:ann", Some(json!({"groups": ["staff"]})), true),
@@ -92,25 +103,29 @@ async fn an_operator_learns_who_needs_a_user_a_group_or_a_grant_before_it_change
         let instead = instead.map(|value| crate::client::encode_path(&value.to_string()));
         let instead = instead.map_or_else(String::new, |value| format!("&instead={value}"));
         let uri = format!("GET /v1/access/clients?without={change}{instead}");
-        let got = bed.send(&uri, &ROOT, "").await.json();
-        let clients = got["clients"].as_array().unwrap();
-        let users: Vec<_> = clients.iter().map(|it| (&it["user"], &it["session"])).collect();
+        let response = api.send(&uri, &ROOT, "").await.json();
+
+        let clients = response["clients"].as_array().unwrap();
+        let users: Vec<_> =
+            clients.iter().map(|client| (&client["user"], &client["session"])).collect();
         let expected = [(&json!("ann"), &json!(session))];
-        assert_eq!(users, expected[..usize::from(is_needed)], "{uri}: {got}");
+        assert_eq!(users, expected[..usize::from(is_needed)], "{uri}: {response}");
     }
 }
 
 #[tokio::test]
-async fn a_client_without_a_login_that_only_reads_is_listed_as_long_as_it_does() {
-    let bed = Bed::new().await;
-    let listed = async || bed.get("/v1/access/clients").await.json()["clients"].clone();
-    let stream = bed.raw("GET /v1/version/watch", &[], "").await;
+async fn an_anonymous_reader_is_listed_while_it_reads() {
+    let api = Bed::new().await;
+    let listed = async || api.get("/v1/access/clients").await.json()["clients"].clone();
+
+    let stream = api.raw("GET /v1/version/watch", &[], "").await;
     let reader =
         json!({"session": null, "address": "127.0.0.1", "ephemerals": [], "at_risk": true});
     assert_eq!(listed().await, json!([&reader]));
     drop(stream);
     assert_eq!(listed().await, json!([]));
-    // So does Prometheus.
-    assert_eq!(bed.get("/metrics").await.status, 200);
+
+    // A polling client such as Prometheus is listed too.
+    assert_eq!(api.get("/metrics").await.status, 200);
     assert_eq!(listed().await, json!([reader]));
 }

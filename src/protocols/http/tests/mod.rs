@@ -1,4 +1,4 @@
-//! The interface as a client meets it: requests in, answers out, over a cluster of one node in memory.
+//! Tests of the HTTP API from a client's point of view, against an in-memory, single-node cluster.
 
 mod access;
 mod backup;
@@ -45,7 +45,7 @@ use crate::http_server::testing::{Got, send};
 use crate::node::Node;
 use crate::types::{Op, SessionId};
 
-/// An interface and the node behind it.
+/// An HTTP API and the node behind it.
 struct Bed {
     node: Node,
     server: HttpServer,
@@ -58,7 +58,7 @@ impl Got {
         self.headers.get(name).map(|value| value.to_str().unwrap())
     }
 
-    /// Returns the status and the code of an error.
+    /// Returns the status and the error code of an error response.
     fn error(&self) -> (u16, String) {
         (self.status, self.json()["code"].as_str().unwrap_or_default().to_owned())
     }
@@ -75,18 +75,24 @@ impl Bed {
         Bed { router: router(server.clone()), node, server, stop }
     }
 
-    /// Sends a request, `"GET /v1/… "` with headers, from 127.0.0.1.
+    /// Sends a request from 127.0.0.1. `request_line` is the method and URL, such as
+    /// `GET /v1/cluster`.
     async fn raw(
         &self,
-        what: &str,
+        request_line: &str,
         headers: &[(&str, &str)],
         body: impl Into<Body>,
     ) -> axum::response::Response {
-        send(&self.router, "127.0.0.1", what, headers, body).await
+        send(&self.router, "127.0.0.1", request_line, headers, body).await
     }
 
-    async fn send(&self, what: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> Got {
-        Got::whole(self.raw(what, headers, body).await).await
+    async fn send(
+        &self,
+        request_line: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Body>,
+    ) -> Got {
+        Got::whole(self.raw(request_line, headers, body).await).await
     }
 
     async fn get(&self, uri: &str) -> Got {
@@ -97,10 +103,11 @@ impl Bed {
         self.send(&format!("POST {uri}"), &[], body).await
     }
 
+    /// Opens a session, and returns its ID and token.
     async fn session(&self) -> (String, String) {
-        let got = self.post("/v1/sessions", r#"{"timeout_ms":5000}"#).await;
-        assert_eq!(got.status, 201);
-        let text = |name: &str| got.json()[name].as_str().unwrap().to_owned();
+        let response = self.post("/v1/sessions", r#"{"timeout_ms":5000}"#).await;
+        assert_eq!(response.status, 201);
+        let text = |name: &str| response.json()[name].as_str().unwrap().to_owned();
         (text("session"), text("token"))
     }
 
@@ -111,7 +118,8 @@ impl Bed {
     }
 }
 
-/// Reads a stream up to the end of the next event, passing over the hint about reconnecting.
+/// Reads the next event from a stream, and returns its name, ID and data. Skips comments and the
+/// `retry` field.
 async fn event(
     stream: &mut axum::body::BodyDataStream,
     buffer: &mut String,
@@ -129,21 +137,24 @@ async fn event(
             }
             continue;
         }
-        let piece = stream.next().await.expect("the stream goes on").unwrap();
-        buffer.push_str(std::str::from_utf8(&piece).unwrap());
+
+        let chunk = stream.next().await.expect("the stream goes on").unwrap();
+        buffer.push_str(std::str::from_utf8(&chunk).unwrap());
     }
 }
 
-/// Returns once everything that the node has asked of itself by now is applied: one node's transactions are applied in order.
+/// Waits until every transaction that the node has submitted so far is applied. A no-op is enough,
+/// because one node's transactions are applied in order.
 async fn settled(node: &Node) {
     node.done(SessionId::NONE, Op::NOOP).await;
 }
 
-/// Lets time pass, a second at a time, until something is so; within a minute, which is not waited for.
-async fn pass_until(node: &Node, what: &str, is_so: impl Fn() -> bool) {
+/// Advances the clock one second at a time until `condition` holds. Panics after a minute of
+/// simulated time.
+async fn pass_until(node: &Node, what: &str, condition: impl Fn() -> bool) {
     for _ in 0..60 {
         settled(node).await;
-        if is_so() {
+        if condition() {
             return;
         }
         pass(Duration::from_secs(1)).await;
@@ -151,10 +162,11 @@ async fn pass_until(node: &Node, what: &str, is_so: impl Fn() -> bool) {
     panic!("it takes more than a minute until {what}");
 }
 
-/// Lets time pass without waiting for it. Nothing may be on its way to the disk, which time does not wait for.
+/// Advances the clock without really waiting. No disk write may be in flight, because the paused
+/// clock does not wait for it.
 async fn pass(time: Duration) {
     tokio::time::pause();
-    // Costs nothing while the clock is paused.
+    // This returns immediately while the clock is paused.
     tokio::time::sleep(time).await;
     tokio::time::resume();
 }
