@@ -1,4 +1,5 @@
-//! Properties of a stream, whatever the client sends. The fuzz target `xds` includes this file and the files that it uses.
+//! Invariants of an xDS stream that hold for any client input. The `xds` fuzz target includes this
+//! file and the files that it uses.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -45,8 +46,9 @@ pub(super) struct Resource {
     pub(super) name: String,
 }
 
-/// Checks that a client has everything that it wants after each of its requests, in both variants. Each request is behind a byte with its
-/// length.
+/// Checks that the client has every resource it subscribed to after each request, in both the
+/// state-of-the-world and the incremental protocol. Each request in `requests` is prefixed with a
+/// one-byte length.
 pub(super) fn check(mut requests: &[u8]) {
     let mut streams: HashMap<ResourceKind, [(Subscribed, BTreeSet<String>); 2]> = HashMap::new();
     let mut nonce = 0;
@@ -54,14 +56,17 @@ pub(super) fn check(mut requests: &[u8]) {
         let (request, rest) = rest.split_at(rest.len().min((*length).into()));
         requests = rest;
         nonce += 1;
+
+        // Interpret the bytes as a state-of-the-world request.
         if let Ok(request) = DiscoveryRequest::decode(request)
             && let Some(kind) = ResourceKind::of(&request.type_url)
         {
-            let (subscribed, has) = &mut streams.entry(kind).or_default()[0];
+            let (subscribed, received) = &mut streams.entry(kind).or_default()[0];
             let Some(names) = texts(&request.resource_names) else { continue };
             subscribed.read(&names, &request.response_nonce);
-            follow(subscribed, has, nonce);
-            assert!(names.iter().all(|name| *name == "*" || has.contains(*name)));
+            follow(subscribed, received, nonce);
+            assert!(names.iter().all(|name| *name == "*" || received.contains(*name)));
+
             if let Some(name) = names.first().filter(|_| kind != ResourceKind::Endpoints) {
                 let resource = constant(kind, name);
                 let response = [head(Variant::Whole, name, "1", resource.len()), resource].concat();
@@ -69,19 +74,24 @@ pub(super) fn check(mut requests: &[u8]) {
                 assert_eq!(response.resources[0].type_url, kind.type_url());
             }
         }
+
+        // Interpret the same bytes as an incremental request.
         if let Ok(request) = DeltaDiscoveryRequest::decode(request)
             && let Some(kind) = ResourceKind::of(&request.type_url)
         {
-            let (subscribed, has) = &mut streams.entry(kind).or_default()[1];
-            let more = texts(&request.resource_names_subscribe);
-            let less = texts(&request.resource_names_unsubscribe);
-            let Some((more, less)) = more.zip(less) else { continue };
-            subscribed.change(&more, &less, request.initial_resource_versions);
-            follow(subscribed, has, nonce);
+            let (subscribed, received) = &mut streams.entry(kind).or_default()[1];
+            let added = texts(&request.resource_names_subscribe);
+            let removed = texts(&request.resource_names_unsubscribe);
+            let Some((added, removed)) = added.zip(removed) else { continue };
+            subscribed.change(&added, &removed, request.initial_resource_versions);
+            follow(subscribed, received, nonce);
             assert!(
-                more.iter().all(|name| *name == "*" || has.contains(*name) || less.contains(name))
+                added
+                    .iter()
+                    .all(|name| *name == "*" || received.contains(*name) || removed.contains(name))
             );
-            if let Some(name) = more.first().filter(|_| kind != ResourceKind::Endpoints) {
+
+            if let Some(name) = added.first().filter(|_| kind != ResourceKind::Endpoints) {
                 let resource = constant(kind, name);
                 let head = head(Variant::Incremental, name, "1", resource.len());
                 let response = DeltaDiscoveryResponse::decode(&*[head, resource].concat());
@@ -91,12 +101,13 @@ pub(super) fn check(mut requests: &[u8]) {
     }
 }
 
-/// Sends what is due, and checks that the client then has what it wants.
-fn follow(subscribed: &mut Subscribed, has: &mut BTreeSet<String>, nonce: u64) {
-    has.extend(std::mem::take(&mut subscribed.due).iter().map(|name| name.to_string()));
-    has.retain(|name| subscribed.contains(name));
-    assert!(has.iter().map(String::as_str).eq(subscribed.names().map(|name| &**name)));
-    let bytes: usize = has.iter().map(String::len).sum();
+/// Simulates sending the resources that are due, and checks that the client then has exactly those
+/// it subscribed to.
+fn follow(subscribed: &mut Subscribed, received: &mut BTreeSet<String>, nonce: u64) {
+    received.extend(std::mem::take(&mut subscribed.due).iter().map(|name| name.to_string()));
+    received.retain(|name| subscribed.contains(name));
+    assert!(received.iter().map(String::as_str).eq(subscribed.names().map(|name| &**name)));
+    let bytes: usize = received.iter().map(String::len).sum();
     assert_eq!(subscribed.memory(0, 1), bytes);
     subscribed.note_sent(nonce);
 }

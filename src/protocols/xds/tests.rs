@@ -1,4 +1,4 @@
-//! The interface as its clients meet it, over a node in memory.
+//! Tests the xDS API from a client's point of view, on an in-memory node.
 
 use std::collections::BTreeMap;
 
@@ -32,17 +32,17 @@ pub(crate) fn served(node: &Node) -> Router {
     router(XdsServer::new(node.clone(), private_networks(), CancellationToken::new()))
 }
 
-/// Puts an instance of a service into the tree.
+/// Adds an instance of `service` to `tree`.
 fn put(tree: &mut Tree, service: &str, host: &str) {
-    let at = format!("/services/{service}/providers/{host}");
-    testing::put(tree, SessionId::NONE, &at, &format!(r#"{{"host":"{host}","port":80}}"#));
+    let path = format!("/services/{service}/providers/{host}");
+    testing::put(tree, SessionId::NONE, &path, &format!(r#"{{"host":"{host}","port":80}}"#));
 }
 
-/// Registers another instance of a service, which need not exist yet.
+/// Registers an instance of `service`, creating the service if necessary.
 async fn register(node: &Node, service: &str, host: &str) {
-    let at = testing::path(&format!("/services/{service}/providers/{host}"));
+    let path = testing::path(&format!("/services/{service}/providers/{host}"));
     let data = format!(r#"{{"host":"{host}","port":80}}"#);
-    let op = Op::Multi(node.local().put_ops(&at, Data::new(data.as_bytes())));
+    let op = Op::Multi(node.local().put_ops(&path, Data::new(data.as_bytes())));
     node.done(SessionId::NONE, op).await;
 }
 
@@ -59,7 +59,7 @@ fn request(kind: ResourceKind, names: &[&str], nonce: &str) -> DiscoveryRequest 
     }
 }
 
-/// A stream of a client.
+/// An xDS client with one stream.
 pub(crate) struct Client {
     call: Call,
     nonce: String,
@@ -82,60 +82,72 @@ impl Client {
         self.call.send(&request(kind, names, &self.nonce));
     }
 
-    /// Sends a request of the incremental variant.
-    fn change(&self, kind: ResourceKind, more: &[&str], less: &[&str], known: &[(&str, &str)]) {
+    /// Sends an incremental request.
+    fn change(
+        &self,
+        kind: ResourceKind,
+        subscribe: &[&str],
+        unsubscribe: &[&str],
+        known: &[(&str, &str)],
+    ) {
         let known = known.iter().map(|(name, version)| ((*name).to_owned(), (*version).to_owned()));
         self.call.send(&DeltaDiscoveryRequest {
             type_url: kind.type_url().to_owned(),
-            resource_names_subscribe: bytes(more),
-            resource_names_unsubscribe: bytes(less),
+            resource_names_subscribe: bytes(subscribe),
+            resource_names_unsubscribe: bytes(unsubscribe),
             initial_resource_versions: known.collect(),
             ..DeltaDiscoveryRequest::default()
         });
     }
 
-    /// Returns the versions of the resources in the next response of the incremental variant by name, and the names of removed resources.
+    /// Reads the next incremental response. Returns the version of each resource by name, and the
+    /// names of the removed resources.
     async fn changes(&mut self) -> (BTreeMap<String, String>, Vec<String>) {
         let response: DeltaDiscoveryResponse = self.call.next().await.unwrap();
         let resources = response.resources.into_iter();
-        (resources.map(|one| (one.name, one.version)).collect(), response.removed_resources)
+        (
+            resources.map(|resource| (resource.name, resource.version)).collect(),
+            response.removed_resources,
+        )
     }
 
-    /// Returns the next response. `None` at the end of the stream.
+    /// Returns the next response, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<DiscoveryResponse> {
         let response: DiscoveryResponse = self.call.next().await?;
         self.nonce.clone_from(&response.nonce);
         Some(response)
     }
 
-    /// Reads all responses.
+    /// Reads responses until the stream ends.
     pub(crate) async fn read(mut self) {
         while self.next().await.is_some() {}
     }
 
-    /// Returns the addresses in the next list of endpoints, or why there are none.
+    /// Returns the addresses in the next endpoint list, or the reason why it has none.
     async fn addresses(&mut self) -> Vec<String> {
         let response = self.next().await.unwrap();
         let list = ClusterLoadAssignment::decode(&*response.resources[0].value).unwrap();
-        let refusals = list.policy.into_iter().flat_map(|policy| policy.drop_overloads);
+        let drops = list.policy.into_iter().flat_map(|policy| policy.drop_overloads);
         let endpoints = list.endpoints.into_iter().flat_map(|locality| locality.lb_endpoints);
-        let address = endpoints
-            .map(|one| one.endpoint.unwrap().address.unwrap().socket_address.unwrap().address);
-        address.chain(refusals.map(|refusal| refusal.category)).collect()
+        let address = endpoints.map(|lb_endpoint| {
+            lb_endpoint.endpoint.unwrap().address.unwrap().socket_address.unwrap().address
+        });
+        address.chain(drops.map(|overload| overload.category)).collect()
     }
 }
 
 #[tokio::test]
-async fn a_client_gets_each_list_at_once_and_after_changes() {
+async fn client_gets_each_list_immediately_and_after_changes() {
     let mut tree = Tree::new();
     put(&mut tree, "web", "10.0.0.1");
     put(&mut tree, "secret", "10.0.0.2");
     for service in ["secret", "missing"] {
-        let at = format!("/roost/policies/admission/{service}");
+        let path = format!("/roost/policies/admission/{service}");
         let rule = json!({"set_by": "a", "reason": "b", "pattern": format!("/services/{service}/**"),
             "allow": [{"what": "subscribe", "who": ["11.0.0.0/8"]}]});
-        testing::put(&mut tree, SessionId::NONE, &at, &rule.to_string());
+        testing::put(&mut tree, SessionId::NONE, &path, &rule.to_string());
     }
+
     let node = Node::holding(tree).await;
     let router = served(&node);
     let mut client = Client::new(&router, "10.0.0.7").await;
@@ -144,22 +156,26 @@ async fn a_client_gets_each_list_at_once_and_after_changes() {
         let response = client.next().await.unwrap();
         assert_eq!((response.type_url.as_str(), response.resources.len()), (kind.type_url(), 2));
     }
+
     client.ask(ResourceKind::Endpoints, &["web"]);
     assert_eq!(client.addresses().await, ["10.0.0.1"]);
     client.ask(ResourceKind::Endpoints, &["web", "new"]);
     assert!(client.addresses().await.is_empty());
     register(&node, "web", "10.0.0.3").await;
     assert_eq!(client.addresses().await, ["10.0.0.1", "10.0.0.3"]);
+
     for service in ["secret", "missing"] {
         client.ask(ResourceKind::Endpoints, &[service]);
-        let refused = client.addresses().await;
-        assert!(refused.len() == 1 && refused[0].contains("polic"), "{refused:?}");
+        let reasons = client.addresses().await;
+        assert!(reasons.len() == 1 && reasons[0].contains("polic"), "{reasons:?}");
     }
+
     client.ask(ResourceKind::Cluster, &["*"]);
     let all = client.next().await.unwrap().resources;
     assert_eq!(all.len(), 1, "only web exists and may be followed");
-    let mut stranger = Client::new(&router, "8.8.8.8").await;
-    assert!(stranger.next().await.is_none());
+
+    let mut outsider = Client::new(&router, "8.8.8.8").await;
+    assert!(outsider.next().await.is_none());
 }
 
 #[tokio::test]
@@ -170,9 +186,10 @@ async fn only_permitted_networks_need_no_tls_where_it_is_required() {
     let mut client = Client::new(&router, "127.0.0.1").await;
     client.follow("web");
     assert!(client.next().await.is_some());
+
     let kind = ("content-type", "application/grpc");
-    let refused = send(&router, "10.0.0.7", &format!("POST {STREAM}"), &[kind], "").await;
-    assert_eq!(refused.headers()["grpc-status"], "14");
+    let rejected = send(&router, "10.0.0.7", &format!("POST {STREAM}"), &[kind], "").await;
+    assert_eq!(rejected.headers()["grpc-status"], "14");
 }
 
 #[tokio::test]
@@ -187,32 +204,36 @@ async fn a_node_without_a_leader_sends_no_list() {
 }
 
 #[tokio::test]
-async fn envoy_polls_and_gets_only_news() {
+async fn polling_envoy_only_gets_changes() {
     let mut tree = Tree::new();
     let instance = r#"{"host":"10.0.0.1","port":80,"metadata":{"version":"2"}}"#;
     testing::put(&mut tree, SessionId::NONE, "/services/web/providers/a", instance);
     let node = Node::holding(tree).await;
     let router = served(&node);
-    let ask = async |from: &str, body: Value| {
+    let poll = async |from: &str, body: Value| {
         let response = send(&router, from, "POST /v3/discovery:endpoints", &[], body.to_string());
         Got::whole(response.await).await
     };
-    let mut wanted = json!({"node": {"id": "a", "cluster": "b"}, "resource_names": ["web"]});
-    let got = ask("10.0.0.7", wanted.clone()).await.json();
+
+    let mut poll_request = json!({"node": {"id": "a", "cluster": "b"}, "resource_names": ["web"]});
+    let reply = poll("10.0.0.7", poll_request.clone()).await.json();
     let endpoint = json!({"endpoint": {"address": {"socket_address": {"address": "10.0.0.1", "port_value": 80}}},
         "health_status": 1, "metadata": {"filter_metadata": {"envoy.lb": {"version": "2"}}}, "load_balancing_weight": 100});
     let locality = json!({"locality": {"zone": "", "sub_zone": ""}, "lb_endpoints": [endpoint], "load_balancing_weight": 100});
     let list = json!({"@type": ResourceKind::Endpoints.type_url(), "cluster_name": "web", "endpoints": [locality]});
-    assert_eq!(got["resources"], json!([list]));
-    wanted["version_info"] = got["version_info"].clone();
-    assert_eq!(ask("10.0.0.7", wanted.clone()).await.status, StatusCode::NOT_MODIFIED);
-    assert_eq!(ask("8.8.8.8", wanted).await.status, StatusCode::FORBIDDEN);
-    assert_eq!(ask("10.0.0.7", json!({})).await.status, StatusCode::BAD_REQUEST);
+    assert_eq!(reply["resources"], json!([list]));
+
+    poll_request["version_info"] = reply["version_info"].clone();
+    assert_eq!(poll("10.0.0.7", poll_request.clone()).await.status, StatusCode::NOT_MODIFIED);
+    assert_eq!(poll("8.8.8.8", poll_request).await.status, StatusCode::FORBIDDEN);
+    assert_eq!(poll("10.0.0.7", json!({})).await.status, StatusCode::BAD_REQUEST);
 }
 
 /// Returns the names of the resources in a response.
 fn named(response: &DiscoveryResponse) -> Vec<String> {
-    let name = |value: &[u8]| ClusterLoadAssignment::decode(value).map(|it| it.cluster_name);
+    let name = |value: &[u8]| {
+        ClusterLoadAssignment::decode(value).map(|assignment| assignment.cluster_name)
+    };
     response.resources.iter().map(|any| name(&any.value).unwrap_or_default()).collect()
 }
 
@@ -223,19 +244,22 @@ async fn envoy_gets_the_list_of_each_new_cluster_that_it_names() {
     put(&mut tree, "api", "10.0.0.2");
     let node = Node::holding(tree).await;
     let mut client = Client::new(&served(&node), "10.0.0.7").await;
-    let ask = |client: &Client, kind, names: &[&str]| {
+    let send_as_envoy = |client: &Client, kind, names: &[&str]| {
         let node = Some(ClientNode { user_agent_name: "envoy".to_owned() });
         client.call.send(&DiscoveryRequest { node, ..request(kind, names, &client.nonce) });
     };
-    // A cluster of the operator uses the service.
-    ask(&client, ResourceKind::Endpoints, &["web"]);
+
+    // A statically configured cluster uses the service.
+    send_as_envoy(&client, ResourceKind::Endpoints, &["web"]);
     assert_eq!(named(&client.next().await.unwrap()), ["web"]);
-    ask(&client, ResourceKind::Endpoints, &["web"]);
+    send_as_envoy(&client, ResourceKind::Endpoints, &["web"]);
+
     let nonce = client.nonce.clone();
-    ask(&client, ResourceKind::Cluster, &[]);
+    send_as_envoy(&client, ResourceKind::Cluster, &[]);
     assert_eq!(client.next().await.unwrap().resources.len(), 2);
     client.nonce = nonce;
-    ask(&client, ResourceKind::Endpoints, &["web", "api"]);
+    send_as_envoy(&client, ResourceKind::Endpoints, &["web", "api"]);
+
     let mut seen = Vec::new();
     while seen.len() < 2 {
         seen.extend(named(&client.next().await.unwrap()));
@@ -264,10 +288,12 @@ async fn an_incremental_client_gets_only_what_differs() {
     put(&mut tree, "api", "10.0.0.2");
     let node = Node::holding(tree).await;
     let router = served(&node);
+
     let mut client = Client::calling(&router, "10.0.0.7", INCREMENTAL).await;
     client.change(ResourceKind::Cluster, &[], &[], &[]);
-    let (clusters, gone) = client.changes().await;
-    assert!(clusters.keys().eq(["api", "web"]) && gone.is_empty());
+    let (clusters, removed) = client.changes().await;
+    assert!(clusters.keys().eq(["api", "web"]) && removed.is_empty());
+
     client.change(ResourceKind::Endpoints, &["api", "web", "new"], &[], &[]);
     let (lists, _) = client.changes().await;
     assert!(lists.keys().eq(["api", "new", "web"]));
@@ -278,23 +304,25 @@ async fn an_incremental_client_gets_only_what_differs() {
     let (changed, _) = client.changes().await;
     assert!(changed.keys().eq(["new"]) && changed["new"] != lists["new"]);
 
-    // After a lost connection, perhaps to another node.
+    // Reconnect after a lost connection, possibly to another node.
     let mut client = Client::calling(&router, "10.0.0.7", INCREMENTAL).await;
     client.change(ResourceKind::Cluster, &["*"], &[], &[("web", "1"), ("old", "1")]);
-    let (clusters, gone) = client.changes().await;
-    assert!(clusters.keys().eq(["api", "new"]) && gone == ["old"]);
+    let (clusters, removed) = client.changes().await;
+    assert!(clusters.keys().eq(["api", "new"]) && removed == ["old"]);
+
     let known = [("web", lists["web"].as_str()), ("new", lists["new"].as_str())];
     client.change(ResourceKind::Endpoints, &["web", "new"], &[], &known);
     assert!(client.changes().await.0.keys().eq(["new"]));
 }
 
 #[tokio::test]
-async fn a_client_can_follow_all_of_many_services_and_shares_their_clusters() {
+async fn clients_can_subscribe_to_many_services_and_share_their_clusters() {
     const MANY: usize = 5_000;
     let mut tree = Tree::new();
-    for at in 0..MANY {
-        put(&mut tree, &format!("s{at}"), "10.0.0.1");
+    for index in 0..MANY {
+        put(&mut tree, &format!("s{index}"), "10.0.0.1");
     }
+
     let node = Node::holding(tree).await;
     let server = XdsServer::new(node.clone(), private_networks(), CancellationToken::new());
     let router = router(server.clone());
@@ -302,12 +330,13 @@ async fn a_client_can_follow_all_of_many_services_and_shares_their_clusters() {
         let mut seen = server.0.catalogue.all(&[guest()], "").await;
         seen.projection.clusters.parts()
     };
+
     let mut clients = Vec::new();
     for _ in 0..3 {
         let mut client = Client::new(&router, "10.0.0.7").await;
         client.ask(ResourceKind::Cluster, &[]);
         assert_eq!(client.next().await.unwrap().resources.len(), MANY);
-        let names: Vec<String> = (0..MANY).map(|at| format!("s{at}")).collect();
+        let names: Vec<String> = (0..MANY).map(|index| format!("s{index}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
         client.ask(ResourceKind::Endpoints, &names);
         let mut lists = 0;
@@ -316,14 +345,16 @@ async fn a_client_can_follow_all_of_many_services_and_shares_their_clusters() {
         }
         clients.push(client);
     }
+
     let before = parts().await;
     register(&node, "new", "10.0.0.3").await;
     for client in &mut clients {
         assert_eq!(client.next().await.unwrap().resources.len(), MANY + 1);
     }
-    let is_kept = |part: &Bytes| before.iter().any(|one| one.as_ptr() == part.as_ptr());
+    let is_kept = |part: &Bytes| before.iter().any(|previous| previous.as_ptr() == part.as_ptr());
     let kept = parts().await.into_iter().filter(is_kept).count();
     assert!(kept + 1 >= before.len(), "{kept} of {} parts are shared", before.len());
+
     register(&node, "s7", "10.0.0.3").await;
     for client in &mut clients {
         assert_eq!(named(&client.next().await.unwrap()), ["s7"]);
@@ -331,24 +362,27 @@ async fn a_client_can_follow_all_of_many_services_and_shares_their_clusters() {
 }
 
 #[tokio::test]
-async fn what_all_clients_follow_has_a_limit() {
+async fn total_size_of_subscriptions_is_limited() {
     let node = Node::holding(Tree::new()).await;
     let server = XdsServer::new(node.clone(), private_networks(), CancellationToken::new());
     let router = router(server.clone());
     let _others = server.0.names.all_but(8 << 20);
-    let names: Vec<String> = (0..4_096).map(|at| format!("{at:01000}")).collect();
+    let names: Vec<String> = (0..4_096).map(|index| format!("{index:01000}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
+
     let mut first = Client::new(&router, "10.0.0.7").await;
     first.ask(ResourceKind::Endpoints, &names);
     assert!(first.next().await.is_some());
     let mut second = Client::new(&router, "10.0.0.8").await;
     second.ask(ResourceKind::Endpoints, &names);
     assert!(second.next().await.is_none(), "there is no room for both");
+
     let known: Vec<(&str, &str)> = names.iter().map(|name| (*name, "1")).collect();
     let mut returning = Client::calling(&router, "10.0.0.8", INCREMENTAL).await;
     returning.change(ResourceKind::Cluster, &["*"], &[], &known);
     let response: Option<DeltaDiscoveryResponse> = returning.call.next().await;
     assert!(response.is_none(), "what it has from an earlier stream counts, too");
+
     drop(first);
     let taken = || server.0.names.taken();
     while taken() > server.0.names.max() - (8 << 20) {

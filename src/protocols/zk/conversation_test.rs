@@ -6,18 +6,18 @@ use crate::node::Node;
 use crate::types::{Acl, Data, Perms};
 use crate::zk::limits::ZK_CONNECTIONS_MAX;
 
-/// Returns a conversation with a node that leads a cluster of one.
+/// Returns a conversation with the leader of a single-node cluster.
 async fn conversation() -> Conversation {
     conversation_of(&Node::in_memory().await, Vec::new())
 }
 
-/// Returns a conversation of a client with these identities.
+/// Returns a conversation for a client with the identities in `authority`.
 fn conversation_of(node: &Node, authority: Vec<AclId>) -> Conversation {
     let server = ZkServer::of(node.clone());
-    let place = server.meters.enter(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
-    let line = node.open_channel(authority).unwrap();
-    let told = node.local().zxid();
-    Conversation::new(server, line, place.tally.clone(), told)
+    let slot = server.meters.enter(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
+    let channel = node.open_channel(authority).unwrap();
+    let zxid = node.local().zxid();
+    Conversation::new(server, channel, slot.tally.clone(), zxid)
 }
 
 fn take(conversation: &mut Conversation, request: &Request) {
@@ -40,7 +40,7 @@ fn set(bytes: usize) -> Request {
     Request::Write(WriteOp::SetData(set))
 }
 
-/// Returns the error in the reply to a request, 0 for none.
+/// Sends `request` and returns the error code of its reply, which is 0 on success.
 async fn outcome(conversation: &mut Conversation, request: &Request) -> i32 {
     take(conversation, request);
     assert_eq!(conversation.advance(0), Ok(()));
@@ -48,18 +48,19 @@ async fn outcome(conversation: &mut Conversation, request: &Request) -> i32 {
         conversation.line().rung().await;
         assert_eq!(conversation.advance(0), Ok(()));
     }
+
     let reply = std::mem::take(conversation.output());
     i32::from_be_bytes(reply[16..20].try_into().unwrap())
 }
 
 #[tokio::test]
-async fn each_request_needs_a_permission_and_is_refused_alike_if_there_is_no_such_znode() {
+async fn each_request_needs_a_permission_whether_or_not_the_znode_exists() {
     let (node, users) = with_users().await;
     let requests = |path: &str| {
         let path = path.to_owned();
         let watch = |watch| PathWatch { path: path.clone(), watch };
         let acl = vec![Acl::everyone(Perms::ALL)];
-        let added = |mode| Request::AddWatch(AddWatch { path: path.clone(), mode });
+        let add_watch = |mode| Request::AddWatch(AddWatch { path: path.clone(), mode });
         [
             (Right::Read, Request::Exists(watch(false))),
             (Right::Follow, Request::Exists(watch(true))),
@@ -70,29 +71,30 @@ async fn each_request_needs_a_permission_and_is_refused_alike_if_there_is_no_suc
             (Right::Follow, Request::GetChildren2(watch(true))),
             (Right::Read, Request::GetAcl(path.clone())),
             (Right::Read, Request::GetAllChildrenNumber(path.clone())),
-            (Right::Follow, added(0)),
-            (Right::Follow, added(1)),
+            (Right::Follow, add_watch(0)),
+            (Right::Follow, add_watch(1)),
             (Right::Write, Request::SetAcl(SetAcl { path: path.clone(), acl, version: -1 })),
             (Right::Write, Request::Write(WriteOp::set(&path, b"x", -1))),
             (Right::Write, Request::Write(WriteOp::Create(Create::open(&path, b"x", 0)))),
             (Right::Register, Request::Write(WriteOp::delete(&path))),
         ]
     };
+
     for User { name, right, .. } in users {
         let authority = right.map(|_| AclId::new(USER_SCHEME, name)).into_iter().collect();
         let right = right.filter(|_| name != STRANGER);
         let mut conversation = conversation_of(&node, authority);
-        for (least, request) in ["/roost", "/none"].into_iter().flat_map(requests) {
-            let may = right.is_some_and(|right| right.includes(least));
+        for (required, request) in ["/roost", "/none"].into_iter().flat_map(requests) {
+            let is_allowed = right.is_some_and(|right| right.includes(required));
             let error = outcome(&mut conversation, &request).await;
-            let is_refused = error == Code::NoAuth.number();
-            assert!(may || is_refused, "{name}: {request:?} is {error}");
+            let is_rejected = error == Code::NoAuth.number();
+            assert!(is_allowed || is_rejected, "{name}: {request:?} is {error}");
         }
     }
 }
 
 #[tokio::test]
-async fn however_many_reads_of_much_are_pending_not_much_more_is_gathered_than_there_is_room_for() {
+async fn output_buffer_stays_bounded_however_many_large_reads_are_pending() {
     const BYTES: usize = 300_000;
     const READS: usize = 40;
     let mut conversation = conversation().await;
@@ -101,63 +103,69 @@ async fn however_many_reads_of_much_are_pending_not_much_more_is_gathered_than_t
     conversation.line().rung().await;
     assert_eq!(conversation.advance(0), Ok(()));
     conversation.output().clear();
-    let several = Request::MultiRead(Ops(vec![ReadOp::GetData(wanted()); 3]));
+
+    let multi_read = Request::MultiRead(Ops(vec![ReadOp::GetData(wanted()); 3]));
     for _ in 0..READS {
         take(&mut conversation, &get());
-        take(&mut conversation, &several);
+        take(&mut conversation, &multi_read);
     }
-    let mut all = 0;
-    while all < READS * 4 * BYTES {
+
+    let mut total = 0;
+    while total < READS * 4 * BYTES {
         assert_eq!(conversation.advance(0), Ok(()));
-        let gathered = std::mem::take(conversation.output()).len();
-        assert!((1..ZK_OUTPUT_BYTES_MAX + 5 * BYTES).contains(&gathered), "{gathered}");
-        all += gathered;
+        let buffered = std::mem::take(conversation.output()).len();
+        assert!((1..ZK_OUTPUT_BYTES_MAX + 5 * BYTES).contains(&buffered), "{buffered}");
+        total += buffered;
     }
 }
 
 #[tokio::test]
-async fn who_has_missed_notices_is_answered_nothing_more() {
-    for why in [CloseReason::Skipped, CloseReason::Overrun] {
+async fn client_that_missed_notifications_gets_no_more_responses() {
+    for reason in [CloseReason::Skipped, CloseReason::Overrun] {
         let mut reading = conversation().await;
         take(&mut reading, &get());
         assert_eq!(reading.advance(0), Ok(()));
         assert!(!std::mem::take(reading.output()).is_empty(), "before it has missed any");
+
         take(&mut reading, &get());
-        reading.line().end(why);
-        assert!(reading.advance(0).is_err(), "{why:?}");
-        assert!(reading.output().is_empty(), "a read of what it has not heard of: {why:?}");
+        reading.line().end(reason);
+        assert!(reading.advance(0).is_err(), "{reason:?}");
+        assert!(reading.output().is_empty(), "a read of what it has not heard of: {reason:?}");
 
         let mut writing = conversation().await;
         take(&mut writing, &set(1));
         assert_eq!(writing.advance(0), Ok(()));
         writing.line().rung().await;
-        writing.line().end(why);
-        assert!(writing.advance(0).is_err(), "{why:?}");
-        assert!(writing.output().is_empty(), "the answer to a write: {why:?}");
+        writing.line().end(reason);
+        assert!(writing.advance(0).is_err(), "{reason:?}");
+        assert!(writing.output().is_empty(), "the answer to a write: {reason:?}");
     }
 }
 
 #[tokio::test]
-async fn an_answer_to_sasl_waits_like_a_password_and_nothing_behind_it_is_taken() {
+async fn sasl_response_is_queued_like_a_password_and_blocks_later_requests() {
     let mut conversation = conversation().await;
     take(&mut conversation, &Request::Sasl(None));
     assert_eq!(conversation.advance(0), Ok(()));
     assert!(!std::mem::take(conversation.output()).is_empty(), "the challenge comes at once");
+
     take(&mut conversation, &Request::Sasl(Some(Data::new(b"username=\"ann\""))));
     assert_eq!(conversation.advance(0), Ok(()));
     assert!(conversation.output().is_empty() && !conversation.takes_requests());
     assert!(conversation.errand().is_some());
+
     conversation.logged_in(false);
     assert!(conversation.advance(0).is_err());
-    // ZooKeeper's Java client reads a token behind the header, even if there is none.
-    let mut refusal = Vec::new();
+    // ZooKeeper's Java client always reads a token after the header, so the reply must contain a
+    // null one.
+    let mut expected = Vec::new();
     let header = ReplyHeader { xid: 1, zxid: -1, err: Code::AuthFailed.number() };
-    append_message(&mut refusal, &header, |writer| (-1i32).write(writer));
-    assert_eq!(*conversation.output(), refusal);
+    append_message(&mut expected, &header, |writer| (-1i32).write(writer));
+    assert_eq!(*conversation.output(), expected);
 }
 
 #[tokio::test]
-async fn a_password_for_the_superuser_waits_its_turn_also_where_no_login_is_required() {
+async fn superuser_password_is_queued_even_if_authentication_is_not_required() {
     for (auth, waits) in [("super:a guess", true), ("super:test", true), ("ann:a guess", false)] {
         let mut conversation = conversation().await;
         let (scheme, auth) = ("digest".to_owned(), Some(Data::new(auth.as_bytes())));

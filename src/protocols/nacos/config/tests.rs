@@ -1,4 +1,4 @@
-//! Entries as clients publish, read and follow them, over a cluster of one node in memory.
+//! Tests publishing, reading and listening to config entries, on a single in-memory node.
 
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -19,125 +19,141 @@ use crate::types::{AclId, Code, Data, Op, SessionId};
 const ENTRY: [(&str, &str); 2] = [("dataId", "shop.yaml"), ("group", "RED")];
 const V1: &str = "/nacos/v1/cs/configs";
 
-/// Returns the fields of an entry and more.
-fn with<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-    [&ENTRY[..], more].concat()
+/// Returns the fields of `ENTRY`, followed by `extra`.
+fn with<'a>(extra: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+    [&ENTRY[..], extra].concat()
 }
 
-async fn publish(bed: &Bed, more: &[(&str, &str)]) {
-    let got = bed.ask(&format!("POST {V1}"), &with(more)).await;
-    assert_eq!((got.status, got.text()), (200, "true"));
+async fn publish(fixture: &Bed, extra: &[(&str, &str)]) {
+    let response = fixture.ask(&format!("POST {V1}"), &with(extra)).await;
+    assert_eq!((response.status, response.text()), (200, "true"));
 }
 
 #[tokio::test]
-async fn an_entry_is_a_znode_that_all_versions_read() {
-    let bed = Bed::new().await;
+async fn entry_is_a_znode_that_every_api_version_reads() {
+    let fixture = Bed::new().await;
     let content = "name: caf\u{e9}\nprice: 50% + 1 \n";
-    publish(&bed, &[("content", content), ("type", "yaml"), ("desc", "prices")]).await;
-    let tree = bed.node.local();
+    publish(&fixture, &[("content", content), ("type", "yaml"), ("desc", "prices")]).await;
+
+    let tree = fixture.node.local();
     assert_eq!(&**tree.get("/nacos/RED/shop.yaml").unwrap().data().unwrap(), content.as_bytes());
     let details = tree.get("/nacos/RED/shop.yaml/details").unwrap().data().unwrap();
     let details: Value = serde_json::from_slice(details).unwrap();
     assert_eq!(details, json!({"type": "yaml", "desc": "prices"}));
 
-    let got = bed.ask(&format!("GET {V1}"), &ENTRY).await;
-    assert_eq!((got.text(), &got.headers["config-type"]), (content, &"yaml".parse().unwrap()));
-    let md5 = got.headers["content-md5"].to_str().unwrap().to_owned();
-    let second = bed.ask("GET /nacos/v2/cs/config", &ENTRY).await.json();
-    assert_eq!((&second["code"], &second["data"]), (&json!(0), &json!(content)));
-    let third = [("dataId", "shop.yaml"), ("groupName", "RED"), ("namespaceId", "public")];
-    let third = bed.ask("GET /nacos/v3/client/cs/config", &third).await.json()["data"].take();
-    assert_eq!((&third["content"], &third["md5"]), (&json!(content), &json!(md5)));
+    let response = fixture.ask(&format!("GET {V1}"), &ENTRY).await;
+    assert_eq!(
+        (response.text(), &response.headers["config-type"]),
+        (content, &"yaml".parse().unwrap())
+    );
+    let md5 = response.headers["content-md5"].to_str().unwrap().to_owned();
+    let v2 = fixture.ask("GET /nacos/v2/cs/config", &ENTRY).await.json();
+    assert_eq!((&v2["code"], &v2["data"]), (&json!(0), &json!(content)));
+    let v3 = [("dataId", "shop.yaml"), ("groupName", "RED"), ("namespaceId", "public")];
+    let v3 = fixture.ask("GET /nacos/v3/client/cs/config", &v3).await.json()["data"].take();
+    assert_eq!((&v3["content"], &v3["md5"]), (&json!(content), &json!(md5)));
 
-    // What is not said again is gone.
-    publish(&bed, &[("content", "b")]).await;
-    assert!(bed.node.local().get("/nacos/RED/shop.yaml/details").is_none());
-    // Another client describes it at the same time.
-    bed.node.before_next(SessionId::NONE, create("/nacos/RED/shop.yaml/details", "{}"));
+    // Details that are not published again are removed.
+    publish(&fixture, &[("content", "b")]).await;
+    assert!(fixture.node.local().get("/nacos/RED/shop.yaml/details").is_none());
+
+    // Another client adds details concurrently with the delete.
+    fixture.node.before_next(SessionId::NONE, create("/nacos/RED/shop.yaml/details", "{}"));
     for _ in 0..2 {
-        assert_eq!(bed.ask(&format!("DELETE {V1}"), &ENTRY).await.text(), "true");
-        assert_eq!(bed.ask(&format!("GET {V1}"), &ENTRY).await.status, 404);
+        assert_eq!(fixture.ask(&format!("DELETE {V1}"), &ENTRY).await.text(), "true");
+        assert_eq!(fixture.ask(&format!("GET {V1}"), &ENTRY).await.status, 404);
     }
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn of_two_clients_that_have_read_the_same_one_publishes() {
-    let bed = Bed::new().await;
+async fn only_one_of_two_concurrent_cas_publishes_succeeds() {
+    let fixture = Bed::new().await;
     let cas = async |content: &str, md5: &str| {
         let headers = [("content-type", "application/x-www-form-urlencoded"), ("casMd5", md5)];
         let body = format!("dataId=a&group=G&tenant=dev&content={content}");
-        Got::whole(send(&bed.router, "127.0.0.1", &format!("POST {V1}"), &headers, body).await)
+        Got::whole(send(&fixture.router, "127.0.0.1", &format!("POST {V1}"), &headers, body).await)
             .await
             .status
     };
-    let of_one = "c4ca4238a0b923820dcc509a6f75849b";
+
+    let md5_of_1 = "c4ca4238a0b923820dcc509a6f75849b";
     assert_eq!(cas("1", "none").await, 200, "there is nothing to compare with");
+
     let (path, data) = (path("/ns/dev/nacos/G/a"), Some(Data::new(b"2")));
-    let rival = Op::SetData { path: path.clone(), data, version: None };
-    bed.node.before_next(SessionId::NONE, rival);
-    assert_eq!(cas("3", of_one).await, 409, "another client is faster");
-    assert_eq!(&**bed.node.local().get(path.as_str()).unwrap().data().unwrap(), b"2");
+    let concurrent_write = Op::SetData { path: path.clone(), data, version: None };
+    fixture.node.before_next(SessionId::NONE, concurrent_write);
+    assert_eq!(cas("3", md5_of_1).await, 409, "another client is faster");
+    assert_eq!(&**fixture.node.local().get(path.as_str()).unwrap().data().unwrap(), b"2");
     assert_eq!(cas("4", "c81e728d9d4c2f636f067f89cc14862c").await, 200);
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_not_an_entry_for_everybody_is_refused() {
-    let bed = Bed::new().await;
-    for (what, more, status, why) in [
+async fn invalid_and_unsupported_requests_are_rejected() {
+    let fixture = Bed::new().await;
+    for (what, extra, status, expected) in [
         ("POST", &[("content", " ")][..], 400, "content is missing"),
         ("POST", &[("content", "a"), ("tag", "b")], 400, "tag: roost has no"),
         ("GET", &[("search", "blur")], 400, "search: roost has no"),
         ("GET", &[("dataId", "a/b")], 400, "slash"),
     ] {
-        let got = bed.ask(&format!("{what} {V1}"), &with(more)).await;
-        assert_eq!(got.status, status, "{what} {more:?}: {}", got.text());
-        assert!(got.text().contains(why), "{}", got.text());
+        let response = fixture.ask(&format!("{what} {V1}"), &with(extra)).await;
+        assert_eq!(response.status, status, "{what} {extra:?}: {}", response.text());
+        assert!(response.text().contains(expected), "{}", response.text());
     }
+
     let headers = [("content-type", "application/x-www-form-urlencoded; charset=GBK")];
     for (content, status) in [("%E4%B8%AD", 200), ("%D6%D0", 400)] {
         let body = format!("dataId=a&group=G&content={content}");
         let what = format!("POST {V1}");
-        assert_eq!(send(&bed.router, "127.0.0.1", &what, &headers, body).await.status(), status);
+        assert_eq!(
+            send(&fixture.router, "127.0.0.1", &what, &headers, body).await.status(),
+            status
+        );
     }
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_client_with_http_waits_for_a_change() {
-    let served = Served::over(Node::in_memory().await);
-    let bed = Bed { node: served.server.node().clone(), router: http::router(&served.server) };
-    let ask = async |known: &str, wait_ms: &str| {
+async fn http_client_long_polls_for_a_change() {
+    let server = Served::over(Node::in_memory().await);
+    let fixture = Bed { node: server.server.node().clone(), router: http::router(&server.server) };
+    let poll = async |known: &str, wait_ms: &str| {
         let headers = [
             ("content-type", "application/x-www-form-urlencoded"),
             ("Long-Pulling-Timeout", wait_ms),
         ];
         let body = format!("Listening-Configs={known}");
-        send(&bed.router, "127.0.0.1", &format!("POST {V1}/listener"), &headers, body).await
+        send(&fixture.router, "127.0.0.1", &format!("POST {V1}/listener"), &headers, body).await
     };
-    // An invalid name, and two entries that do not exist: the client knows the second one.
+
+    // An invalid name, and two entries that do not exist. The client has a checksum for the second
+    // entry.
     let both =
         "a%2Fb%02G%02%01a%02G%02%01shop.yaml%02RED%02c4ca4238a0b923820dcc509a6f75849b%02public%01";
     let changed = "shop%2Eyaml%02RED%02public%01";
-    assert_eq!(Got::whole(ask(both, "0").await).await.text(), changed);
-    publish(&bed, &[("content", "1")]).await;
-    assert_eq!(Got::whole(ask(both, "501").await).await.text(), "");
-    let waiting = ask(both, "60000").await;
-    publish(&bed, &[("content", "2")]).await;
+    assert_eq!(Got::whole(poll(both, "0").await).await.text(), changed);
+
+    publish(&fixture, &[("content", "1")]).await;
+    assert_eq!(Got::whole(poll(both, "501").await).await.text(), "");
+
+    let waiting = poll(both, "60000").await;
+    publish(&fixture, &[("content", "2")]).await;
     assert_eq!(Got::whole(waiting).await.text(), changed);
-    served.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn a_connection_publishes_and_hears_of_changes_by_others() {
-    let served = Served::over(Node::in_memory().await);
-    let [mut client, mut other] = [served.connect().await, served.connect().await];
+async fn grpc_client_publishes_and_is_notified_of_changes_by_others() {
+    let server = Served::over(Node::in_memory().await);
+    let [mut client, mut other] = [server.connect().await, server.connect().await];
     client.introduce().await;
     other.introduce().await;
-    let entry = |more: Value| {
+
+    let entry = |extra: Value| {
         let mut fields = json!({"dataId": "a", "group": "G", "tenant": ""});
-        fields.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        fields.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         fields
     };
     let listen = |md5: &str, listen: bool| json!({"listen": listen, "configListenContexts": [{"dataId": "a/b"}, entry(json!({"md5": md5}))]});
@@ -149,37 +165,42 @@ async fn a_connection_publishes_and_hears_of_changes_by_others() {
     let (kind, listening) = client.ask("ConfigBatchListenRequest", listen("", true)).await;
     let nothing = ("ConfigChangeBatchListenResponse", &json!([]));
     assert_eq!((&*kind, &listening["changedConfigs"]), nothing);
-    let more = json!({"encryptedDataKey": "k", "type": "json", "betaIps": null, "tag": ""});
-    let publishing = entry(json!({"content": "{}", "casMd5": null, "additionMap": more}));
+
+    let extra = json!({"encryptedDataKey": "k", "type": "json", "betaIps": null, "tag": ""});
+    let publishing = entry(json!({"content": "{}", "casMd5": null, "additionMap": extra}));
     let (kind, published) = other.ask("ConfigPublishRequest", publishing).await;
     assert_eq!((&*kind, &published["resultCode"]), ("ConfigPublishResponse", &json!(200)));
-    let (kind, told) = client.told().await;
+    let (kind, notification) = client.told().await;
     assert_eq!(
-        (&*kind, &told["dataId"], &told["tenant"]),
+        (&*kind, &notification["dataId"], &notification["tenant"]),
         ("ConfigChangeNotifyRequest", &json!("a"), &json!(""))
     );
+
     let changed = client.ask("ConfigBatchListenRequest", listen("", true)).await.1;
     assert_eq!(changed["changedConfigs"], json!([entry(json!({}))]));
     let read = query(&mut client).await.1;
     let fields =
         ["content", "contentType", "encryptedDataKey"].map(|field| read[field].as_str().unwrap());
     assert_eq!(fields, ["{}", "json", "k"]);
+
     let known =
         client.ask("ConfigBatchListenRequest", listen(read["md5"].as_str().unwrap(), true)).await.1;
     assert_eq!(known["changedConfigs"], json!([]));
 
     let cas = entry(json!({"content": "2", "casMd5": "old"}));
-    let (kind, refused) = other.ask("ConfigPublishRequest", cas).await;
-    assert_eq!((&*kind, &refused["success"]), ("ConfigPublishResponse", &json!(false)));
+    let (kind, rejected) = other.ask("ConfigPublishRequest", cas).await;
+    assert_eq!((&*kind, &rejected["success"]), ("ConfigPublishResponse", &json!(false)));
+
     client.ask("ConfigBatchListenRequest", listen("", false)).await;
     let name = ConfigName::new("", "DEFAULT_GROUP", "a").unwrap();
-    assert!(!is_followed(served.server.node(), &name).await, "nobody listens any more");
+    assert!(!is_followed(server.server.node(), &name).await, "nobody listens any more");
+
     assert_eq!(other.ask("ConfigRemoveRequest", entry(json!({}))).await.1["success"], true);
     assert_eq!(query(&mut client).await.1["errorCode"], 300);
-    served.stop().await;
+    server.stop().await;
 }
 
-/// Returns whether operators see a client that listens to an entry.
+/// Returns whether operators can see a client that listens to the entry `name`.
 async fn is_followed(node: &Node, name: &ConfigName) -> bool {
     !node.watching().watchers(&name.path).await.all.is_empty()
 }
@@ -187,27 +208,31 @@ async fn is_followed(node: &Node, name: &ConfigName) -> bool {
 #[tokio::test]
 async fn reading_needs_read_and_publishing_needs_write() {
     let mut tree = Tree::new();
-    for (name, may) in [("ann", "read"), ("bob", "write"), ("eve", "administer")] {
+    for (name, permission) in [("ann", "read"), ("bob", "write"), ("eve", "administer")] {
         let pattern = if name == "eve" { "/other/**" } else { "/nacos/**" };
-        let grant = json!({"may": may, "pattern": pattern, "to": [format!("user:{name}")]});
+        let grant = json!({"may": permission, "pattern": pattern, "to": [format!("user:{name}")]});
         put(&mut tree, SessionId::NONE, &format!("{USERS}/{name}"), "{}");
         put(&mut tree, SessionId::NONE, &format!("{GRANTS}/{name}"), &grant.to_string());
     }
     put(&mut tree, SessionId::NONE, LOGINS, r#"{"required":true}"#);
+
     let node = Node::holding(tree).await;
     let server = NacosServer::new(node.clone(), CancellationToken::new());
     let (name, none) = (ConfigName::new("", "G", "a").unwrap(), Parameters::new());
+
     for (user, reads, writes) in [("bob", true, true), ("ann", true, false), ("eve", false, false)]
     {
         let authority = vec![AclId { scheme: USER_SCHEME.to_owned(), id: user.to_owned() }];
         let caller = Caller::of(authority);
         let published = server.publish(&caller, &name, ("1", ""), &none).await;
         assert_eq!(published.is_ok(), writes, "{user}");
+
         let read = server.latest(&caller.authority, &name).await.map(drop);
         assert_eq!(
-            read.map_err(|failed| failed.is(Code::NoAuth)),
+            read.map_err(|err| err.is(Code::NoAuth)),
             if reads { Ok(()) } else { Err(true) }
         );
+
         let client = NacosClient::new(&server, None, None, "");
         let known = [(name.clone(), String::new())];
         let changed = server.listen(&client, &caller.authority, &known).await.unwrap();
@@ -226,11 +251,13 @@ async fn policies_also_apply_to_entries_that_do_not_exist_yet() {
         "deny": [{"what": "subscribe", "who": ["anyone"]}]});
     let mut tree = Tree::new();
     put(&mut tree, SessionId::NONE, "/roost/policies/admission/secret", &rule.to_string());
+
     let node = Node::holding(tree).await;
     let server = NacosServer::new(node.clone(), CancellationToken::new());
     let client = NacosClient::new(&server, None, None, "");
     let name = ConfigName::new("", "G", "a").unwrap();
     let known = [(name.clone(), String::new())];
+
     assert!(server.listen(&client, &[], &known).await.unwrap().is_empty());
     assert!(!is_followed(&node, &name).await, "the client hears of the entry");
     node.stop().await;

@@ -1,4 +1,5 @@
-//! What programs and operators say about an instance stays apart, and an instance leaves with its last owner.
+//! Tests that operator overrides are kept separate from what a provider registers, and that an
+//! instance is removed when its last owner leaves.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,88 +15,102 @@ use crate::services::{Caller, offer};
 use crate::tree::Tree;
 
 #[tokio::test]
-async fn what_an_operator_puts_lies_over_the_registration_until_the_operator_ends_it() {
-    let bed = Bed::new().await;
-    let own = [&SHOP[..], &[("metadata", r#"{"version":"1","zone":"a"}"#)]].concat();
-    let ask = async |what: &str, fields: &[(&str, &str)]| {
-        let got = bed.ask(&format!("{what} /nacos/v1/ns/instance"), fields).await;
-        assert_eq!(got.status, 200, "{what} {fields:?}: {}", got.text());
-        got
+async fn operator_update_overrides_the_registration_until_it_is_reverted() {
+    let fixture = Bed::new().await;
+    let registration = [&SHOP[..], &[("metadata", r#"{"version":"1","zone":"a"}"#)]].concat();
+    let call = async |method: &str, fields: &[(&str, &str)]| {
+        let response = fixture.ask(&format!("{method} /nacos/v1/ns/instance"), fields).await;
+        assert_eq!(response.status, 200, "{method} {fields:?}: {}", response.text());
+        response
     };
     let shown = async || {
-        let one = ask("GET", &SHOP).await.json();
-        (one["weight"].as_f64().unwrap(), one["metadata"].clone(), one["enabled"] == true)
+        let instance = call("GET", &SHOP).await.json();
+        (
+            instance["weight"].as_f64().unwrap(),
+            instance["metadata"].clone(),
+            instance["enabled"] == true,
+        )
     };
-    ask("POST", &own).await;
+
+    call("POST", &registration).await;
     for (weight, number) in [("10000", 10_000.0), ("0.1", 0.1)] {
-        ask("PUT", &[&SHOP[..], &[("weight", weight)]].concat()).await;
+        call("PUT", &[&SHOP[..], &[("weight", weight)]].concat()).await;
         assert_eq!(shown().await.0, number);
     }
     let metadata = json!({"version": "1", "zone": "a"});
     assert_eq!(shown().await, (0.1, metadata.clone(), true), "it names no metadata");
-    ask("PUT", &[&SHOP[..], &[("metadata", r#"{"zone":"b"}"#)]].concat()).await;
-    // As after a lost connection: with its own weight, and with changed metadata.
-    let own = [&SHOP[..], &[("metadata", r#"{"version":"2","zone":"a"}"#)]].concat();
-    ask("POST", &own).await;
+
+    call("PUT", &[&SHOP[..], &[("metadata", r#"{"zone":"b"}"#)]].concat()).await;
+    // Register again as after a reconnect, with the provider's own weight and changed metadata.
+    let registration = [&SHOP[..], &[("metadata", r#"{"version":"2","zone":"a"}"#)]].concat();
+    call("POST", &registration).await;
     let metadata = json!({"version": "2", "zone": "b"});
     assert_eq!(shown().await, (0.1, metadata.clone(), true));
 
-    // Lists leave out a disabled instance, but it can still be asked for.
-    ask("PUT", &[&SHOP[..], &[("enabled", "false")]].concat()).await;
-    let listed = bed.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+    // Lists omit a disabled instance, but it can still be queried directly.
+    call("PUT", &[&SHOP[..], &[("enabled", "false")]].concat()).await;
+    let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
     assert_eq!((shown().await, &listed["hosts"]), ((0.1, metadata, false), &json!([])));
-    let ends = [("enabled", "true"), ("weight", "1"), ("metadata", r#"{"zone":"a"}"#)];
-    ask("PUT", &[&SHOP[..], &ends].concat()).await;
+
+    let revert = [("enabled", "true"), ("weight", "1"), ("metadata", r#"{"zone":"a"}"#)];
+    call("PUT", &[&SHOP[..], &revert].concat()).await;
     assert_eq!(shown().await, (1.0, json!({"version": "2", "zone": "a"}), true));
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn by_http_an_instance_is_known_by_its_address() {
-    let bed = Bed::new().await;
-    // Python's client 1.x writes the text `None`, and later no cluster.
+async fn http_api_identifies_an_instance_by_its_address() {
+    let fixture = Bed::new().await;
+    // The Python 1.x client first sends the string `None` as the cluster, and later no cluster at
+    // all.
     let registered = [&SHOP[..], &[("clusterName", "None"), ("ephemeral", "True")]].concat();
-    assert_eq!(bed.ask("POST /nacos/v1/ns/instance", &registered).await.status, 200);
+    assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &registered).await.status, 200);
+
     let full = json!({"serviceName": "DEFAULT_GROUP@@shop", "ip": "10.0.0.7", "port": 8080, "weight": 1.0, "scheduled": true}).to_string();
     let beat = [&SHOP[..1], &[("beat", &*full)]].concat();
-    assert_eq!(bed.ask("PUT /nacos/v1/ns/instance/beat", &beat).await.json()["code"], 10_200);
+    assert_eq!(fixture.ask("PUT /nacos/v1/ns/instance/beat", &beat).await.json()["code"], 10_200);
+
     let listed = async || {
-        let listed = bed.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+        let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
         listed["hosts"].as_array().unwrap().len()
     };
-    assert_eq!((listed().await, bed.node.local().session_count()), (1, 1));
-    assert_eq!(bed.ask("DELETE /nacos/v1/ns/instance", &SHOP).await.status, 200);
+    assert_eq!((listed().await, fixture.node.local().session_count()), (1, 1));
+    assert_eq!(fixture.ask("DELETE /nacos/v1/ns/instance", &SHOP).await.status, 200);
     assert_eq!(listed().await, 0);
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn an_instance_leaves_with_its_last_owner() {
-    let served = Served::over(Node::in_memory().await);
-    let node = served.server.node().clone();
-    let says = |what: &str| json!({"serviceName": "shop", "type": what, "instance": {"ip": "10.0.0.7", "port": 8080}});
-    let mut clients = [served.connect().await, served.connect().await];
+    let server = Served::over(Node::in_memory().await);
+    let node = server.server.node().clone();
+    let instance_request = |action: &str| json!({"serviceName": "shop", "type": action, "instance": {"ip": "10.0.0.7", "port": 8080}});
+    let mut clients = [server.connect().await, server.connect().await];
+
     for client in &mut clients {
         client.introduce().await;
-        let got = client.ask("InstanceRequest", says("registerInstance")).await.1;
-        assert_eq!(got["resultCode"], 200, "{got}");
+        let response = client.ask("InstanceRequest", instance_request("registerInstance")).await.1;
+        assert_eq!(response["resultCode"], 200, "{response}");
     }
-    // The second process finds its port taken, and leaves.
+
+    // The second process finds its port taken and deregisters.
     let [first, second] = &mut clients;
-    for (client, left) in [(second, 1), (first, 0)] {
-        let got = client.ask("InstanceRequest", says("deregisterInstance")).await.1;
-        assert_eq!(got["resultCode"], 200, "{got}");
-        assert_eq!(node.local().session_count(), left);
+    for (client, remaining) in [(second, 1), (first, 0)] {
+        let response =
+            client.ask("InstanceRequest", instance_request("deregisterInstance")).await.1;
+        assert_eq!(response["resultCode"], 200, "{response}");
+        assert_eq!(node.local().session_count(), remaining);
     }
-    served.stop().await;
+    server.stop().await;
 }
 
 #[tokio::test]
-async fn a_program_that_registers_with_several_protocols_is_one_instance() {
-    let bed = Bed::new().await;
+async fn provider_that_registers_through_several_protocols_is_one_instance() {
+    let fixture = Bed::new().await;
     let weight = [&SHOP[..], &[("weight", "2")]].concat();
-    assert_eq!(bed.ask("POST /nacos/v1/ns/instance", &weight).await.status, 200);
-    // As a client of Consul does it.
+    assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &weight).await.status, 200);
+
+    // Register the same address as a Consul client would.
     let mut consul = Registration {
         service: Some("shop".to_owned()),
         id: Some("shop-1@10.0.0.7".to_owned()),
@@ -104,17 +119,18 @@ async fn a_program_that_registers_with_several_protocols_is_one_instance() {
         ..Registration::default()
     };
     CheckedService::default().store(&mut consul.metadata);
-    offer::register(&bed.node, &Caller::of(Vec::new()), consul, 10_000).await.unwrap();
-    let listed = bed.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
+    offer::register(&fixture.node, &Caller::of(Vec::new()), consul, 10_000).await.unwrap();
+
+    let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
     assert_eq!(listed["hosts"].as_array().unwrap().len(), 1, "{listed}");
     assert_eq!(listed["hosts"][0]["weight"], 2.0, "what was registered with Nacos");
-    let tree = bed.node.local();
-    let shown = tree.client_view("/services/shop", &[], true).unwrap();
-    assert_eq!(shown.num_children(), 1, "for clients of ZooKeeper");
-    bed.node.stop().await;
+    let tree = fixture.node.local();
+    let zk_view = tree.client_view("/services/shop", &[], true).unwrap();
+    assert_eq!(zk_view.num_children(), 1, "for clients of ZooKeeper");
+    fixture.node.stop().await;
 }
 
-/// Reaches everybody.
+/// A prober for which every probe passes.
 struct Reaching;
 
 impl Prober for Reaching {
@@ -128,17 +144,19 @@ impl Prober for Reaching {
 }
 
 #[tokio::test]
-async fn a_persistent_instance_is_healthy_when_its_port_answers_unless_it_is_disabled() {
-    let bed = Bed::over(Node::probing(Tree::new(), Some(Arc::new(Reaching))).await);
+async fn persistent_instance_is_healthy_when_its_probe_passes_unless_it_is_disabled() {
+    let fixture = Bed::over(Node::probing(Tree::new(), Some(Arc::new(Reaching))).await);
     for (port, field) in [("80", "healthy"), ("81", "enabled")] {
         let fields = [("serviceName", "db"), ("ip", "10.0.0.9"), ("port", port), (field, "false")];
         let fields = [&fields[..], &[("ephemeral", "false")]].concat();
-        assert_eq!(bed.ask("POST /nacos/v1/ns/instance", &fields).await.status, 200);
+        assert_eq!(fixture.ask("POST /nacos/v1/ns/instance", &fields).await.status, 200);
     }
-    bed.node.pass(20_000).await;
-    let listed = bed.ask("GET /nacos/v1/ns/instance/list", &[("serviceName", "db")]).await.json();
+
+    fixture.node.pass(20_000).await;
+    let listed =
+        fixture.ask("GET /nacos/v1/ns/instance/list", &[("serviceName", "db")]).await.json();
     let hosts = listed["hosts"].as_array().unwrap();
     assert_eq!(hosts.len(), 1, "{listed}");
     assert_eq!((&hosts[0]["port"], &hosts[0]["healthy"]), (&json!(80), &json!(true)));
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
