@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use crate::client::{Client, children, cluster, create, get, open_server, section, set};
 use crate::words::ask;
 
-/// Each command of ZooKeeper's AdminServer with its other names, and the fields of its answer as 3.8.0 has them.
+/// Each command of ZooKeeper's AdminServer with its aliases, and the fields of its response in
+/// ZooKeeper 3.8.0.
 const COMMANDS: [(&[&str], &[&str]); 23] = [
     (
         &["configuration", "conf", "config"],
@@ -87,7 +88,7 @@ const COMMANDS: [(&[&str], &[&str]); 23] = [
             "zabstate",
         ],
     ),
-    // It has the fields of `mntr`, which another test checks.
+    // This has the same fields as `mntr`, which another test checks.
     (&["monitor", "mntr"], &[]),
 ];
 
@@ -96,25 +97,31 @@ fn keys(value: &Value) -> BTreeSet<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_command_is_answered_by_each_of_its_names_with_the_fields_of_zookeeper() {
+async fn every_command_and_alias_responds_with_the_fields_of_zookeeper() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
-    // Which words are answered on the clients' port does not matter here.
+    // The admin commands do not depend on which four-letter words the client port allows.
     let (_, server) = open_server(&cluster, leader, Section { words: vec![], ..section() }).await;
+
     for (names, fields) in COMMANDS {
         for name in names {
-            let answer = server.command(name, &[]);
-            assert_eq!((&answer["command"], &answer["error"]), (&json!(names[0]), &Value::Null));
+            let response = server.command(name, &[]);
+            assert_eq!(
+                (&response["command"], &response["error"]),
+                (&json!(names[0]), &Value::Null)
+            );
             if names[0] != "monitor" {
                 let expected = fields.iter().copied().chain(["command", "error"]).collect();
-                assert_eq!(keys(&answer), expected, "{name}");
+                assert_eq!(keys(&response), expected, "{name}");
             }
         }
     }
+
     let all = server.command("", &[]);
-    let named: BTreeSet<&str> =
+    let listed: BTreeSet<&str> =
         all["commands"].as_array().unwrap().iter().map(|name| name.as_str().unwrap()).collect();
-    assert_eq!(named, COMMANDS.iter().flat_map(|(names, _)| names.iter().copied()).collect());
+    assert_eq!(listed, COMMANDS.iter().flat_map(|(names, _)| names.iter().copied()).collect());
+
     for unknown in ["nonsense", "CONF", "gtmk"] {
         let expected =
             json!({ "command": unknown, "error": format!("Unknown command: {unknown}") });
@@ -123,7 +130,7 @@ async fn every_command_is_answered_by_each_of_its_names_with_the_fields_of_zooke
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_answers_tell_what_is_there() {
+async fn the_responses_reflect_the_server_state() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
     let (address, server) = open_server(&cluster, leader, section()).await;
@@ -139,11 +146,14 @@ async fn the_answers_tell_what_is_there() {
     assert!(text.contains(&format!("clientPort={}\n", address.port())), "{text}");
 
     let connections = server.command("cons", &[]);
-    let one = &connections["connections"][0];
-    assert_eq!((&one["session_id"], &one["last_operation"]), (&json!(session), &json!("GETC")));
-    assert_eq!((&one["last_cxid"], &one["packets_received"]), (&json!(3), &json!(3)));
-    assert_eq!(one["last_zxid"], json!(cluster.node(leader).local().zxid().0));
-    assert_eq!(one["session_timeout"], json!(client.timeout_ms));
+    let connection = &connections["connections"][0];
+    assert_eq!(
+        (&connection["session_id"], &connection["last_operation"]),
+        (&json!(session), &json!("GETC"))
+    );
+    assert_eq!((&connection["last_cxid"], &connection["packets_received"]), (&json!(3), &json!(3)));
+    assert_eq!(connection["last_zxid"], json!(cluster.node(leader).local().zxid().0));
+    assert_eq!(connection["session_timeout"], json!(client.timeout_ms));
 
     let dump = server.command("dump", &[]);
     assert_eq!(dump["session_id_to_ephemeral_paths"], json!({ session.to_string(): ["/w"] }));
@@ -161,6 +171,7 @@ async fn the_answers_tell_what_is_there() {
     assert_eq!(stats["server_stats"]["server_state"], "leader");
     assert!(stats["client_response"]["max_buffer_size"].as_i64() > Some(16), "{stats}");
     assert!(stats["proposal_stats"]["last_buffer_size"].as_i64() > Some(0), "{stats}");
+
     let view = server.command("voting_view", &[]);
     assert_eq!(keys(&view["current_config"]), BTreeSet::from(["1", "2", "3"]));
     let state = server.command("zabstate", &[]);
@@ -183,8 +194,8 @@ async fn the_answers_tell_what_is_there() {
     client.ask(Request::CloseSession).await.unwrap();
 }
 
-/// What Grafana's dashboard 10465 and the alerts in ZooKeeper's own manual ask Prometheus for, as far as it does not concern
-/// a Java machine; and what people alert on beside.
+/// The metrics that Grafana dashboard 10465 and the alerts in ZooKeeper's manual use, except those
+/// about the JVM, plus others that people commonly alert on.
 const ON_DASHBOARDS: [&str; 61] = [
     "approximate_data_size",
     "auth_failed_count",
@@ -250,7 +261,7 @@ const ON_DASHBOARDS: [&str; 61] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn measures_have_the_names_that_dashboards_and_alerts_ask_for() {
+async fn metrics_have_the_names_that_dashboards_and_alerts_use() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
     let (address, server) = open_server(&cluster, leader, section()).await;
@@ -258,6 +269,7 @@ async fn measures_have_the_names_that_dashboards_and_alerts_ask_for() {
     client.ask(create("/m", 0)).await.unwrap();
     client.ask(get("/m", true)).await.unwrap();
     client.ask(set("/m", "x")).await.unwrap();
+
     let gauges = server.gauges();
     let value = |name: &str| {
         let found: Vec<f64> =
@@ -265,8 +277,11 @@ async fn measures_have_the_names_that_dashboards_and_alerts_ask_for() {
         assert_eq!(found.len(), 1, "{name} stands once");
         found[0]
     };
-    ON_DASHBOARDS.iter().for_each(|name| assert!(value(name).is_finite()));
-    for (name, least) in [
+
+    for name in ON_DASHBOARDS {
+        assert!(value(name).is_finite());
+    }
+    for (name, min) in [
         ("readlatency_count", 1.0),
         ("updatelatency_count", 2.0),
         ("fsynctime_count", 2.0),
@@ -278,32 +293,33 @@ async fn measures_have_the_names_that_dashboards_and_alerts_ask_for() {
         ("non_mtls_local_conn_count", 1.0),
         ("bytes_received_count", 24.0),
     ] {
-        assert!(value(name) >= least, "{name}: {}", value(name));
+        assert!(value(name) >= min, "{name}: {}", value(name));
     }
+
     let mntr = ask(address, "mntr").await;
-    let shown: BTreeSet<&str> = mntr
+    let mntr_names: BTreeSet<&str> = mntr
         .lines()
         .filter_map(|line| line.strip_prefix("zk_")?.split_once('\t'))
         .map(|(name, _)| name)
         .collect();
     for name in ON_DASHBOARDS {
-        // There summaries are named by what they tell.
+        // `mntr` names summaries with a `sum_` or `cnt_` prefix instead of a suffix.
         let name = match (
             name.strip_suffix("_sum"),
             name.strip_suffix("time_count"),
             name.strip_suffix("latency_count"),
         ) {
-            (Some(of), ..) => format!("sum_{of}"),
-            (_, Some(of), _) => format!("cnt_{of}time"),
-            (.., Some(of)) => format!("cnt_{of}latency"),
+            (Some(base), ..) => format!("sum_{base}"),
+            (_, Some(base), _) => format!("cnt_{base}time"),
+            (.., Some(base)) => format!("cnt_{base}latency"),
             _ => name.to_owned(),
         };
-        assert!(shown.contains(name.as_str()), "{name} in {mntr}");
+        assert!(mntr_names.contains(name.as_str()), "{name} in {mntr}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_longest_list_is_that_of_any_request_for_names() {
+async fn the_max_list_size_covers_multi_reads() {
     let (cluster, _) = cluster(1).await;
     let (address, server) = open_server(&cluster, 1, section()).await;
     let mut client = Client::new(address).await;
@@ -311,8 +327,10 @@ async fn the_longest_list_is_that_of_any_request_for_names() {
         let gauges = server.gauges();
         gauges.iter().find(|gauge| gauge.0 == "max_list_response_size").unwrap().1 as usize
     };
+
     client.ask(get("/", false)).await.unwrap();
     assert_eq!(longest(), 0, "data is no list");
+
     let Request::Read(list) = children("/", false) else { unreachable!("it reads") };
     for count in [1, 10, 100] {
         let several = Request::MultiRead(Ops(vec![list.clone(); count]));

@@ -1,5 +1,5 @@
-//! Which clients may register which providers through ZooKeeper's protocol. The audit is the same for policies that were set through any
-//! interface.
+//! Tests admission policies over the ZooKeeper protocol: which clients may register or subscribe to
+//! which providers. Policy changes are audited the same way whichever API they came through.
 
 use roost::jute::{Create, Ops, Request, Response, SetWatches, WriteOp};
 use roost::node::AuditLine;
@@ -8,7 +8,7 @@ use roost::types::Code;
 use crate::client::{Client, add_watch, children, cluster, create, delete, exists, get, set};
 use crate::harness::Cluster;
 
-/// Only from the address of the client, which is that of this machine.
+/// Allows only providers whose host is the client's own address, which here is this machine.
 const POLICY: &str = r#"{"set_by":"a test","reason":"no strangers","pattern":"/dubbo/*/providers/*",
     "allow":[{"id":"hall","who":["anyone"],"host":["peer"]}]}"#;
 const NO_AUTH: i32 = -102;
@@ -21,10 +21,11 @@ fn provider(host: &str) -> String {
     format!("/dubbo/Demo/providers/dubbo%3A%2F%2F{host}%3A20880%2FDemo")
 }
 
-fn audit(cluster: &Cluster, id: u64, of: impl Fn(&AuditLine) -> bool) -> Vec<AuditLine> {
+/// Returns the audit lines of the node `id` that match `filter`, without their sequence numbers.
+fn audit(cluster: &Cluster, id: u64, filter: impl Fn(&AuditLine) -> bool) -> Vec<AuditLine> {
     let lines = cluster.node(id).access().audit_after(0, usize::MAX);
-    let of_one = |line: &AuditLine| AuditLine { seq: 0, ..line.clone() };
-    lines.iter().map(|line| of_one(line)).filter(|line| of(line)).collect()
+    let without_seq = |line: &AuditLine| AuditLine { seq: 0, ..line.clone() };
+    lines.iter().map(|line| without_seq(line)).filter(|line| filter(line)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -44,9 +45,10 @@ async fn a_provider_with_an_address_that_is_not_allowed_is_not_registered() {
     let bad = || made(&provider("10.9.9.9"), "", 1);
     client.ask(good).await.unwrap();
     assert_eq!(client.ask(Request::Write(bad())).await, Err(NO_AUTH));
-    let inside = Ops(vec![made("/dubbo/other", "", 0), bad()]);
-    let refused = Response::failed_multi(2, 1, Code::NoAuth);
-    assert_eq!(client.ask(Request::Multi(inside)).await, Ok(refused));
+    let multi = Ops(vec![made("/dubbo/other", "", 0), bad()]);
+    let rejected = Response::failed_multi(2, 1, Code::NoAuth);
+    assert_eq!(client.ask(Request::Multi(multi)).await, Ok(rejected));
+
     let listed = client.ask(children("/dubbo/Demo/providers", false)).await;
     let only = provider("127.0.0.1").rsplit('/').next().unwrap().to_owned();
     assert_eq!(listed, Ok(Response::Names(vec![only])));
@@ -60,17 +62,18 @@ async fn a_provider_with_an_address_that_is_not_allowed_is_not_registered() {
     }
 }
 
-/// Only to the shop, which is not where this client is.
+/// Allows only subscribers from 10.0.0.0/8, which excludes the test's client.
 const READERS: &str = r#"{"set_by":"a test","reason":"only the shop","pattern":"/dubbo/*/providers/*",
     "allow":[{"what":"subscribe","who":["10.0.0.0/8"]}]}"#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_may_not_follow_a_list_cannot_watch_it_with_any_request() {
+async fn a_client_that_may_not_subscribe_to_a_list_cannot_watch_it_with_any_request() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     for path in ["/roost", "/roost/policies", "/roost/policies/admission"] {
         client.ask(create(path, 0)).await.unwrap();
     }
+
     let list = "/dubbo/Demo/providers";
     for path in ["/dubbo", "/dubbo/Demo", list] {
         client.ask(create(path, 0)).await.unwrap();
@@ -80,48 +83,52 @@ async fn a_client_that_may_not_follow_a_list_cannot_watch_it_with_any_request() 
     let entry = provider("127.0.0.1");
     client.ask(Request::Write(made(&entry, "", 1))).await.unwrap();
 
-    let ways = || {
-        let single = [children(list, true), get(&entry, true), exists(&entry, true)];
-        let lasting = [add_watch(list, 0), add_watch(&entry, 0), add_watch("/dubbo", 1)];
-        single.into_iter().chain(lasting)
+    let watch_requests = || {
+        let one_shot = [children(list, true), get(&entry, true), exists(&entry, true)];
+        let persistent = [add_watch(list, 0), add_watch(&entry, 0), add_watch("/dubbo", 1)];
+        one_shot.into_iter().chain(persistent)
     };
-    for way in ways() {
-        assert_eq!(client.ask(way.clone()).await, Err(NO_AUTH), "{way:?}");
+    for request in watch_requests() {
+        assert_eq!(client.ask(request.clone()).await, Err(NO_AUTH), "{request:?}");
     }
-    // A client does not get access by claiming that it watched the list before. It keeps the watches that it may have.
-    let again = SetWatches {
+
+    // Restoring watches does not bypass the policy. The client only keeps the watches that it is
+    // allowed to have.
+    let restored = SetWatches {
         relative_zxid: i64::MAX,
         data: vec![entry.clone()],
         exist: vec![],
         child: vec![list.to_owned(), "/dubbo".to_owned()],
     };
-    client.ask(Request::SetWatches(again)).await.unwrap();
+    client.ask(Request::SetWatches(restored)).await.unwrap();
     assert_eq!(cluster.node(1).watching().watch_counts(), (1, 1, 1));
     assert!(client.ask(children(list, false)).await.is_ok(), "to look once is not to follow");
     client.ask(delete(&entry)).await.unwrap();
     assert_eq!(client.events, []);
-    let of = |result: &'static str| {
+
+    let audited = |result: &'static str| {
         audit(&cluster, 1, |line| line.op == "subscribe" && line.result == result)
     };
-    let denied = of("denied");
-    assert_eq!(denied.len(), ways().count() + 2, "{denied:?}");
+    let denied = audited("denied");
+    assert_eq!(denied.len(), watch_requests().count() + 2, "{denied:?}");
     assert!(denied.iter().all(|line| line.rule.as_deref() == Some("readers")), "{denied:?}");
 
+    // In observe mode, the same requests succeed and are only audited.
     let observing = READERS.replacen('{', r#"{"mode":"observe","#, 1);
     client.ask(set(policy, &observing)).await.unwrap();
     client.ask(Request::Write(made(&entry, "", 1))).await.unwrap();
-    for way in ways() {
-        assert!(client.ask(way.clone()).await.is_ok(), "{way:?}");
+    for request in watch_requests() {
+        assert!(client.ask(request.clone()).await.is_ok(), "{request:?}");
     }
     client.ask(delete(&entry)).await.unwrap();
     assert!(client.events.iter().any(|(.., path)| path == list), "{:?}", client.events);
-    assert_eq!(of("observed").len(), ways().count());
+    assert_eq!(audited("observed").len(), watch_requests().count());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn switches_through_either_interface_are_in_the_audit_of_every_node_with_one_zxid() {
+async fn policy_changes_through_either_api_are_audited_on_every_node_with_the_same_zxid() {
     let (cluster, servers) = cluster(3).await;
-    let served = cluster
+    let http_address = cluster
         .on(2, |node| async move {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
@@ -130,7 +137,8 @@ async fn switches_through_either_interface_are_in_the_audit_of_every_node_with_o
             address
         })
         .await;
-    let http = roost::client::Client::new(vec![format!("http://{served}")]).unwrap();
+
+    let http = roost::client::Client::new(vec![format!("http://{http_address}")]).unwrap();
     let policy: serde_json::Value = serde_json::from_str(POLICY).unwrap();
     let done = http.set_policy("admission", "over-http", &policy).await.unwrap();
     let mut client = Client::new(servers[0]).await;
@@ -139,11 +147,12 @@ async fn switches_through_either_interface_are_in_the_audit_of_every_node_with_o
 
     let all = [1, 2, 3].map(|id| audit(&cluster, id, |line| line.op != "restore"));
     assert!(all[0] == all[1] && all[1] == all[2], "{zxid:?}: {all:?}");
-    let about = |name: &str| {
+
+    let line_for = |name: &str| {
         let path = format!("/roost/policies/admission/{name}");
         all[0].iter().find(|line| line.path == path).unwrap_or_else(|| panic!("{all:?}")).clone()
     };
-    let (over_http, over_zk) = (about("over-http"), about("over-zk"));
+    let (over_http, over_zk) = (line_for("over-http"), line_for("over-zk"));
     assert_eq!((over_http.zxid, over_http.node), (done.zxid, 2));
     assert_eq!((over_zk.node, over_zk.session.clone()), (1, Some(client.session.to_string())));
     for line in [over_http, over_zk] {

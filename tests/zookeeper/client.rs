@@ -1,4 +1,5 @@
-//! A client that returns all messages of the server in order, and the servers of these tests.
+//! A low-level ZooKeeper client that returns every server message in order, and helpers that start
+//! the test servers.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +21,7 @@ use crate::harness::{Cluster, Setup, in_time};
 
 pub(crate) use roost::zk_client::Message;
 
-/// The usual configuration of these interfaces.
+/// Returns the default listener configuration for these tests.
 pub(crate) fn section() -> zk::Section {
     zk::Section {
         frame_bytes_max: 1 << 20,
@@ -30,12 +31,12 @@ pub(crate) fn section() -> zk::Section {
     }
 }
 
-/// Opens an interface of a node. It ends with the node.
+/// Starts a ZooKeeper listener on the node `id`. It stops when the node does.
 pub(crate) async fn open(cluster: &Cluster, id: NodeId, section: zk::Section) -> SocketAddr {
     open_server(cluster, id, section).await.0
 }
 
-/// The same, and returns the interface too.
+/// Like [`open`], but also returns the server.
 pub(crate) async fn open_server(
     cluster: &Cluster,
     id: NodeId,
@@ -55,12 +56,13 @@ pub(crate) async fn open_server(
         .await
 }
 
-/// Starts a cluster with an interface at each node, in the order of their ids.
+/// Starts a cluster with a ZooKeeper listener on each node, and returns their addresses in id
+/// order.
 pub(crate) async fn cluster(count: NodeId) -> (Arc<Cluster>, Vec<SocketAddr>) {
     cluster_with(count, Setup::default()).await
 }
 
-/// As [`cluster`], with another setup.
+/// Like [`cluster`], with a custom setup.
 pub(crate) async fn cluster_with(count: NodeId, setup: Setup) -> (Arc<Cluster>, Vec<SocketAddr>) {
     let cluster = Cluster::start(count, setup).await;
     let mut servers = Vec::new();
@@ -70,23 +72,24 @@ pub(crate) async fn cluster_with(count: NodeId, setup: Setup) -> (Arc<Cluster>, 
     (cluster, servers)
 }
 
-/// A client that panics if the server is silent or wrong.
+/// A client that panics if the server times out or violates the protocol.
 pub(crate) struct Client {
     pub(crate) connection: Connection,
     pub(crate) session: SessionId,
     pub(crate) password: Option<Data>,
     pub(crate) timeout_ms: i32,
-    /// The events before the latest reply, and since the last time they were taken.
+    /// The watch events that arrived before the latest reply and have not been consumed yet.
     pub(crate) events: Vec<(i64, EventType, String)>,
 }
 
 impl Client {
-    /// Connects with a new session of 20 s.
+    /// Connects with a new session that has a 20 s timeout.
     pub(crate) async fn new(server: SocketAddr) -> Client {
         Client::connect(server, ConnectRequest::new(20_000)).await.expect("a session is opened")
     }
 
-    /// Connects with a session. `None` if the connection is closed without an answer.
+    /// Connects with the given handshake. Returns `None` if the server closes the connection
+    /// without responding.
     pub(crate) async fn connect(server: SocketAddr, hello: ConnectRequest) -> Option<Client> {
         let opening = Connection::connect(server, &hello);
         let connection = until_closed(in_time("the server answers", opening).await)?;
@@ -94,12 +97,12 @@ impl Client {
         Some(Client { connection, session, password, timeout_ms, events: Vec::new() })
     }
 
-    /// Returns the first message of another connection with this session.
+    /// Returns the handshake that resumes this session on another connection.
     pub(crate) fn again(&self, last_zxid_seen: i64) -> ConnectRequest {
         self.connection.session.again(last_zxid_seen)
     }
 
-    /// Sends requests together, without waiting for their replies.
+    /// Pipelines `requests` without waiting for their replies.
     pub(crate) async fn send(&mut self, requests: &[Request]) {
         for request in requests {
             self.connection.push(request);
@@ -107,17 +110,18 @@ impl Client {
         self.connection.flush().await;
     }
 
-    /// Returns the next frame, `None` at the end of the connection.
+    /// Returns the next frame, or `None` once the connection is closed.
     pub(crate) async fn raw_frame(&mut self) -> Option<BytesMut> {
         until_closed(in_time("the server sends something", self.connection.frame()).await)
     }
 
-    /// Returns the next message, `None` at the end of the connection. Replies must come in the order of the requests.
+    /// Returns the next message, or `None` once the connection is closed. Replies must arrive in
+    /// request order.
     pub(crate) async fn next(&mut self) -> Option<Message> {
         until_closed(in_time("the server sends something", self.connection.next()).await)
     }
 
-    /// Returns the next reply and its zxid, and keeps events before it.
+    /// Returns the next reply with its zxid, and stores any events before it in `events`.
     pub(crate) async fn reply(&mut self) -> ZkReply {
         loop {
             match self.next().await.expect("the connection stays open") {
@@ -127,12 +131,13 @@ impl Client {
         }
     }
 
+    /// Sends a request and returns its result.
     pub(crate) async fn ask(&mut self, request: Request) -> Result<Response, i32> {
         self.send(&[request]).await;
         self.reply().await.1
     }
 
-    /// Waits for an event.
+    /// Returns the next watch event, waiting for it if necessary.
     pub(crate) async fn event(&mut self) -> (i64, EventType, String) {
         if !self.events.is_empty() {
             return self.events.remove(0);
@@ -143,7 +148,7 @@ impl Client {
         }
     }
 
-    /// Reads until the server closes the connection, and returns what came before.
+    /// Reads until the server closes the connection, and returns all remaining messages.
     pub(crate) async fn rest(&mut self) -> Vec<Message> {
         let mut rest = Vec::new();
         while let Some(message) = self.next().await {
@@ -153,7 +158,8 @@ impl Client {
     }
 }
 
-/// Returns what was read, `None` at the end of the connection.
+/// Returns the value that was read, or `None` if the connection was closed. Panics on malformed
+/// data.
 fn until_closed<T>(read: io::Result<T>) -> Option<T> {
     if let Err(error) = &read {
         assert_ne!(error.kind(), io::ErrorKind::InvalidData, "{error}");
@@ -193,7 +199,7 @@ pub(crate) fn add_watch(path: &str, mode: i32) -> Request {
     Request::AddWatch(AddWatch { path: path.to_owned(), mode })
 }
 
-/// Returns data as text, and the stat.
+/// Extracts the data, as a string, and the stat from a `getData` result.
 pub(crate) fn data(result: Result<Response, i32>) -> (String, Stat) {
     match result {
         Ok(Response::Data(read)) => {

@@ -1,4 +1,4 @@
-//! Services as consumers that use Curator read them over a real connection.
+//! Tests how services appear to Curator consumers, over a real connection.
 
 use roost::jute::{Create, EventType, OpResult, Ops, Request, Response, WriteOp};
 use roost::node::Request as NodeRequest;
@@ -10,7 +10,7 @@ use crate::client::{
 use crate::harness::until;
 
 const PROVIDER: &str = r#"{"host":"10.0.0.5","port":80}"#;
-/// Only to the shop, which is not where this client is.
+/// Allows only subscribers from 10.0.0.0/8, which excludes the test's client.
 const SUBSCRIBERS: &str = r#"{"set_by":"a test","reason":"only the shop","pattern":"/services/*/providers/**",
     "allow":[{"what":"subscribe","who":["10.0.0.0/8"]}]}"#;
 const EPHEMERAL: i32 = 1;
@@ -23,15 +23,16 @@ fn write(path: &str, data: &str, flags: i32) -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_provider_in_roosts_layout_comes_and_goes_as_an_instance_of_curator() {
+async fn a_provider_in_roosts_layout_appears_as_a_curator_instance() {
     let (cluster, servers) = cluster(1).await;
     let node = cluster.node(1);
     until("the view", || node.local().has(Feature::CuratorView).then_some(())).await;
+
     let mut provider = Client::new(servers[0]).await;
     let mut consumer = Client::new(servers[0]).await;
     provider.ask(create("/services", 0)).await.unwrap();
     provider.ask(create("/services/web", 0)).await.unwrap();
-    // What Curator's caches do before they read.
+    // Curator's caches add this watch before they read.
     consumer.ask(add_watch("/services/web", RECURSIVE)).await.unwrap();
     provider.ask(create("/services/web/providers", 0)).await.unwrap();
     provider.ask(write("/services/web/providers/a", PROVIDER, EPHEMERAL)).await.unwrap();
@@ -42,6 +43,7 @@ async fn a_provider_in_roosts_layout_comes_and_goes_as_an_instance_of_curator() 
         Ok(Response::Names(names)) => names,
         other => panic!("names were expected: {other:?}"),
     };
+
     assert_eq!(names(consumer.ask(children("/services/web", true)).await), ["a"]);
     assert_eq!(names(consumer.ask(children("/services/web/a", false)).await), [""; 0]);
     let (text, found) = read(consumer.ask(get("/services/web/a", true)).await);
@@ -51,14 +53,15 @@ async fn a_provider_in_roosts_layout_comes_and_goes_as_an_instance_of_curator() 
     assert_eq!(consumer.ask(delete("/services/web/a")).await, Err(AUTH));
 
     provider.ask(delete("/services/web/providers/a")).await.unwrap();
-    let told = [consumer.event().await, consumer.event().await];
-    let told = told.map(|(_, kind, path)| (kind, path));
-    assert_eq!(told[0], (EventType::NodeDeleted, "/services/web/a".to_owned()));
-    assert_eq!(told[1], (EventType::NodeChildrenChanged, "/services/web".to_owned()));
+    let events = [consumer.event().await, consumer.event().await];
+    let events = events.map(|(_, kind, path)| (kind, path));
+    assert_eq!(events[0], (EventType::NodeDeleted, "/services/web/a".to_owned()));
+    assert_eq!(events[1], (EventType::NodeChildrenChanged, "/services/web".to_owned()));
+
     provider.ask(delete("/services/web")).await.unwrap();
     assert!(node.local().get("/services/web").is_none(), "it goes with its empty directory");
 
-    // As `deleteall` of zkCli does it.
+    // Delete the znodes in one multi, like zkCli's `deleteall`.
     for path in ["/services/web", "/services/web/providers"] {
         provider.ask(create(path, 0)).await.unwrap();
     }
@@ -66,11 +69,11 @@ async fn a_provider_in_roosts_layout_comes_and_goes_as_an_instance_of_curator() 
         Request::Write(op) => op,
         other => unreachable!("{other:?}"),
     });
-    let Ok(Response::Results(Ops(done))) = provider.ask(Request::Multi(Ops(ops.into()))).await
+    let Ok(Response::Results(Ops(results))) = provider.ask(Request::Multi(Ops(ops.into()))).await
     else {
         panic!("a multi has results")
     };
-    assert_eq!(done, [OpResult::Deleted, OpResult::Deleted]);
+    assert_eq!(results, [OpResult::Deleted, OpResult::Deleted]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,10 +85,11 @@ async fn consumers_that_use_curator_count_as_subscribers_and_policies_apply_to_t
     for path in ["/services", "/services/web", "/services/web/providers"] {
         client.ask(create(path, 0)).await.unwrap();
     }
+
     client.ask(children("/services/web", true)).await.unwrap();
     let providers = ZnodePath::parse("/services/web/providers").unwrap();
-    let followers = node.watching().followers(&providers).await.all;
-    let sessions: Vec<_> = followers.iter().map(|follower| follower.session).collect();
+    let subscribers = node.watching().followers(&providers).await.all;
+    let sessions: Vec<_> = subscribers.iter().map(|subscriber| subscriber.session).collect();
     assert_eq!(sessions, [Some(client.session)]);
 
     for path in ["/roost", "/roost/policies", "/roost/policies/admission"] {
@@ -96,9 +100,9 @@ async fn consumers_that_use_curator_count_as_subscribers_and_policies_apply_to_t
     client.ask(children("/services/web", false)).await.unwrap();
 }
 
-/// Returns the types of the events that a client has received since the last call.
+/// Returns the types of the events that `client` has received since the last call.
 async fn received(client: &mut Client) -> Vec<EventType> {
-    // A response follows all earlier events.
+    // A response always follows all earlier events, so this flushes them.
     client.ask(exists("/", false)).await.unwrap();
     client.events.drain(..).map(|(_, kind, _)| kind).collect()
 }
@@ -140,7 +144,7 @@ async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
     assert_eq!(reader.ask(exists(PATH, true)).await, Err(NO_NODE));
     assert_eq!(received(&mut owner).await, []);
 
-    // Only the owner hears of changes while the instance is hidden.
+    // While the instance is hidden, only its owner is notified of changes.
     owner.ask(set(PATH, PROVIDER)).await.unwrap();
     assert_eq!(received(&mut owner).await, [NodeDataChanged]);
 
@@ -148,7 +152,8 @@ async fn a_dead_instance_is_deleted_once_for_all_sessions_but_its_owner() {
     assert_eq!(received(&mut cache).await, [NodeCreated]);
     assert_eq!(received(&mut reader).await, [NodeCreated]);
 
-    // The real deletion is not a second one, and does not use up a watch for the creation.
+    // The real deletion is not reported a second time, and does not consume a watch for the
+    // creation.
     set_dead(true).await;
     assert_eq!(reader.ask(exists(PATH, true)).await, Err(NO_NODE));
     owner.ask(delete(PATH)).await.unwrap();

@@ -1,4 +1,4 @@
-//! A session survives the end of its connection, unless a policy shortens it.
+//! Tests that a session survives the loss of its connection, unless a policy shortens its timeout.
 
 use roost::jute::{ConnectRequest, Create, Request, WriteOp};
 
@@ -6,16 +6,16 @@ use crate::client::{Client, cluster, create, set};
 use crate::harness::until;
 
 const POLICY: &str = r#"{"set_by":"a test","reason":"providers that die shall go at once","pattern":"/quick/**","grace_ms":200}"#;
-/// Long against the grace and short against the patience of a test.
+/// Much longer than the grace period, but well below the test harness's timeout.
 const TIMEOUT_MS: i32 = 4_000;
 
 fn policy(data: &str) -> Request {
-    let made = Create::open("/roost/policies/disconnect/quick", data.as_bytes(), 0);
-    Request::Write(WriteOp::Create(made))
+    let create_op = Create::open("/roost/policies/disconnect/quick", data.as_bytes(), 0);
+    Request::Write(WriteOp::Create(create_op))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_whose_client_has_left_ends_after_its_grace_where_a_policy_says_so() {
+async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
     let (cluster, servers) = cluster(3).await;
     let mut admin = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
     for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick", "/slow"] {
@@ -24,7 +24,9 @@ async fn a_session_whose_client_has_left_ends_after_its_grace_where_a_policy_say
     admin.ask(policy(POLICY)).await.unwrap();
     assert!(admin.ask(set("/roost/policies/disconnect/quick", "{}")).await.is_err(), "no policy");
     cluster.settled().await;
-    // A node that stood still for a second does not count what its clients do for a while: then it is tried again.
+
+    // After a node has stalled for a second, it ignores disconnects for a while. Retry if that
+    // happens.
     for round in 0.. {
         assert!(round < 15, "the node never was well for as long as a session's timeout");
         let connect = async |server: usize, path: &str| {
@@ -33,28 +35,33 @@ async fn a_session_whose_client_has_left_ends_after_its_grace_where_a_policy_say
             client.ask(create(&format!("{path}-{round}-{server}"), 1)).await.unwrap();
             client
         };
+
         let mut slow = connect(0, "/slow/one").await;
         let mut quick = Vec::new();
         for server in 0..3 {
             quick.push(connect(server, "/quick/one").await);
         }
-        // One comes back through another node before its grace is over, and one stays.
-        let back = connect(1, "/quick/back").await;
+
+        // One client reconnects to another node within its grace period, and one stays connected.
+        let moved = connect(1, "/quick/back").await;
         let sessions: Vec<_> = quick.iter().map(|client| client.session).collect();
-        let lasting = slow.session;
-        let again = back.again(0);
+        let slow_session = slow.session;
+        let hello = moved.again(0);
         drop(quick);
-        drop(back);
-        let mut back = Client::connect(servers[2], again).await.unwrap();
+        drop(moved);
+        let mut moved = Client::connect(servers[2], hello).await.unwrap();
+
         until("they have all ended", || {
             let tree = cluster.node(1).local();
             sessions.iter().all(|session| tree.session(*session).is_none()).then_some(())
         })
         .await;
-        // This session has kept its connection and is silent. If the others had had their full timeout, it would have ended before them.
-        let is_early = cluster.node(1).local().session(lasting).is_some();
+
+        // This session is still connected but sends nothing. If the others had got their full
+        // timeout, it would have expired before them.
+        let is_early = cluster.node(1).local().session(slow_session).is_some();
         if is_early {
-            back.ask(set("/quick", "the one that came back lives")).await.unwrap();
+            moved.ask(set("/quick", "the one that came back lives")).await.unwrap();
             slow.ask(set("/slow", "and the one that stayed")).await.unwrap();
             return;
         }
@@ -62,33 +69,36 @@ async fn a_session_whose_client_has_left_ends_after_its_grace_where_a_policy_say
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_policy_that_observes_would_shorten_is_noted_and_not_shortened() {
+async fn an_observing_policy_audits_but_does_not_shorten_sessions() {
     let (cluster, servers) = cluster(1).await;
     let mut admin = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
     for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick"] {
         admin.ask(create(path, 0)).await.unwrap();
     }
     admin.ask(policy(&POLICY.replacen('{', r#"{"mode":"observe","#, 1))).await.unwrap();
-    let noted = || {
+
+    let audit_line = || {
         let lines = cluster.node(1).access().audit_after(0, usize::MAX);
         lines.iter().find(|line| line.op == "disconnect").cloned()
     };
-    // Until the node has been well for as long as the session's timeout.
-    let (mut sessions, mut at) = (Vec::new(), 0);
+
+    // Repeat until the node has been healthy for a full session timeout.
+    let (mut sessions, mut attempt) = (Vec::new(), 0);
     let line = loop {
         let mut client = Client::connect(servers[0], ConnectRequest::new(1_000)).await.unwrap();
-        client.ask(create(&format!("/quick/{at}"), 1)).await.unwrap();
+        client.ask(create(&format!("/quick/{attempt}"), 1)).await.unwrap();
         sessions.push(client.session.to_string());
         let grace_ms = roost::node::grace_ms(&cluster.node(1).local(), client.session);
         assert_eq!(grace_ms, None);
         drop(client);
-        // It does something else, so that the end of the connection is seen meanwhile.
+        // Make another request, so that the server notices the disconnect in the meantime.
         admin.ask(set("/quick", "x")).await.unwrap();
-        if let Some(line) = noted() {
+        if let Some(line) = audit_line() {
             break line;
         }
-        at += 1;
+        attempt += 1;
     };
+
     assert_eq!((line.result, line.rule.as_deref()), ("observed", Some("quick")));
     assert!(sessions.contains(&line.session.clone().unwrap()) && line.path.starts_with("/quick/"));
     assert!(line.why.as_ref().unwrap().contains("200 ms"), "{line:?}");

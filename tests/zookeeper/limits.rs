@@ -17,30 +17,34 @@ use crate::client::{Client, add_watch, cluster, create, delete, exists, open, se
 use crate::harness::{Cluster, Setup, in_time};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frame_of_a_length_that_is_not_taken_closes_the_connection() {
+async fn an_invalid_frame_length_closes_the_connection() {
     let (cluster, _) = cluster(1).await;
     let server = open(&cluster, 1, Section { frame_bytes_max: 10_000, ..section() }).await;
+
     for length in [-1, i32::MIN, 10_001, i32::MAX] {
         let mut client = Client::new(server).await;
         client.send(&[exists("/", false)]).await;
         client.connection.push_raw(&length.to_be_bytes());
         assert_eq!(client.rest().await.len(), 1, "what came before is answered: {length}");
     }
+
     let mut client = Client::new(server).await;
     let request = Request::Write(WriteOp::Create(Create::open("/l", &[7; 9_900], 0)));
     assert_eq!(client.ask(request).await, Ok(Response::Path("/l".to_owned())));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_from_one_address_are_bounded_and_places_come_back() {
+async fn connections_per_address_are_limited_and_closing_one_frees_its_slot() {
     let (cluster, _) = cluster(1).await;
     let few = Section { connections_per_address_max: 3, ..section() };
     let server = open(&cluster, 1, few).await;
+
     let mut clients = Vec::new();
     for _ in 0..3 {
         clients.push(Client::new(server).await);
     }
     assert!(Client::connect(server, ConnectRequest::new(10_000)).await.is_none());
+
     let mut last = clients.pop().unwrap();
     last.ask(Request::CloseSession).await.unwrap();
     assert_eq!(last.rest().await, []);
@@ -51,33 +55,36 @@ async fn connections_from_one_address_are_bounded_and_places_come_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_beyond_those_of_a_connection_and_of_the_node_are_refused_and_the_connection_goes_on()
- {
+async fn watches_over_the_connection_or_node_limit_are_rejected_without_disconnecting() {
     let watch_bounds = Bounds { watches_max: 5, watches_per_line_max: 3, ..Bounds::default() };
     let cluster = Cluster::start(1, Setup { watch_bounds, ..Setup::default() }).await;
     let server = open(&cluster, 1, section()).await;
-    let (mut one, mut other) = (Client::new(server).await, Client::new(server).await);
+    let (mut first, mut second) = (Client::new(server).await, Client::new(server).await);
     let (absent, full) = (Err(Code::NoNode.number()), Err(errors::SYSTEM_ERROR));
+
     for path in ["/a", "/b", "/c"] {
-        assert_eq!(one.ask(exists(path, true)).await, absent);
+        assert_eq!(first.ask(exists(path, true)).await, absent);
     }
-    assert_eq!(one.ask(exists("/d", true)).await, full, "its own bound");
-    assert_eq!(one.ask(exists("/d", false)).await, absent);
+    assert_eq!(first.ask(exists("/d", true)).await, full, "its own bound");
+    assert_eq!(first.ask(exists("/d", false)).await, absent);
+
     for path in ["/a", "/b"] {
-        assert_eq!(other.ask(exists(path, true)).await, absent);
+        assert_eq!(second.ask(exists(path, true)).await, absent);
     }
-    assert_eq!(other.ask(exists("/c", true)).await, full, "the bound of the node");
-    assert_eq!(other.ask(add_watch("/c", 0)).await, full);
-    // A watch that has fired makes room.
-    other.ask(create("/a", 0)).await.unwrap();
-    assert_eq!(other.ask(exists("/c", true)).await, absent);
-    assert_eq!(one.ask(exists("/d", true)).await, absent);
+    assert_eq!(second.ask(exists("/c", true)).await, full, "the bound of the node");
+    assert_eq!(second.ask(add_watch("/c", 0)).await, full);
+
+    // A watch that has fired frees its slot.
+    second.ask(create("/a", 0)).await.unwrap();
+    assert_eq!(second.ask(exists("/c", true)).await, absent);
+    assert_eq!(first.ask(exists("/d", true)).await, absent);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_a_bound_of_0_connections_from_one_address_are_not_counted() {
+async fn a_limit_of_0_allows_any_number_of_connections_per_address() {
     let (cluster, _) = cluster(1).await;
     let server = open(&cluster, 1, Section { connections_per_address_max: 0, ..section() }).await;
+
     let mut clients = Vec::new();
     for _ in 0..20 {
         clients.push(Client::new(server).await);
@@ -91,6 +98,7 @@ async fn with_a_bound_of_0_connections_from_one_address_are_not_counted() {
 async fn a_long_list_of_names_is_sent_and_its_size_is_measured() {
     const COUNT: usize = 20_000;
     const AT_ONCE: usize = 1_000;
+
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/big", 0)).await.unwrap();
@@ -101,6 +109,7 @@ async fn a_long_list_of_names_is_sent_and_its_size_is_measured() {
         });
         client.ask(Request::Multi(Ops(ops.collect()))).await.unwrap();
     }
+
     let list = Request::GetChildren2(PathWatch { path: "/big".to_owned(), watch: true });
     let Ok(Response::NamesStat(NamesStat { names, stat })) = client.ask(list).await else {
         panic!("names")
@@ -108,41 +117,48 @@ async fn a_long_list_of_names_is_sent_and_its_size_is_measured() {
     assert_eq!((names.len(), stat.num_children as usize), (COUNT, COUNT));
     client.ask(delete("/big/0000000000")).await.unwrap();
     assert_eq!(client.events.len(), 1);
+
     let mntr = crate::words::ask(servers[0], "mntr").await;
     let longest = mntr.lines().find_map(|line| line.strip_prefix("zk_max_list_response_size\t"));
     assert!(longest.unwrap().parse::<usize>().unwrap() > COUNT * 14, "{mntr}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_read_is_not_read_and_loses_nothing() {
+async fn a_slow_reader_gets_backpressure_and_loses_nothing() {
     const ROUNDS: usize = 2_000;
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/slow", 0)).await.unwrap();
     client.ask(Request::Write(WriteOp::set("/slow", &[1; 20_000], -1))).await.unwrap();
-    // 40 MB of replies, which neither socket nor server keeps.
+
+    // This produces 40 MB of replies, more than the socket and the server will buffer.
     client.send(&vec![crate::client::get("/slow", false); ROUNDS]).await;
     let mut other = Client::new(servers[0]).await;
     for n in 0..50 {
         other.ask(set("/slow", &n.to_string())).await.unwrap();
     }
+
     for _ in 0..ROUNDS {
         assert!(client.reply().await.1.is_ok());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_there_was_no_room_for_follows_as_soon_as_there_is_some() {
-    /// Without a notification, a connection looks again after a quarter of its session's timeout, at most 5 s. So often, that takes too long.
+async fn deferred_reads_resume_as_soon_as_the_output_buffer_has_capacity() {
+    /// Without a wakeup, a connection only checks again after a quarter of its session timeout, up
+    /// to 5 s. Repeating that this many times would exceed the test's timeout.
     const TIMES: usize = 15;
     const DATA_BYTES: usize = ZK_OUTPUT_BYTES_MAX / ZK_READS_AT_ONCE;
+
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
     client.ask(create("/some", 0)).await.unwrap();
     client.ask(set("/some", &"x".repeat(DATA_BYTES))).await.unwrap();
-    // A few more than fit at once, without a later request.
+
+    // Send a few more reads than fit in the buffer, with no later request that could wake the
+    // connection.
     let reads = vec![crate::client::get("/some", false); ZK_READS_AT_ONCE + 50];
-    let asking = async {
+    let requests = async {
         for _ in 0..TIMES {
             client.send(&reads).await;
             for _ in &reads {
@@ -150,18 +166,19 @@ async fn what_there_was_no_room_for_follows_as_soon_as_there_is_some() {
             }
         }
     };
-    in_time("all is answered", asking).await;
+    in_time("all is answered", requests).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_takes_nothing_of_what_it_asked_for_is_not_heard_of() {
+async fn the_session_of_a_client_that_never_reads_its_replies_expires() {
     let (_cluster, servers) = cluster(1).await;
     let mut other = Client::new(servers[0]).await;
     other.ask(create("/large", 0)).await.unwrap();
     other.ask(set("/large", &"x".repeat(100_000))).await.unwrap();
+
     let mut stuck = Client::connect(servers[0], ConnectRequest::new(500)).await.unwrap();
     stuck.ask(create("/lock", 1)).await.unwrap();
-    // 60 MB of replies, which neither socket nor server keeps.
+    // This produces 60 MB of replies, more than the socket and the server will buffer.
     stuck.send(&vec![crate::client::get("/large", false); 600]).await;
     crate::harness::eventually("its lock is free", async || {
         other.ask(exists("/lock", false)).await.err()
@@ -171,11 +188,13 @@ async fn a_client_that_takes_nothing_of_what_it_asked_for_is_not_heard_of() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn large_requests_that_have_to_wait_are_not_gathered_without_end_and_all_are_answered() {
+async fn pending_large_requests_are_bounded_and_all_get_a_response() {
     const BYTES: usize = 1_000_000;
     const COUNT: usize = 32;
-    /// A node that accepts more does so within this many answers to another client.
+    /// If the node were going to accept more writes, it would do so within this many responses to
+    /// another client.
     const ROUNDS: usize = 200;
+
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let cut_off = (1..=3).find(|id| *id != leader).unwrap();
@@ -183,21 +202,25 @@ async fn large_requests_that_have_to_wait_are_not_gathered_without_end_and_all_a
     let mut client = Client::connect(server, ConnectRequest::new(60_000)).await.unwrap();
     let mut other = Client::connect(server, ConnectRequest::new(60_000)).await.unwrap();
     client.ask(create("/large", 0)).await.unwrap();
+
     cluster.isolate(cut_off);
     let requests = vec![Request::Write(WriteOp::set("/large", &[7; BYTES], -1)); COUNT];
     let sending = tokio::spawn(async move {
         client.send(&requests).await;
         client
     });
-    let (mut taken, mut rounds) = (0, 0);
+
+    // Wait until the number of accepted writes stops growing.
+    let (mut accepted, mut rounds) = (0, 0);
     while rounds < ROUNDS {
         assert!(other.ask(exists("/", false)).await.is_ok());
-        let now = cluster.node(cut_off).monitoring().writes_waiting();
-        rounds = if taken == now && now > 0 { rounds + 1 } else { 0 };
-        taken = now;
+        let waiting = cluster.node(cut_off).monitoring().writes_waiting();
+        rounds = if accepted == waiting && waiting > 0 { rounds + 1 } else { 0 };
+        accepted = waiting;
     }
-    assert!((taken - 1) * BYTES < ZK_PENDING_BYTES_MAX, "{taken} were taken");
+    assert!((accepted - 1) * BYTES < ZK_PENDING_BYTES_MAX, "{accepted} were taken");
     assert!(!sending.is_finished(), "the rest is still to be sent");
+
     cluster.rejoin(cut_off);
     let mut client = sending.await.unwrap();
     for _ in 0..COUNT {
@@ -206,14 +229,15 @@ async fn large_requests_that_have_to_wait_are_not_gathered_without_end_and_all_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_with_too_many_identities_is_refused() {
+async fn a_client_with_too_many_identities_is_rejected() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     let user = |n: usize| {
         let auth = Some(Data::new(format!("u{n}:p").as_bytes()));
         Request::Auth(Auth { kind: 0, scheme: "digest".to_owned(), auth })
     };
-    // One is its address.
+
+    // The client's address already counts as one identity.
     for n in 1..ZK_IDENTITIES_MAX {
         assert_eq!(client.ask(user(n)).await, Ok(Response::Empty));
     }
@@ -221,16 +245,17 @@ async fn a_client_with_too_many_identities_is_refused() {
     assert_eq!(client.rest().await, []);
 }
 
-/// The refusals of an invalid request.
+/// The error codes for an invalid request.
 const REFUSED: [Code; 3] = [Code::MarshallingError, Code::Unimplemented, Code::BadArguments];
 
-/// A node survives all input, and refused requests do not reach the log.
+/// A node survives any input, and rejected requests never reach the log.
 #[tokio::test(flavor = "multi_thread")]
-async fn hostile_bytes_are_refused() {
+async fn hostile_bytes_are_rejected() {
     let seed = std::env::var("ROOST_SEED").ok().and_then(|seed| seed.parse().ok());
     let seed = seed.unwrap_or_else(rand::random::<u64>);
     println!("ROOST_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
+
     let (cluster, servers) = cluster(1).await;
     let mut good = Client::new(servers[0]).await;
     good.ask(create("/good", 0)).await.unwrap();
@@ -238,28 +263,33 @@ async fn hostile_bytes_are_refused() {
         let node = cluster.node(1);
         (node.local().zxid(), node.cluster().local_status().last_log)
     };
-    let mut refused = 0;
+
+    let mut rejected = 0;
     for _ in 0..300 {
         let mut bytes = vec![0; random.random_range(0..200)];
         random.fill_bytes(&mut bytes);
+
+        // Send garbage instead of a handshake.
         if random.random_bool(0.5) {
             let before = state();
             let mut stream = TcpStream::connect(servers[0]).await.unwrap();
             let length = random.random_range(0..60_i32);
             stream.write_all(&length.to_be_bytes()).await.unwrap();
-            // It may have been closed already.
+            // The server may already have closed the connection.
             let _ = stream.write_all(&bytes).await;
             let _ = stream.shutdown().await;
-            let mut answer = Vec::new();
-            let _ = in_time("it is closed", stream.read_to_end(&mut answer)).await;
+            let mut response = Vec::new();
+            let _ = in_time("it is closed", stream.read_to_end(&mut response)).await;
             assert_eq!(state(), before, "what is no hello opens nothing");
             continue;
         }
+
+        // Send garbage as a request within a valid session.
         let mut client = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
         let opcode = match random.random_bool(0.5) {
             true => random.random_range(-20..110_i32),
             false => {
-                // A request that changes something, cut off anywhere.
+                // A write request, truncated at a random point.
                 let mut whole = Vec::new();
                 let request = set("/good", "x".repeat(bytes.len()).as_str());
                 request.encode(&mut Writer::new(&mut whole));
@@ -267,44 +297,48 @@ async fn hostile_bytes_are_refused() {
                 request.opcode()
             }
         };
+
         let before = state();
         client.connection.push_body(opcode, |writer| writer.raw(&bytes));
         if let Some(reply) = client.raw_frame().await {
             assert!(reply.len() >= 16, "a reply has a header");
             let err = i32::from_be_bytes(reply[12..16].try_into().unwrap());
             if REFUSED.map(Code::number).contains(&err) {
-                refused += 1;
+                rejected += 1;
                 assert_eq!(state(), before, "opcode {opcode} with {bytes:?}");
             }
         }
-        // The frame may have been a close of the session, which ends the connection too.
+
+        // The frame may have closed the session, which also closes the connection.
         client.send(&[Request::CloseSession]).await;
         while let Some(bytes) = client.raw_frame().await {
             assert!(bytes.len() >= 16, "a reply has a header");
         }
     }
-    assert!(refused > 50, "only {refused} were refused");
+
+    assert!(rejected > 50, "only {rejected} were refused");
     assert!(good.ask(exists("/good", false)).await.is_ok());
     let tree = cluster.node(1).local();
     assert_eq!(tree.digest(), tree.recomputed_digest());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_does_not_parse_is_refused_and_the_connection_stays() {
+async fn a_request_that_does_not_parse_is_rejected_without_disconnecting() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
-    // The path is longer than the frame.
+    // The path's length prefix exceeds the frame.
     client.connection.push_body(opcodes::GET_DATA, |writer| writer.length(1_000));
     assert_eq!(client.reply().await.1, Err(Code::MarshallingError.number()));
     assert!(client.ask(exists("/", false)).await.is_ok());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_multi_read_that_would_find_too_much_is_refused_and_the_connection_goes_on() {
+async fn an_oversized_multi_read_is_rejected_without_disconnecting() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     let large = Create::open("/large", &[7; 900_000], 0);
     client.ask(Request::Write(WriteOp::Create(large))).await.unwrap();
+
     let reads = |count| Request::MultiRead(Ops(vec![ReadOp::data("/large"); count]));
     assert!(client.ask(reads(5)).await.is_ok());
     assert_eq!(client.ask(reads(30)).await, Err(Code::BadArguments.number()));

@@ -1,7 +1,8 @@
-//! The server for ZooKeeper clients: whole nodes in this process, connected in memory, with real sockets for clients. Real client
-//! libraries are tested elsewhere; these tests send what they cannot send.
+//! Tests the ZooKeeper protocol server. Complete nodes run in this process and are connected in
+//! memory, while clients use real sockets. Real client libraries are tested elsewhere. These tests
+//! also send what those libraries cannot.
 
-// Not everything in it is used here.
+// These tests use only part of the shared harness.
 #[path = "../cluster/harness.rs"]
 #[allow(dead_code)]
 mod harness;

@@ -1,5 +1,6 @@
-//! Namespaces of ZooKeeper's clients. A client without access to a namespace cannot list, watch or count its znodes with any op. The test
-//! takes the ops from the protocol, so it fails for a new op until it has a case here.
+//! Tests namespace isolation for ZooKeeper clients. A client without access to a namespace cannot
+//! list, watch or count its znodes with any operation. The list of operations comes from the
+//! protocol's decoder, so a new operation fails the test until it has a case here.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -23,27 +24,28 @@ use crate::words::ask;
 
 const NO_AUTH: i32 = -102;
 const UNIMPLEMENTED: i32 = -6;
-/// Texts that clients without access to namespace b must not see.
+/// Strings that a client without access to namespace `b` must never see.
 const SECRETS: [&str; 4] = ["hidden-service", "hidden-instance", "hidden-data", "/ns/b/"];
 const SERVICE: &str = "/ns/b/services/hidden-service";
 const LIST: &str = "/ns/b/services/hidden-service/providers";
 const INSTANCE: &str = "/ns/b/services/hidden-service/providers/hidden-instance";
-/// The ops after which the connection is closed.
+/// The operations after which the server closes the connection.
 const LAST: [i32; 3] = [opcodes::CHECK, opcodes::DELETE_CONTAINER, opcodes::CLOSE_SESSION];
 
+/// Builds a request that authenticates as `name`, whose password is also `name`.
 fn proof(name: &str) -> Request {
     let auth = Some(Data::new(format!("{name}:{name}").as_bytes()));
     Request::Auth(Auth { kind: 0, scheme: "digest".to_owned(), auth })
 }
 
-/// Connects as a client with access to the namespace of this name.
+/// Connects as the client that has access to the namespace `name`.
 async fn member(server: SocketAddr, name: &str) -> Client {
     let mut client = Client::new(server).await;
     client.ask(proof(name)).await.unwrap();
     client
 }
 
-/// Only the creator has access.
+/// Returns an ACL that gives only the creator access.
 fn own() -> Vec<Acl> {
     let id = AclId::new("auth", "");
     vec![Acl { perms: Perms::ALL, id }]
@@ -58,11 +60,13 @@ fn closed(path: &str, flags: i32) -> Request {
     Request::Write(WriteOp::Create(made(path, flags)))
 }
 
-/// Two namespaces, each closed to all but one client, with a service that has an instance.
+/// Starts a node with the namespaces `a` and `b`. Each is accessible to only one client, and has a
+/// service with one instance.
 async fn two() -> (Arc<Cluster>, SocketAddr, Client, Client) {
     let (cluster, servers) = cluster(1).await;
     let (mut a, mut b) = (member(servers[0], "a").await, member(servers[0], "b").await);
     a.ask(create("/ns", 0)).await.unwrap();
+
     for (client, name, service, instance) in
         [(&mut a, "a", "service", "instance"), (&mut b, "b", "hidden-service", "hidden-instance")]
     {
@@ -73,10 +77,11 @@ async fn two() -> (Arc<Cluster>, SocketAddr, Client, Client) {
         }
         client.ask(closed(&format!("{path}/{instance}"), 1)).await.unwrap();
     }
+
     (cluster, servers[0], a, b)
 }
 
-/// Every request that changes something of namespace b.
+/// Returns one operation of each kind that modifies namespace `b`.
 fn writes() -> Vec<WriteOp> {
     let new = format!("{LIST}/new");
     let version = |path: &str| PathVersion { path: path.to_owned(), version: -1 };
@@ -92,29 +97,34 @@ fn writes() -> Vec<WriteOp> {
     ]
 }
 
-/// Every request about namespace b, with the answer that other clients get.
+/// Returns every kind of request about namespace `b`, each with the result that a client without
+/// access must get.
 fn asked() -> Vec<(Request, Result<Response, i32>)> {
     let no_auth = || Err(NO_AUTH);
-    let wanted = |path: &str, watch| PathWatch { path: path.to_owned(), watch };
+    let path_watch = |path: &str, watch| PathWatch { path: path.to_owned(), watch };
     let text = |path: &str| path.to_owned();
     let kind = |kind| WatcherKind { path: text(LIST), kind };
     let all = || vec![text(LIST), text(INSTANCE), text(SERVICE)];
     let one_shot = || SetWatches { relative_zxid: 0, data: all(), exist: all(), child: all() };
+
     let mut rows = Vec::new();
     for op in writes() {
-        let refused = Response::failed_multi(1, 0, Code::NoAuth);
-        rows.push((Request::Multi(Ops(vec![op.clone()])), Ok(refused)));
-        let by_itself = match op {
+        let rejected = Response::failed_multi(1, 0, Code::NoAuth);
+        rows.push((Request::Multi(Ops(vec![op.clone()])), Ok(rejected)));
+        let standalone_error = match op {
             WriteOp::Check(_) => UNIMPLEMENTED,
             _ => NO_AUTH,
         };
-        rows.push((Request::Write(op), Err(by_itself)));
+        rows.push((Request::Write(op), Err(standalone_error)));
     }
+
+    // Reads.
     for path in [LIST, INSTANCE, "/ns/b"] {
         for watch in [false, true] {
-            rows.push((Request::Exists(wanted(path, watch)), no_auth()));
-            rows.push((Request::GetChildren2(wanted(path, watch)), no_auth()));
-            let reads = [ReadOp::GetData, ReadOp::GetChildren].map(|op| op(wanted(path, watch)));
+            rows.push((Request::Exists(path_watch(path, watch)), no_auth()));
+            rows.push((Request::GetChildren2(path_watch(path, watch)), no_auth()));
+            let reads =
+                [ReadOp::GetData, ReadOp::GetChildren].map(|op| op(path_watch(path, watch)));
             for read in reads {
                 let failed = Response::Results(Ops(vec![OpResult::Failed(NO_AUTH)]));
                 rows.push((Request::MultiRead(Ops(vec![read.clone()])), Ok(failed)));
@@ -127,51 +137,58 @@ fn asked() -> Vec<(Request, Result<Response, i32>)> {
         rows.push((Request::GetAllChildrenNumber(text(path)), no_auth()));
         rows.push((Request::GetEphemerals(text(path)), Ok(Response::Names(Vec::new()))));
     }
-    // Two namespaces and what is in that of a; beside them `/ns` and the three that there always are.
+
+    // The count for `/ns` includes both namespaces and the four znodes in `a`. The count for `/`
+    // also includes `/ns` and the three built-in znodes.
     rows.push((Request::GetAllChildrenNumber(text("/ns")), Ok(Response::Number(2 + 4))));
     rows.push((Request::GetAllChildrenNumber(text("/")), Ok(Response::Number(4 + 2 + 4))));
     let own = text("/ns/a/services/service/providers/instance");
     rows.push((Request::GetEphemerals(text("/")), Ok(Response::Names(vec![own]))));
     let names = vec![text("a"), text("b")];
     rows.push((
-        Request::Read(ReadOp::GetChildren(wanted("/ns", false))),
+        Request::Read(ReadOp::GetChildren(path_watch("/ns", false))),
         Ok(Response::Names(names)),
     ));
+
     for kind in [1, 2, 3, 4, 5].map(kind) {
         rows.push((Request::CheckWatches(kind.clone()), Err(errors::NO_WATCHER)));
         rows.push((Request::RemoveWatches(kind), Err(errors::NO_WATCHER)));
     }
-    let lasting = || SetWatches2 {
+
+    let persistent_watches = || SetWatches2 {
         one_shot: one_shot(),
         persistent: all(),
         persistent_recursive: all().into_iter().chain([text("/")]).collect(),
     };
     rows.push((Request::SetWatches(one_shot()), Ok(Response::Empty)));
-    rows.push((Request::SetWatches2(lasting()), Ok(Response::Empty)));
+    rows.push((Request::SetWatches2(persistent_watches()), Ok(Response::Empty)));
+
     for path in [LIST, INSTANCE, "/ns/b", "/ns"] {
         for mode in [0, 1] {
             let watch = AddWatch { path: text(path), mode };
             rows.push((Request::AddWatch(watch), Ok(Response::Number(errors::OK))));
         }
     }
-    // What is asked for comes back, and nothing else.
+
+    // These only echo what the client sent.
     rows.push((Request::Sync(text(LIST)), Ok(Response::Path(text(LIST)))));
     rows.push((Request::Ping, Ok(Response::Empty)));
     rows.push((proof("a"), Ok(Response::Empty)));
-    let who = |scheme: &str, user: &str| ClientInfo { scheme: text(scheme), user: text(user) };
-    let known = vec![who("ip", "127.0.0.1"), who("digest", "a")];
+    let identity = |scheme: &str, user: &str| ClientInfo { scheme: text(scheme), user: text(user) };
+    let known = vec![identity("ip", "127.0.0.1"), identity("digest", "a")];
     rows.push((Request::WhoAmI, Ok(Response::Identities(known))));
+
     let reconfig =
         Reconfig { joining: None, leaving: Some(text("9")), new_members: None, config_id: -1 };
     rows.push((Request::Reconfig(reconfig), Err(errors::RECONFIG_DISABLED)));
     rows.push((Request::DeleteContainer(text(LIST)), Err(UNIMPLEMENTED)));
-    // The challenge itself is random.
+    // The real response is a random challenge, which the test replaces with `Empty`.
     rows.push((Request::Sasl(None), Ok(Response::Empty)));
     rows.push((Request::CloseSession, Ok(Response::Empty)));
     rows
 }
 
-/// Returns the opcode of a request, and that of what is alone in a multi.
+/// Returns the opcode of `request` and, for a multi, that of its first operation.
 fn key(request: &Request) -> (i32, Option<i32>) {
     let inner = match request {
         Request::Multi(Ops(ops)) => ops.first().map(|op| Request::Write(op.clone()).opcode()),
@@ -181,47 +198,52 @@ fn key(request: &Request) -> (i32, Option<i32>) {
     (request.opcode(), inner)
 }
 
-/// Returns the opcodes that the protocol can decode, and for multis those of their items.
+/// Returns every opcode that the protocol can decode, with multis expanded to the opcodes of their
+/// items.
 fn known_ops() -> BTreeSet<(i32, Option<i32>)> {
     let numbers = || -100..1_000;
     let is_known = |op: &i32| !matches!(Request::decode(*op, &[]), Err(DecodeError::UnknownOp(_)));
+
     let items = |multi: i32| {
-        let has = move |op: &i32| {
+        let is_allowed = move |op: &i32| {
             let header: Vec<u8> =
                 op.to_be_bytes().into_iter().chain([0]).chain((-1i32).to_be_bytes()).collect();
             !matches!(Request::decode(multi, &header), Err(DecodeError::NotInMulti(_)))
         };
-        numbers().filter(has).map(move |op| (multi, Some(op)))
+        numbers().filter(is_allowed).map(move |op| (multi, Some(op)))
     };
+
     let multis = [opcodes::MULTI, opcodes::MULTI_READ];
     let single = numbers().filter(is_known).filter(|op| !multis.contains(op));
     single.map(|op| (op, None)).chain(multis.into_iter().flat_map(items)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_op_tells_of_a_namespace_that_one_is_not_let_into() {
+async fn no_operation_reveals_a_namespace_to_a_client_without_access() {
     let (_cluster, server, mut a, mut b) = two().await;
     assert_eq!(
         b.ask(children(LIST, true)).await,
         Ok(Response::Names(vec!["hidden-instance".into()]))
     );
+
     let rows = asked();
-    let thought_of: BTreeSet<_> = rows.iter().map(|(request, _)| key(request)).collect();
-    assert_eq!(known_ops(), thought_of, "each op there is has a row, and each row an op");
+    let covered: BTreeSet<_> = rows.iter().map(|(request, _)| key(request)).collect();
+    assert_eq!(known_ops(), covered, "each op there is has a row, and each row an op");
+
     for (request, expected) in rows {
-        let what = format!("{request:?}");
-        let answer = match LAST.contains(&request.opcode()) {
+        let description = format!("{request:?}");
+        let result = match LAST.contains(&request.opcode()) {
             true => member(server, "a").await.ask(request).await,
             false => a.ask(request).await,
         };
-        let answer = answer.map(|it| match it {
+        let result = result.map(|response| match response {
             Response::Token(_) => Response::Empty,
             other => other,
         });
-        assert_eq!(answer, expected, "{what}");
+        assert_eq!(result, expected, "{description}");
     }
 
-    // Now it watches all that it asked for. What happens in b is for b alone.
+    // `a` now has all the watches that it asked for, but only `b` may see changes in namespace `b`.
     let other = format!("{LIST}/hidden-other");
     b.ask(set(INSTANCE, "hidden-data")).await.unwrap();
     b.ask(closed(&other, 0)).await.unwrap();
@@ -232,10 +254,11 @@ async fn no_op_tells_of_a_namespace_that_one_is_not_let_into() {
     b.ask(delete(INSTANCE)).await.unwrap();
     b.ask(closed("/ns/b/more", 0)).await.unwrap();
     assert!(b.events.iter().any(|(.., path)| path == LIST), "its watch is still its own");
+
     a.ask(set("/ns/a/services", "x")).await.unwrap();
     a.ask(Request::Sync("/".to_owned())).await.unwrap();
-    let told: Vec<&str> = a.events.iter().map(|(.., path)| path.as_str()).collect();
-    assert_eq!(told, ["/ns/a/services"], "by its watches of all that is below the root");
+    let paths: Vec<&str> = a.events.iter().map(|(.., path)| path.as_str()).collect();
+    assert_eq!(paths, ["/ns/a/services"], "by its watches of all that is below the root");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -243,6 +266,7 @@ async fn words_and_commands_hide_a_namespace_from_clients_without_access() {
     let (cluster, all_words, mut a, mut b) = two().await;
     let words = WORDS_DEFAULT.to_vec();
     let (default_words, server) = open_server(&cluster, 1, Section { words, ..section() }).await;
+
     for client in [&mut a, &mut b] {
         client
             .ask(Request::AddWatch(AddWatch { path: INSTANCE.to_owned(), mode: 0 }))
@@ -250,42 +274,49 @@ async fn words_and_commands_hide_a_namespace_from_clients_without_access() {
             .unwrap();
     }
     b.ask(get(INSTANCE, true)).await.unwrap();
-    let hidden = |text: &str| SECRETS.iter().any(|secret| text.contains(secret));
+
+    let leaks_secret = |text: &str| SECRETS.iter().any(|secret| text.contains(secret));
     let words = [
         "conf", "cons", "crst", "dirs", "dump", "envi", "hash", "isro", "mntr", "ruok", "srst",
         "srvr", "stat", "wchc", "wchp", "wchs",
     ];
     assert_eq!(words.len(), parse_words(&["*".to_owned()]).unwrap().len(), "all there are");
     for word in words {
-        let told = ask(default_words, word).await;
-        assert!(!hidden(&told), "{word}: {told}");
-        // These commands show the paths of clients, if the operator enables them.
-        let names = ["dump", "wchc", "wchp"].contains(&word);
-        assert_eq!(hidden(&ask(all_words, word).await), names, "{word}");
+        let output = ask(default_words, word).await;
+        assert!(!leaks_secret(&output), "{word}: {output}");
+        // These commands show clients' paths if the operator enables them.
+        let shows_paths = ["dump", "wchc", "wchp"].contains(&word);
+        assert_eq!(leaks_secret(&ask(all_words, word).await), shows_paths, "{word}");
     }
+
     let id = |name: &str| {
         vec![AclId { scheme: "digest".to_owned(), id: digest_of(&format!("{name}:{name}")) }]
     };
     let commands = server.command("", &[])["commands"].as_array().unwrap().clone();
     for name in commands.iter().map(|name| name.as_str().unwrap()) {
-        for who in [vec![], id("a")] {
-            let told = server.command(name, &who).to_string();
-            assert!(!hidden(&told), "{name}: {told}");
+        for identities in [vec![], id("a")] {
+            let output = server.command(name, &identities).to_string();
+            assert!(!leaks_secret(&output), "{name}: {output}");
         }
-        let names = ["dump", "watches", "wchc", "watches_by_path", "wchp"].contains(&name);
-        assert_eq!(hidden(&server.command(name, &id("b")).to_string()), names, "{name}");
+        let shows_paths = ["dump", "watches", "wchc", "watches_by_path", "wchp"].contains(&name);
+        assert_eq!(
+            leaks_secret(&server.command(name, &id("b")).to_string()),
+            shows_paths,
+            "{name}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_namespace_that_has_used_up_its_quota_leaves_the_others_theirs() {
+async fn an_exhausted_quota_does_not_affect_other_namespaces() {
     let (cluster, _, mut a, mut b) = two().await;
     let server = open(&cluster, 1, section()).await;
     let mut operator = Client::new(server).await;
     for path in ["/zookeeper/quota/ns", "/zookeeper/quota/ns/b"] {
         operator.ask(create(path, 0)).await.unwrap();
     }
-    // The path itself and four below it are there, with 11 bytes each.
+
+    // The namespace already has five znodes, including its root, with 11 bytes each.
     let limits = "count=-1,bytes=-1=;byteHardLimit=80;countHardLimit=6";
     let path = "/zookeeper/quota/ns/b/zookeeper_limits";
     operator.ask(create(path, 0)).await.unwrap();
@@ -296,13 +327,15 @@ async fn a_namespace_that_has_used_up_its_quota_leaves_the_others_theirs() {
     assert!(b.ask(closed("/ns/b/sixth", 0)).await.is_ok());
     assert_eq!(b.ask(closed("/ns/b/seventh", 0)).await, Err(quota_exceeded));
     let multi = Request::Multi(Ops(vec![WriteOp::Create(made("/ns/b/seventh", 0))]));
-    let refused = Response::failed_multi(1, 0, Code::QuotaExceeded);
-    assert_eq!(b.ask(multi).await, Ok(refused));
+    let rejected = Response::failed_multi(1, 0, Code::QuotaExceeded);
+    assert_eq!(b.ask(multi).await, Ok(rejected));
     assert_eq!(b.ask(set("/ns/b/sixth", &"x".repeat(60))).await, Err(quota_exceeded));
+
     for n in 0..10 {
         assert!(a.ask(closed(&format!("/ns/a/{n}"), 0)).await.is_ok(), "{n}");
     }
     assert!(a.ask(set("/ns/a/0", &"x".repeat(1_000))).await.is_ok());
+
     assert!(b.ask(delete("/ns/b/sixth")).await.is_ok());
     assert!(b.ask(closed("/ns/b/seventh", 0)).await.is_ok(), "there is room again");
 }

@@ -25,60 +25,66 @@ fn write(request: Request) -> WriteOp {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_kinds_that_mean_something_are_created() {
+async fn only_valid_combinations_of_flags_and_ttl_are_created() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     let bad = Err(Code::BadArguments.number());
+
     for flags in -1..=7 {
         for ttl_ms in [-1, 0, 1, (1 << 40) - 1, 1 << 40] {
             let path = format!("/k{flags}-{ttl_ms}-");
             let create = znode(&(path.clone() + "ttl"), flags);
-            let made =
+            let created =
                 client.ask(Request::Write(WriteOp::CreateTtl(CreateTtl { create, ttl_ms }))).await;
-            let is_meant = matches!(flags, 5 | 6) && (1..1 << 40).contains(&ttl_ms);
-            assert_eq!(made.is_ok(), is_meant, "flags {flags}, {ttl_ms} ms: {made:?}");
-            if !is_meant {
-                assert_eq!(made, bad);
+            let is_valid = matches!(flags, 5 | 6) && (1..1 << 40).contains(&ttl_ms);
+            assert_eq!(created.is_ok(), is_valid, "flags {flags}, {ttl_ms} ms: {created:?}");
+            if !is_valid {
+                assert_eq!(created, bad);
             }
+
             let plain = client.ask(create_with(&path, flags)).await;
             assert_eq!(plain.is_ok(), (0..=4).contains(&flags), "flags {flags}: {plain:?}");
             if flags == 4 {
                 let znode = cluster.node(1).local().get(&path).expect("it was made").lifetime();
                 assert_eq!(znode, Lifetime::Persistent, "as in ZooKeeper");
             }
+
             let container = znode(&(path + "container"), flags);
-            let made = client.ask(Request::Write(WriteOp::CreateContainer(container))).await;
-            assert_eq!(made.is_ok(), flags == 4, "a container with flags {flags}: {made:?}");
+            let created = client.ask(Request::Write(WriteOp::CreateContainer(container))).await;
+            assert_eq!(created.is_ok(), flags == 4, "a container with flags {flags}: {created:?}");
         }
     }
 }
 
-/// A multi keeps to the same matrix, names the op that is wrong, and leaves nothing of the others.
+/// A multi follows the same rules. It identifies the invalid operation, and rolls back the others.
 #[tokio::test(flavor = "multi_thread")]
-async fn only_kinds_that_mean_something_are_created_in_a_multi() {
+async fn only_valid_combinations_of_flags_and_ttl_are_created_in_a_multi() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     let failed = Response::Results(Ops([0, -8, -2].map(OpResult::Failed).to_vec()));
+
     for flags in -1..=7 {
         let path = |kind: &str| format!("/m{flags}-{kind}");
-        let mut asked = vec![
+        let mut cases = vec![
             (WriteOp::Create(znode(&path("create"), flags)), (0..=4).contains(&flags)),
             (WriteOp::Create2(znode(&path("create2"), flags)), (0..=4).contains(&flags)),
             (WriteOp::CreateContainer(znode(&path("container"), flags)), flags == 4),
         ];
         for ttl_ms in [i64::MIN, -1, 0, 1 << 40, 1, (1 << 40) - 1] {
             let create = znode(&path(&format!("ttl{ttl_ms}")), flags);
-            let is_meant = matches!(flags, 5 | 6) && (1..1 << 40).contains(&ttl_ms);
-            asked.push((WriteOp::CreateTtl(CreateTtl { create, ttl_ms }), is_meant));
+            let is_valid = matches!(flags, 5 | 6) && (1..1 << 40).contains(&ttl_ms);
+            cases.push((WriteOp::CreateTtl(CreateTtl { create, ttl_ms }), is_valid));
         }
-        for (op, is_meant) in asked {
+
+        for (op, is_valid) in cases {
             let ops = vec![write(create("/before", 0)), op.clone(), write(delete("/before"))];
-            let Ok(made) = client.ask(Request::Multi(Ops(ops))).await else { panic!("{op:?}") };
-            assert_eq!(made != failed, is_meant, "{op:?}: {made:?}");
-            if is_meant {
-                let Response::Results(Ops(results)) = made else { panic!("results") };
-                let is_made = matches!(&results[1], OpResult::Created(_) | OpResult::Created2(_));
-                assert!(is_made, "{op:?}: {results:?}");
+            let Ok(response) = client.ask(Request::Multi(Ops(ops))).await else { panic!("{op:?}") };
+            assert_eq!(response != failed, is_valid, "{op:?}: {response:?}");
+            if is_valid {
+                let Response::Results(Ops(results)) = response else { panic!("results") };
+                let is_created =
+                    matches!(&results[1], OpResult::Created(_) | OpResult::Created2(_));
+                assert!(is_created, "{op:?}: {results:?}");
             }
             assert!(cluster.node(1).local().get("/before").is_none(), "{op:?}");
         }
@@ -90,9 +96,10 @@ fn create_with(path: &str, flags: i32) -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_multi_is_done_or_says_which_op_was_wrong() {
+async fn a_multi_succeeds_or_identifies_the_failed_operation() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
+
     let ops = vec![
         write(create("/m", 0)),
         WriteOp::Create2(znode("/m/s-", 2)),
@@ -103,8 +110,11 @@ async fn a_multi_is_done_or_says_which_op_was_wrong() {
     let Ok(Response::Results(Ops(results))) = client.ask(Request::Multi(Ops(ops))).await else {
         panic!("results")
     };
+
     assert_eq!(results[0], OpResult::Created("/m".to_owned()));
-    assert!(matches!(&results[1], OpResult::Created2(made) if made.path == "/m/s-0000000000"));
+    assert!(
+        matches!(&results[1], OpResult::Created2(created) if created.path == "/m/s-0000000000")
+    );
     assert!(matches!(&results[2], OpResult::DataSet(stat) if stat.version == 1));
     assert_eq!(results[3..], [OpResult::Checked, OpResult::Deleted]);
     assert_eq!(client.ask(Request::Multi(Ops(vec![]))).await, Ok(Response::Results(Ops(vec![]))));
@@ -124,11 +134,12 @@ async fn a_multi_is_done_or_says_which_op_was_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn several_reads_are_of_one_state_and_fail_each_for_itself() {
+async fn a_multi_read_uses_one_state_and_its_reads_fail_independently() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/r", 0)).await.unwrap();
     client.ask(create("/r/c", 1)).await.unwrap();
+
     let read = |request| match request {
         Request::Read(op) => op,
         other => panic!("no read: {other:?}"),
@@ -146,6 +157,7 @@ async fn several_reads_are_of_one_state_and_fail_each_for_itself() {
     assert_eq!(number, Ok(Response::Number(5)));
     let own = client.ask(Request::GetEphemerals("/r".to_owned())).await;
     assert_eq!(own, Ok(Response::Names(vec!["/r/c".to_owned()])));
+
     let Ok(Response::Identities(known)) = client.ask(Request::WhoAmI).await else {
         panic!("identities")
     };
@@ -157,7 +169,7 @@ async fn several_reads_are_of_one_state_and_fail_each_for_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_request_is_answered_and_then_the_connection_is_closed() {
+async fn unsupported_requests_get_an_error_and_may_close_the_connection() {
     let (cluster, servers) = cluster(1).await;
     let unimplemented = Code::Unimplemented.number();
     for request in [Request::Write(check("/", -1)), Request::DeleteContainer("/".to_owned())] {
@@ -165,13 +177,15 @@ async fn what_is_no_request_is_answered_and_then_the_connection_is_closed() {
         client.send(&[exists("/", false), request.clone(), exists("/", false)]).await;
         let rest = client.rest().await;
         assert_eq!(rest.len(), 2, "{request:?}: {rest:?}");
-        let refused = Message::Reply { xid: 2, zxid: -1, result: Err(unimplemented) };
-        assert_eq!(rest[1], refused, "{request:?}");
+        let rejected = Message::Reply { xid: 2, zxid: -1, result: Err(unimplemented) };
+        assert_eq!(rest[1], rejected, "{request:?}");
     }
+
     let mut client = Client::new(servers[0]).await;
     let wrong = roost::jute::Auth { kind: 0, scheme: "none".to_owned(), auth: None };
     assert_eq!(client.ask(Request::Auth(wrong)).await, Err(Code::AuthFailed.number()));
     assert_eq!(client.rest().await, []);
+
     let mut client = Client::new(servers[0]).await;
     let reconfig = roost::jute::Reconfig {
         joining: None,
@@ -182,7 +196,7 @@ async fn what_is_no_request_is_answered_and_then_the_connection_is_closed() {
     let disabled = Err(errors::RECONFIG_DISABLED);
     assert_eq!(client.ask(Request::Reconfig(reconfig.clone())).await, disabled);
 
-    // Where it is enabled, a mistake is reported before a missing permission.
+    // If reconfiguration is enabled, a malformed request is reported before a missing permission.
     let server = open(&cluster, 1, Section { reconfig: true, ..section() }).await;
     let mut client = Client::new(server).await;
     let denied = Err(Code::NoAuth.number());
@@ -193,11 +207,11 @@ async fn what_is_no_request_is_answered_and_then_the_connection_is_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_written_here_is_read_everywhere_with_the_same_stat() {
+async fn a_write_has_the_same_stat_on_every_node() {
     let (cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/everywhere", 0)).await.unwrap();
-    let (_, here) = data(client.ask(get("/everywhere", false)).await);
+    let (_, written_stat) = data(client.ask(get("/everywhere", false)).await);
     let tree = cluster.settled().await;
-    assert_eq!(tree.get("/everywhere").unwrap().stat(), here);
+    assert_eq!(tree.get("/everywhere").unwrap().stat(), written_stat);
 }

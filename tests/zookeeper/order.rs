@@ -8,23 +8,25 @@ use tokio::task::JoinSet;
 use crate::client::{Client, Message, children, cluster, create, data, get, set, stat};
 use crate::harness::Cluster;
 
-/// Nodes, and the addresses of their interfaces.
+/// A cluster, and the addresses of its ZooKeeper listeners.
 type Servers = (Arc<Cluster>, Vec<SocketAddr>);
 
-/// Requests that one client has under way.
+/// The number of requests that a client has in flight.
 const PIPELINED: usize = 200;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_sees_the_writes_before_it_and_not_those_behind_it() {
+async fn a_read_sees_the_writes_before_it_and_not_those_after_it() {
     let (_cluster, servers) = cluster(3).await;
     for server in servers {
         let mut client = Client::new(server).await;
         let path = format!("/order-{}", client.session.0);
         client.ask(create(&path, 0)).await.unwrap();
+
         let requests: Vec<Request> = (0..PIPELINED)
             .flat_map(|n| [set(&path, &n.to_string()), get(&path, false), get(&path, false)])
             .collect();
         client.send(&requests).await;
+
         for n in 0..PIPELINED {
             assert_eq!(stat(client.reply().await.1).version, n as i32 + 1);
             for _ in 0..2 {
@@ -39,6 +41,7 @@ async fn the_zxids_of_replies_do_not_go_back_when_writes_follow_a_sync_without_w
     let (_cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/z", 0)).await.unwrap();
+
     let mut last = 0;
     for _ in 0..PIPELINED {
         client
@@ -54,22 +57,25 @@ async fn the_zxids_of_replies_do_not_go_back_when_writes_follow_a_sync_without_w
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_event_comes_before_the_reply_of_its_own_write_and_before_any_reply_that_shows_it() {
+async fn an_event_comes_before_the_reply_of_its_own_write_and_before_any_reply_that_reflects_it() {
     check_own_events(cluster(3).await).await;
 }
 
 pub(crate) async fn check_own_events((_cluster, servers): Servers) {
     let mut client = Client::new(servers[1]).await;
     client.ask(create("/e", 0)).await.unwrap();
+
     for n in 0..50 {
         client.ask(get("/e", true)).await.unwrap();
         client.ask(children("/e", true)).await.unwrap();
         let child = format!("/e/{n}");
         client.send(&[set("/e", "x"), create(&child, 0), get("/e", false)]).await;
+
         let mut seen = Vec::new();
         for _ in 0..5 {
             seen.push(client.next().await.unwrap());
         }
+
         let [changed, reply, grown, created, read] = seen.try_into().unwrap();
         let events = [
             (changed, EventType::NodeDataChanged, reply),
@@ -86,10 +92,11 @@ pub(crate) async fn check_own_events((_cluster, servers): Servers) {
     }
 }
 
-/// While others write as fast as they can, each event has to be the one of the first write behind what was read: one that
-/// is earlier would precede the reply, one that is later would mean that a change was missed.
+/// While other clients write as fast as they can, each event must belong to the first write after
+/// the read that set the watch. An earlier event would precede the read's reply, and a later one
+/// would mean that a change was missed.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_and_the_watch_that_it_sets_are_of_one_moment() {
+async fn a_read_and_the_watch_that_it_sets_are_atomic() {
     check_reads_and_watches(cluster(3).await).await;
 }
 
@@ -97,6 +104,7 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
     const WRITES: usize = 600;
     let mut first = Client::new(servers[0]).await;
     first.ask(create("/m", 0)).await.unwrap();
+
     let mut writers = JoinSet::new();
     for server in servers.iter().copied().cycle().take(4) {
         writers.spawn(async move {
@@ -112,6 +120,7 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
             written
         });
     }
+
     let mut watchers = JoinSet::new();
     for server in servers {
         watchers.spawn(async move {
@@ -128,11 +137,13 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
             }
         });
     }
+
     let mut written = BTreeMap::new();
     while let Some(part) = writers.join_next().await {
         written.extend(part.unwrap());
     }
     assert_eq!(written.len(), 4 * WRITES, "each write made its own version");
+
     while let Some(seen) = watchers.join_next().await {
         for (version, zxid) in seen.unwrap() {
             assert_eq!(written[&(version + 1)], zxid, "the change behind version {version}");
@@ -140,7 +151,7 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
     }
 }
 
-/// Replies and events as one client sees them never go back in zxid.
+/// The zxids of the replies and events that one client sees never decrease.
 #[tokio::test(flavor = "multi_thread")]
 async fn zxids_of_replies_and_events_never_go_back() {
     check_zxids(cluster(3).await).await;
@@ -151,6 +162,7 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
     other.ask(create("/z", 0)).await.unwrap();
     let mut client = Client::new(servers[0]).await;
     client.ask(crate::client::add_watch("/z", 1)).await.unwrap();
+
     let writing = tokio::spawn(async move {
         for _ in 0..20 {
             other.send(&vec![set("/z", "other"); 20]).await;
@@ -159,34 +171,39 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
             }
         }
     });
+
     let mut last = 0;
     let mut events = 0;
     for _ in 0..20 {
-        let refused = || create("no path", 0);
-        let mine = [
-            refused(),
+        let invalid = || create("no path", 0);
+        let requests = [
+            invalid(),
             set("/z", "mine"),
-            refused(),
+            invalid(),
             get("/z", false),
             Request::Ping,
             get("/none", true),
         ];
-        client.send(&mine).await;
+        client.send(&requests).await;
+
         let mut replies = 0;
-        while replies < mine.len() {
+        while replies < requests.len() {
             match client.next().await.unwrap() {
                 Message::Reply { xid: roost::jute::xids::PING, .. } => replies += 1,
                 Message::Reply { zxid, .. } => {
                     assert!(zxid >= last, "a reply of {zxid} behind {last}");
-                    (last, replies) = (zxid, replies + 1);
+                    last = zxid;
+                    replies += 1;
                 }
                 Message::Event { zxid, .. } => {
                     assert!(zxid >= last, "an event of {zxid} behind {last}");
-                    (last, events) = (zxid, events + 1);
+                    last = zxid;
+                    events += 1;
                 }
             }
         }
     }
+
     writing.await.unwrap();
     while events < 420 {
         assert!(
@@ -203,10 +220,12 @@ async fn a_ping_is_answered_while_writes_wait_for_a_leader() {
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[follower as usize - 1]).await;
     client.ask(create("/p", 0)).await.unwrap();
+
     cluster.isolate(follower);
     client.send(&[set("/p", "x"), Request::Ping]).await;
     let ping = client.next().await.unwrap();
     assert!(matches!(ping, Message::Reply { xid: roost::jute::xids::PING, .. }), "{ping:?}");
+
     cluster.rejoin(follower);
     assert_eq!(stat(client.reply().await.1).version, 1);
 }

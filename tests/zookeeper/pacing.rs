@@ -1,4 +1,5 @@
-//! Events that are delayed by a window of fixed length, whatever the load. A client must not see a new state before its event.
+//! Tests watch events that are held back by a fixed pacing window, regardless of load. A client
+//! must never see a new state before the event for it.
 
 use roost::jute::{EventType, Ops, Request, Response, WatcherKind, WriteOp, errors, xids};
 
@@ -9,20 +10,22 @@ fn held(window_ms: u64) -> Setup {
     Setup { window_ms: Some(window_ms), ..Setup::default() }
 }
 
-/// Longer than any test takes.
+/// A window that is longer than any test.
 const FOR_EVER_MS: u64 = 3_600_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_held_event_stays_behind_pings_and_comes_before_any_reply_that_could_show_the_state() {
+async fn a_held_event_is_not_flushed_by_pings_but_precedes_any_reply_that_could_reveal_it() {
     let (_cluster, servers) = cluster_with(1, held(FOR_EVER_MS)).await;
     let (mut client, mut other) = (Client::new(servers[0]).await, Client::new(servers[0]).await);
     other.ask(create("/h", 0)).await.unwrap();
     client.ask(create("/own", 0)).await.unwrap();
-    // The first event of a client is not delayed.
+
+    // A client's first event is never delayed.
     client.ask(get("/h", true)).await.unwrap();
     other.ask(set("/h", "first")).await.unwrap();
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
-    let showing = [
+
+    let revealing = [
         get("/h", true),
         exists("/none", false),
         children("/", false),
@@ -38,7 +41,7 @@ async fn a_held_event_stays_behind_pings_and_comes_before_any_reply_that_could_s
         Request::Multi(Ops(vec![no_path()])),
         Request::CloseSession,
     ];
-    for request in showing {
+    for request in revealing {
         check_held(&mut client, &mut other, request).await;
     }
     assert_eq!(client.rest().await, []);
@@ -63,27 +66,32 @@ async fn a_removed_watch_sends_no_more_events_and_a_missing_one_has_already_fire
     client.ask(add_watch("/h", 0)).await.unwrap();
     other.ask(set("/h", "first")).await.unwrap();
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
-    // This event is delayed.
+
+    // This event is held back.
     other.ask(set("/h", "second")).await.unwrap();
     let persistent = WatcherKind { path: "/h".to_owned(), kind: 4 };
     client.send(&[Request::RemoveWatches(persistent)]).await;
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
     assert_eq!(client.reply().await.1, Ok(Response::Empty));
+
     other.ask(set("/h", "third")).await.unwrap();
     client.ask(get("/h", true)).await.unwrap();
     assert_eq!(client.events, [], "it was removed");
+
     other.ask(set("/h", "fourth")).await.unwrap();
     client.send(&[Request::CheckWatches(of_data("/h"))]).await;
     assert_eq!(client.event().await.1, EventType::NodeDataChanged);
     assert_eq!(client.reply().await.1, Err(errors::NO_WATCHER));
 }
 
-/// Delays the event of a change, and checks that it comes before the reply to this request.
+/// Causes a held event, and checks that it survives pings but arrives before the reply to
+/// `request`.
 async fn check_held(client: &mut Client, other: &mut Client, request: Request) {
     client.ask(get("/h", true)).await.unwrap();
     other.send(&[set("/h", "again")]).await;
     let (changed, outcome) = other.reply().await;
     outcome.unwrap();
+
     client.send(&[Request::Ping, Request::Ping]).await;
     for _ in 0..2 {
         match client.next().await.unwrap() {
@@ -96,23 +104,25 @@ async fn check_held(client: &mut Client, other: &mut Client, request: Request) {
             early => panic!("it is held back: {early:?}"),
         }
     }
-    let shown = format!("{request:?}");
+
+    let description = format!("{request:?}");
     client.send(&[request]).await;
     match client.next().await.unwrap() {
         Message::Event { zxid, event } => {
             assert_eq!((zxid, event.event), (changed, EventType::NodeDataChanged));
             assert_eq!(event.path, "/h");
         }
-        reply => panic!("the event comes before {reply:?} to {shown}"),
+        reply => panic!("the event comes before {reply:?} to {description}"),
     }
+
     let Message::Reply { zxid, .. } = client.next().await.unwrap() else {
-        panic!("{shown} is answered")
+        panic!("{description} is answered")
     };
-    assert!(zxid >= changed, "{shown}: {zxid} after an event of {changed}");
+    assert!(zxid >= changed, "{description}: {zxid} after an event of {changed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_held_event_comes_when_its_time_has_come_though_nothing_is_asked() {
+async fn a_held_event_is_sent_when_the_window_ends_without_any_request() {
     let (_cluster, servers) = cluster_with(1, held(100)).await;
     let (mut client, mut other) = (Client::new(servers[0]).await, Client::new(servers[0]).await);
     other.ask(create("/h", 0)).await.unwrap();
@@ -124,7 +134,7 @@ async fn a_held_event_comes_when_its_time_has_come_though_nothing_is_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_rules_of_order_hold_while_events_are_held_back() {
+async fn the_ordering_guarantees_hold_while_events_are_held_back() {
     super::order::check_own_events(cluster_with(3, held(30)).await).await;
     super::order::check_reads_and_watches(cluster_with(3, held(10)).await).await;
     super::order::check_zxids(cluster_with(3, held(30)).await).await;

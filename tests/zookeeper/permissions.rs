@@ -1,4 +1,4 @@
-//! Which clients may send which requests of ZooKeeper's protocol while logins are required.
+//! Tests which clients may send which ZooKeeper requests while authentication is required.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,34 +20,38 @@ const AUTH_FAILED: i32 = -115;
 const NAMES: [&str; 7] =
     ["reader", "follower", "provider", "writer", "steerer", "operator", "administrator"];
 
-/// Writes a record as the HTTP interface does on behalf of an administrator.
+/// Writes a system record, creating its parents, like the HTTP API does on behalf of an
+/// administrator.
 async fn put(node: &Node, path: &str, record: Value) {
     let path = ZnodePath::parse(path).unwrap();
     let mut parents: Vec<&str> = path.self_and_ancestors().collect();
     parents.reverse();
-    for at in parents {
-        if node.local().get(at).is_some() {
+
+    for ancestor in parents {
+        if node.local().get(ancestor).is_some() {
             continue;
         }
-        let at = ZnodePath::parse(at).unwrap();
-        let data = (at == path).then(|| Data::new(record.to_string().as_bytes()));
-        let (parent, name) = (at.parent().unwrap(), at.name().to_owned());
+
+        let ancestor = ZnodePath::parse(ancestor).unwrap();
+        let data = (ancestor == path).then(|| Data::new(record.to_string().as_bytes()));
+        let (parent, name) = (ancestor.parent().unwrap(), ancestor.name().to_owned());
         let op = Op::Create { parent, name, data, acl: Vec::new(), mode: CreateMode::Persistent };
         let (session, authority) = (SessionId::NONE, vec![on_behalf()]);
-        let wish = Wish::new(session, authority, op);
-        node.submit(wish).await.unwrap().result.unwrap();
+        let request = Wish::new(session, authority, op);
+        node.submit(request).await.unwrap().result.unwrap();
     }
 }
 
-/// Removes a record.
+/// Removes a system record.
 async fn remove(node: &Node, path: &str) {
     let (session, authority) = (SessionId::NONE, vec![on_behalf()]);
     let op = Op::Delete { path: ZnodePath::parse(path).unwrap(), version: None };
-    let wish = Wish::new(session, authority, op);
-    node.submit(wish).await.unwrap().result.unwrap();
+    let request = Wish::new(session, authority, op);
+    node.submit(request).await.unwrap().result.unwrap();
 }
 
-/// Creates a user for each permission for `/**`, whose password is its name twice, and requires logins.
+/// Creates one user per permission, granted on `/**`, and turns on required authentication. Each
+/// user's password is its name repeated twice.
 async fn lock(node: Node) {
     for (name, right) in NAMES.into_iter().zip(Right::ALL) {
         let password = format!("{name}{name}");
@@ -55,9 +59,11 @@ async fn lock(node: Node) {
         let hash = node.access().hash_password(password).await.unwrap();
         let user = json!({ "password": hash, "md5": md5 });
         put(&node, &format!("{}/{name}", access::USERS), user).await;
+
         let grant = json!({"may": right.name(), "pattern": "/**", "to": [format!("user:{name}")]});
         put(&node, &format!("{}/{name}", access::GRANTS), grant).await;
     }
+
     put(&node, access::LOGINS, json!({ "required": true })).await;
 }
 
@@ -67,10 +73,11 @@ fn digest(name: &str, password: &str) -> Request {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_hears_of_what_changed_while_it_had_no_permission_once_it_has_it_again() {
+async fn a_client_is_notified_of_missed_changes_when_it_regains_permission() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/a", 0)).await.unwrap();
+
     for round in 0..2 {
         client.ask(children("/a", true)).await.unwrap();
         if round == 0 {
@@ -78,13 +85,15 @@ async fn a_client_hears_of_what_changed_while_it_had_no_permission_once_it_has_i
         } else {
             put(&cluster.node(1), access::LOGINS, json!({ "required": true })).await;
         }
+
         let mut writer = log_in(servers[0], Some("writer")).await;
         writer.ask(create(&format!("/a/{round}"), 0)).await.unwrap();
-        // It learns nothing meanwhile, and a watch that it is refused has to be set again later.
+        // The client learns nothing in the meantime, and has to set a rejected watch again later.
         if round == 1 {
             assert_eq!(client.ask(children("/a", true)).await, Err(NO_AUTH));
         }
         assert_eq!(client.events, []);
+
         remove(&cluster.node(1), access::LOGINS).await;
         let (_, kind, path) = client.event().await;
         assert_eq!((kind, &*path), (EventType::NodeChildrenChanged, "/a"));
@@ -98,9 +107,10 @@ async fn watches_that_are_set_again_without_the_permission_are_not_forgotten() {
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/a", 0)).await.unwrap();
     cluster.on(1, lock).await;
+
     let (data, exist, child) = (vec![], vec![], vec!["/a".to_owned()]);
-    let again = SetWatches { relative_zxid: i64::MAX, data, exist, child };
-    client.ask(Request::SetWatches(again)).await.unwrap();
+    let restored = SetWatches { relative_zxid: i64::MAX, data, exist, child };
+    client.ask(Request::SetWatches(restored)).await.unwrap();
     remove(&cluster.node(1), access::LOGINS).await;
     assert_eq!(client.event().await.2, "/a");
 }
@@ -113,7 +123,7 @@ async fn log_in(server: SocketAddr, name: Option<&str>) -> Client {
     client
 }
 
-/// Returns the least permission that a request needs. `None`: it needs none.
+/// Returns the minimum permission that `request` needs, or `None` if it needs none.
 fn least(request: &Request) -> Option<Right> {
     match request {
         Request::Write(WriteOp::Create(create)) if create.flags == 1 => Some(Right::Register),
@@ -127,7 +137,7 @@ fn least(request: &Request) -> Option<Right> {
         | Request::Read(_) => Some(Right::Read),
         Request::AddWatch(_) => Some(Right::Follow),
         Request::Reconfig(_) => Some(Right::Administer),
-        // These show and change nothing of others.
+        // These neither reveal nor change anything that belongs to other clients.
         Request::Sync(_)
         | Request::Ping
         | Request::CheckWatches(_)
@@ -143,7 +153,7 @@ fn least(request: &Request) -> Option<Right> {
     }
 }
 
-/// Returns a request for each number of the protocol.
+/// Returns one request for each opcode of the protocol.
 fn requests() -> Vec<Request> {
     let a = || "/a".to_owned();
     let make = |name: &str, flags| Create::open(&format!("/a/{name}"), b"x", flags);
@@ -151,11 +161,13 @@ fn requests() -> Vec<Request> {
     let kind = || WatcherKind { path: a(), kind: 3 };
     let data = || SetData { path: a(), data: None, version: -1 };
     let watches = || SetWatches { relative_zxid: 0, data: vec![a()], exist: vec![], child: vec![] };
+
     let all =
         SetWatches2 { one_shot: watches(), persistent: vec![a()], persistent_recursive: vec![a()] };
     let ttl = CreateTtl { create: make("ttl", 5), ttl_ms: 60_000 };
     let reconfig =
         Reconfig { joining: None, leaving: Some("9".to_owned()), new_members: None, config_id: -1 };
+
     vec![
         Request::Ping,
         Request::Sync(a()),
@@ -184,7 +196,7 @@ fn requests() -> Vec<Request> {
         Request::Write(WriteOp::delete("/a")),
         Request::Reconfig(reconfig),
         Request::Sasl(None),
-        // After these the connection is closed.
+        // The server closes the connection after each of these.
         Request::Auth(Auth { kind: 0, scheme: "none".to_owned(), auth: None }),
         Request::DeleteContainer(a()),
         Request::Write(WriteOp::Check(PathVersion { path: a(), version: -1 })),
@@ -192,9 +204,9 @@ fn requests() -> Vec<Request> {
     ]
 }
 
-/// Returns whether an answer refuses a request, or a part of it, because of a missing permission.
-fn is_refused(answer: &Result<Response, i32>) -> bool {
-    match answer {
+/// Returns whether `result` rejects a request, or part of it, for lack of permission.
+fn is_refused(result: &Result<Response, i32>) -> bool {
+    match result {
         Err(code) => *code == NO_AUTH,
         Ok(Response::Results(results)) => format!("{results:?}").contains(&format!("({NO_AUTH})")),
         Ok(_) => false,
@@ -202,7 +214,7 @@ fn is_refused(answer: &Result<Response, i32>) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_request_needs_a_permission_and_everybody_who_has_it_may_send_it() {
+async fn each_request_is_allowed_exactly_for_clients_with_its_permission() {
     let (cluster, servers) = cluster(1).await;
     let mut first = Client::new(servers[0]).await;
     first.ask(create("/a", 0)).await.unwrap();
@@ -215,40 +227,42 @@ async fn each_request_needs_a_permission_and_everybody_who_has_it_may_send_it() 
         !matches!(decoded, Err(roost::jute::DecodeError::UnknownOp(_)))
     };
     let known: BTreeSet<i32> = (-100..1_000).filter(is_known).collect();
-    let asked: BTreeSet<i32> = requests().iter().map(Request::opcode).collect();
-    assert_eq!(asked, known, "each request has a row");
+    let covered: BTreeSet<i32> = requests().iter().map(Request::opcode).collect();
+    assert_eq!(covered, known, "each request has a row");
 
     let roles = NAMES.into_iter().zip(Right::ALL).map(|(name, right)| (Some(name), Some(right)));
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (name, right) in [(None, None)].into_iter().chain(roles) {
         let mut client = log_in(server, name).await;
         for request in requests() {
-            let may =
-                least(&request).is_none_or(|least| right.is_some_and(|own| own.includes(least)));
-            let shown = format!("{request:?}");
+            let is_allowed = least(&request)
+                .is_none_or(|least| right.is_some_and(|granted| granted.includes(least)));
+            let description = format!("{request:?}");
+
             client.send(&[request]).await;
-            let answer = loop {
+            let reply = loop {
                 match client.next().await {
                     None => break None,
                     Some(crate::client::Message::Reply { result, .. }) => break Some(result),
                     Some(_) => {}
                 }
             };
-            if answer.as_ref().is_some_and(is_refused) == may {
-                wrong.push(format!("{name:?}: {shown}: {answer:?}"));
+            if reply.as_ref().is_some_and(is_refused) == is_allowed {
+                mismatches.push(format!("{name:?}: {description}: {reply:?}"));
             }
-            // Some end the connection.
+
+            // Some requests close the connection, so reconnect if necessary.
             client.send(&[Request::Ping]).await;
             if client.next().await.is_none() {
                 client = log_in(server, name).await;
             }
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(mismatches.is_empty(), "{mismatches:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_password_ends_the_connection_and_four_letters_are_no_login() {
+async fn a_wrong_password_closes_the_connection_and_four_letter_words_need_authentication() {
     let (cluster, servers) = cluster(1).await;
     cluster.on(1, lock).await;
     for (name, password) in [("reader", "wrong"), ("nobody", "nobodynobody")] {
@@ -256,7 +270,8 @@ async fn a_wrong_password_ends_the_connection_and_four_letters_are_no_login() {
         assert_eq!(client.ask(digest(name, password)).await, Err(AUTH_FAILED));
         assert!(client.rest().await.is_empty());
     }
-    // What was sent behind the credentials waits until they are known to be right.
+
+    // A request that is pipelined after the credentials waits until they have been verified.
     let mut client = Client::new(servers[0]).await;
     client.send(&[digest("reader", "readerreader"), get("/", false)]).await;
     assert!(client.reply().await.1.is_ok() && client.reply().await.1.is_ok());
@@ -266,25 +281,27 @@ async fn a_wrong_password_ends_the_connection_and_four_letters_are_no_login() {
         "conf", "cons", "crst", "dirs", "dump", "envi", "hash", "isro", "mntr", "srst", "srvr",
         "stat", "wchc", "wchp", "wchs",
     ] {
-        let answer = ask(servers[0], word).await;
+        let response = ask(servers[0], word).await;
         assert_eq!(
-            answer,
+            response,
             format!("{word} is not executed because this cluster requires a login.\n")
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_tells_nothing_any_more_once_its_permission_has_ended() {
+async fn a_watch_stops_firing_once_its_permission_is_lost() {
     let (cluster, servers) = cluster(1).await;
     let mut first = Client::new(servers[0]).await;
     first.ask(create("/a", 0)).await.unwrap();
     first.ask(get("/a", true)).await.unwrap();
+
     cluster.on(1, lock).await;
     let mut writer = log_in(servers[0], Some("writer")).await;
     writer.ask(get("/a", true)).await.unwrap();
     writer.ask(crate::client::set("/a", "x")).await.unwrap();
     assert_eq!(writer.event().await.2, "/a");
+
     assert_eq!(first.ask(Request::Ping).await, Ok(Response::Empty));
     assert_eq!(first.events, [], "it has never logged in");
 }
@@ -298,41 +315,46 @@ async fn a_provider_creates_the_parents_of_its_registration_as_curator_does() {
         let create = Create::open(path, data.as_bytes(), flags);
         provider.ask(Request::Write(WriteOp::Create(create))).await
     };
-    // Curator writes its own address into each parent.
+
+    // Curator writes its own address into each parent znode.
     for path in ["/dubbo", "/dubbo/Demo", "/dubbo/Demo/providers", "/dubbo/Demo/configurators"] {
         assert!(make(path, "10.0.0.1", 0).await.is_ok(), "{path}");
     }
     assert!(make("/dubbo/Demo/providers/dubbo%3A%2F%2F10.0.0.1%3A1%2FDemo", "", 1).await.is_ok());
-    // What changes others needs more.
+
+    // Writes that affect other providers need a higher permission.
     let rule = "/dubbo/Demo/configurators/override%3A%2F%2F0.0.0.0%2FDemo%3Fdisabled%3Dtrue";
     for (path, data, flags) in [(rule, "", 1), (rule, "", 0), ("/dubbo/Demo/data", "x", 0)] {
         assert_eq!(make(path, data, flags).await, Err(NO_AUTH), "{path}");
     }
 }
 
-/// Answers a challenge of SASL as this user.
+/// Builds the response to a SASL DIGEST-MD5 challenge for the given user.
 fn sasl_answer(challenge: Result<Response, i32>, name: &str, password: &str) -> Request {
     let Ok(Response::Token(Some(challenge))) = challenge else { panic!("{challenge:?}") };
     let challenge = String::from_utf8(challenge.to_vec()).unwrap();
     let nonce = challenge.split("nonce=\"").nth(1).unwrap().split('"').next().unwrap();
+
     let hash = sasl_hash(name, password);
-    let bytes = (0..16).map(|at| u8::from_str_radix(&hash[2 * at..2 * at + 2], 16).unwrap());
+    let bytes =
+        (0..16).map(|index| u8::from_str_radix(&hash[2 * index..2 * index + 2], 16).unwrap());
     let mut first: Vec<u8> = bytes.collect();
     first.extend_from_slice(format!(":{nonce}:abc").as_bytes());
     let (first, second) = (md5(&first), md5(b"AUTHENTICATE:zookeeper/zk-sasl-md5"));
     let response = md5(format!("{first}:{nonce}:00000001:abc:auth:{second}").as_bytes());
-    let answer = format!(
+
+    let token = format!(
         "username=\"{name}\",realm=\"zk-sasl-md5\",nonce=\"{nonce}\",nc=00000001,cnonce=\"abc\",\
          digest-uri=\"zookeeper/zk-sasl-md5\",response={response},qop=auth"
     );
-    Request::Sasl(Some(Data::new(answer.as_bytes())))
+    Request::Sasl(Some(Data::new(token.as_bytes())))
 }
 
 async fn log_in_by_sasl(server: SocketAddr, name: &str, password: &str) -> (Client, bool) {
     let mut client = Client::new(server).await;
     let challenge = client.ask(Request::Sasl(None)).await;
-    let answer = client.ask(sasl_answer(challenge, name, password)).await;
-    (client, answer.is_ok())
+    let result = client.ask(sasl_answer(challenge, name, password)).await;
+    (client, result.is_ok())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -340,21 +362,22 @@ async fn sasl_accepts_the_right_password_while_wrong_ones_wait() {
     let (cluster, servers) = cluster(1).await;
     cluster.on(1, lock).await;
     let guesses = [(); 3].map(|()| tokio::spawn(log_in_by_sasl(servers[0], "writer", "a guess")));
-    let (mut client, is_right) = log_in_by_sasl(servers[0], "writer", "writerwriter").await;
-    assert!(is_right && client.ask(create("/a", 0)).await.is_ok());
+    let (mut client, is_authenticated) = log_in_by_sasl(servers[0], "writer", "writerwriter").await;
+    assert!(is_authenticated && client.ask(create("/a", 0)).await.is_ok());
     for guess in guesses {
         assert!(!guess.await.unwrap().1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_ends_with_its_user_even_if_there_is_another_one_of_that_name() {
+async fn deleting_a_user_closes_its_connections_even_if_the_name_is_reused() {
     let (cluster, servers) = cluster(1).await;
     cluster.on(1, lock).await;
     for is_replaced in [true, false] {
         let mut other = log_in(servers[0], Some("administrator")).await;
         let mut client = log_in(servers[0], Some("writer")).await;
         client.ask(get("/", true)).await.unwrap();
+
         let user = format!("{}/writer", access::USERS);
         cluster
             .on(1, move |node| async move {
@@ -365,6 +388,7 @@ async fn a_connection_ends_with_its_user_even_if_there_is_another_one_of_that_na
                 }
             })
             .await;
+
         other.ask(crate::client::set("/", "x")).await.unwrap();
         client.send(&[get("/", false)]).await;
         assert_eq!(client.rest().await, [], "it gets neither an event nor an answer");

@@ -16,21 +16,26 @@ async fn a_session_moves_to_another_node_and_its_old_connection_is_closed() {
     old.ask(create("/moving", 1)).await.unwrap();
     let mut new = Client::connect(servers[1], old.again(0)).await.unwrap();
     assert_eq!(new.session, old.session);
-    // Whether it is refused or the connection is closed before: no reply, and nothing is written.
+
+    // Whether the write is rejected or the connection closes first, there is no reply and nothing
+    // is written.
     old.send(&[set("/moving", "through the old connection")]).await;
     assert_eq!(old.rest().await, []);
+
     assert_eq!(data(new.ask(get("/moving", false)).await).0, "data");
     new.ask(set("/moving", "through the new one")).await.unwrap();
     assert_eq!(cluster.settled().await.ephemerals(new.session).count(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_leader_sends_new_clients_elsewhere_and_leaves_nothing_to_do_for_them() {
-    /// A client with a session of 30 s waits so long for one of three servers.
+async fn a_node_without_a_leader_turns_new_clients_away_without_queueing_their_sessions() {
+    /// How long a client with a 30 s session and three servers waits for each one.
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
     let (cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/owned", 1)).await.unwrap();
+
     let cut_off = cluster.leader().await;
     cluster.isolate(cut_off);
     let node = cluster.node(cut_off);
@@ -38,10 +43,11 @@ async fn a_node_without_a_leader_sends_new_clients_elsewhere_and_leaves_nothing_
         (node.cluster().leaderless_ms() > 2_000).then_some(())
     })
     .await;
+
     for hello in [ConnectRequest::new(30_000), client.again(0)] {
-        let coming = Client::connect(servers[cut_off as usize - 1], hello);
-        let answer = tokio::time::timeout(CONNECT_TIMEOUT, coming).await;
-        assert!(answer.expect("the node closes the connection at once").is_none());
+        let connecting = Client::connect(servers[cut_off as usize - 1], hello);
+        let result = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
+        assert!(result.expect("the node closes the connection at once").is_none());
     }
     assert_eq!(
         node.monitoring().writes_waiting(),
@@ -51,15 +57,16 @@ async fn a_node_without_a_leader_sends_new_clients_elsewhere_and_leaves_nothing_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_leader_is_heard_every_few_seconds_serves_new_clients() {
-    let usual = Setup::default();
+async fn a_node_with_infrequent_leader_heartbeats_serves_new_clients() {
+    let defaults = Setup::default();
     let raft = raft::Options {
         heartbeat_ms: 1_500,
         election_ms_min: 4_500,
         election_ms_max: 4_600,
-        ..usual.raft.clone()
+        ..defaults.raft.clone()
     };
-    let (cluster, servers) = cluster_with(3, Setup { raft, ..usual }).await;
+    let (cluster, servers) = cluster_with(3, Setup { raft, ..defaults }).await;
+
     let follower = cluster.leader().await % 3 + 1;
     let node = cluster.node(follower);
     until("a heartbeat is due", || (node.cluster().leaderless_ms() > 2_000).then_some(())).await;
@@ -71,7 +78,7 @@ async fn a_node_whose_leader_is_heard_every_few_seconds_serves_new_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_that_comes_back_to_its_node_takes_the_place_of_its_old_connection() {
+async fn reconnecting_to_the_same_node_replaces_the_old_connection() {
     let (_cluster, servers) = cluster(1).await;
     let mut old = Client::new(servers[0]).await;
     let mut new = Client::connect(servers[0], old.again(0)).await.unwrap();
@@ -80,10 +87,11 @@ async fn a_session_that_comes_back_to_its_node_takes_the_place_of_its_old_connec
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_password_is_answered_like_an_expired_session() {
+async fn a_wrong_password_is_treated_like_an_expired_session() {
     let (_cluster, servers) = cluster(1).await;
     let owner = Client::new(servers[0]).await;
     let unknown = SessionId(owner.session.0 + 1);
+
     for (session, password) in [
         (owner.session, Some(Data::new(&[7; 16]))),
         (owner.session, Some(Data::new(b"short"))),
@@ -91,74 +99,84 @@ async fn a_wrong_password_is_answered_like_an_expired_session() {
         (unknown, owner.password.clone()),
     ] {
         let hello = ConnectRequest { session, password, ..ConnectRequest::new(10_000) };
-        let mut refused = Client::connect(servers[0], hello).await.unwrap();
-        assert_eq!((refused.timeout_ms, refused.session), (0, SessionId::NONE));
-        assert_eq!(refused.password.as_deref(), Some(&[0; 16][..]));
-        assert_eq!(refused.rest().await, []);
+        let mut rejected = Client::connect(servers[0], hello).await.unwrap();
+        assert_eq!((rejected.timeout_ms, rejected.session), (0, SessionId::NONE));
+        assert_eq!(rejected.password.as_deref(), Some(&[0; 16][..]));
+        assert_eq!(rejected.rest().await, []);
     }
+
     assert!(Client::connect(servers[0], owner.again(0)).await.unwrap().timeout_ms > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn expired_is_said_only_where_the_znodes_of_the_session_are_gone() {
+async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
     let (cluster, servers) = cluster(3).await;
     for round in 0..3 {
         let mut owner = Client::connect(servers[round], ConnectRequest::new(500)).await.unwrap();
         let path = format!("/dying-{round}");
         owner.ask(create(&path, 1)).await.unwrap();
         let (session, hello) = (owner.session, owner.again(0));
-        // No client renews it any more, so it expires.
+
+        // The client sends no heartbeats, so the session expires.
         until("the session ends on some node", || {
             let nodes = cluster.reachable();
             nodes.iter().any(|node| node.local().session(session).is_none()).then_some(())
         })
         .await;
         assert_eq!(owner.rest().await, [], "the connection of an expired session is closed");
-        for (at, server) in servers.iter().enumerate() {
-            let told = Client::connect(*server, hello.clone()).await.unwrap();
-            assert_eq!(told.timeout_ms, 0);
-            let tree = cluster.node(at as u64 + 1).local();
-            assert!(tree.get(&path).is_none(), "node {} has it still", at + 1);
+
+        for (index, server) in servers.iter().enumerate() {
+            let expired = Client::connect(*server, hello.clone()).await.unwrap();
+            assert_eq!(expired.timeout_ms, 0);
+            let tree = cluster.node(index as u64 + 1).local();
+            assert!(tree.get(&path).is_none(), "node {} has it still", index + 1);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_is_heard_of_keeps_its_session_and_a_lost_connection_does_not_end_it() {
+async fn pings_keep_a_session_alive_and_it_survives_a_lost_connection() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::connect(servers[0], ConnectRequest::new(2_000)).await.unwrap();
     client.ask(create("/alive", 1)).await.unwrap();
-    // Three times the timeout, which is what the test is about. Twenty pings may be late by as much as a timeout.
+
+    // Ping for three times the session timeout. With twenty pings per timeout, the test tolerates
+    // long delays.
     for _ in 0..60 {
         tokio::time::sleep(Duration::from_millis(100)).await;
         client.send(&[Request::Ping]).await;
         assert!(matches!(client.next().await, Some(Message::Reply { .. })));
     }
+
     let hello = client.again(0);
     drop(client);
     let mut client = Client::connect(servers[0], hello).await.unwrap();
     assert!(client.ask(exists("/alive", false)).await.is_ok());
+
     assert_eq!(client.ask(Request::CloseSession).await, Ok(Response::Empty));
     assert_eq!(client.rest().await, []);
     assert!(cluster.node(1).local().get("/alive").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_dies_costs_neither_the_connection_nor_a_request() {
+async fn a_leader_crash_loses_neither_the_connection_nor_a_request() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[follower as usize - 1]).await;
     client.ask(create("/f", 0)).await.unwrap();
+
     let requests: Vec<Request> = (0..400).map(|_| create("/f/n-", 2)).collect();
     client.send(&requests[..100]).await;
     client.reply().await.1.unwrap();
     cluster.crash(leader, 0).await;
     client.send(&requests[100..]).await;
+
     for n in 1..400 {
         let (_, result) = client.reply().await;
         assert_eq!(result, Ok(Response::Path(format!("/f/n-{n:010}"))));
     }
+
     let Ok(Response::Names(names)) = client.ask(children("/f", false)).await else {
         panic!("the names of the children")
     };
@@ -166,44 +184,49 @@ async fn a_leader_that_dies_costs_neither_the_connection_nor_a_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_has_seen_more_waits_for_a_node_that_lags_and_is_refused_by_another_cluster()
-{
+async fn a_client_with_a_newer_zxid_waits_for_a_lagging_node_but_is_rejected_by_another_cluster() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let lagging = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[leader as usize - 1]).await;
     client.ask(create("/seen", 0)).await.unwrap();
+
     cluster.isolate(lagging);
     client.send(&[set("/seen", "late")]).await;
     let (seen, _) = client.reply().await;
     assert!((cluster.node(lagging).local().zxid().0 as i64) < seen);
+
     let server = servers[lagging as usize - 1];
-    let coming = tokio::spawn(Client::connect(server, client.again(seen)));
+    let connecting = tokio::spawn(Client::connect(server, client.again(seen)));
     cluster.rejoin(lagging);
-    let mut back = coming.await.unwrap().expect("it is welcome once the node has caught up");
-    assert_eq!(data(back.ask(get("/seen", false)).await).0, "late");
-    assert!(Client::connect(server, back.again(seen + 1_000_000)).await.is_none());
+    let mut resumed = connecting.await.unwrap().expect("it is welcome once the node has caught up");
+    assert_eq!(data(resumed.ask(get("/seen", false)).await).0, "late");
+
+    // A zxid that this cluster has never reached must come from another cluster.
+    assert!(Client::connect(server, resumed.again(seen + 1_000_000)).await.is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_a_leader_for_longer_than_the_timeout_lets_its_clients_go() {
+async fn a_node_without_a_leader_for_longer_than_the_timeout_disconnects_its_clients() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let cut_off = (1..=3).find(|id| *id != leader).unwrap();
     let mut client =
         Client::connect(servers[cut_off as usize - 1], ConnectRequest::new(1_000)).await.unwrap();
+
     cluster.isolate(cut_off);
     assert_eq!(client.rest().await, []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_read_behind_a_sync_is_not_older_than_what_anybody_was_told_before() {
+async fn a_read_after_a_sync_sees_all_acknowledged_writes() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let slow = (1..=3).find(|id| *id != leader).unwrap();
     let mut writer = Client::new(servers[leader as usize - 1]).await;
     let mut reader = Client::new(servers[slow as usize - 1]).await;
     writer.ask(create("/s", 0)).await.unwrap();
+
     cluster.delay(leader, slow, Duration::from_millis(30));
     for n in 0..20 {
         writer.ask(set("/s", &n.to_string())).await.unwrap();
@@ -214,44 +237,49 @@ async fn what_is_read_behind_a_sync_is_not_older_than_what_anybody_was_told_befo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_starts_again_takes_back_the_sessions_of_its_clients() {
+async fn a_restarted_node_resumes_the_sessions_of_its_clients() {
     let (cluster, servers) = cluster(3).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/kept", 1)).await.unwrap();
+
     cluster.crash(1, 0).await;
     assert_eq!(client.rest().await, []);
     cluster.boot(1).await;
     let server = open(&cluster, 1, section()).await;
+
     let hello = client.again(0);
-    let mut back =
+    let mut resumed =
         eventually("the node takes it back", async || Client::connect(server, hello.clone()).await)
             .await;
-    assert_eq!(back.session, client.session);
-    back.ask(set("/kept", "still mine")).await.unwrap();
+    assert_eq!(resumed.session, client.session);
+    resumed.ask(set("/kept", "still mine")).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_session_whose_end_is_put_off_is_taken_up_again_as_it_was() {
+async fn a_held_session_resumes_unchanged() {
     let (cluster, servers) = cluster(1).await;
     let node = cluster.node(1);
     let mut first = Client::new(servers[0]).await;
     for folder in ["/services", "/services/web"] {
         first.ask(create(folder, 0)).await.unwrap();
     }
+
     let mut providers = Vec::new();
-    for at in 1..=2 {
+    for index in 1..=2 {
         let mut provider = Client::connect(servers[0], ConnectRequest::new(500)).await.unwrap();
-        let path = format!("/services/web/10.0.0.{at}:80");
+        let path = format!("/services/web/10.0.0.{index}:80");
         provider.ask(create(&path, 1)).await.unwrap();
         providers.push((provider, path));
     }
-    // Of two providers one may go by silence.
+
+    // Removal protection lets only one of the two providers expire, and holds the other.
     until("one is suspect", || (node.local().suspect_count() == 1).then_some(())).await;
-    let is_left =
+    let is_remaining =
         |(provider, _): &(Client, String)| node.local().session(provider.session).is_some();
-    let left = providers.into_iter().filter(is_left).collect::<Vec<_>>();
-    let [(provider, path)] = left.try_into().unwrap_or_else(|_| panic!("one has gone"));
+    let remaining = providers.into_iter().filter(is_remaining).collect::<Vec<_>>();
+    let [(provider, path)] = remaining.try_into().unwrap_or_else(|_| panic!("one has gone"));
     let created = node.local().get(&path).unwrap().stat().czxid;
+
     let (session, hello) = (provider.session, provider.again(0));
     drop(provider);
     let mut provider = Client::connect(servers[0], hello).await.unwrap();

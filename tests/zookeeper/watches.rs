@@ -22,6 +22,7 @@ async fn a_watch_fires_once_and_a_missing_znode_can_be_awaited() {
     let mut client = Client::new(servers[0]).await;
     assert_eq!(client.ask(exists("/w", true)).await, Err(Code::NoNode.number()));
     assert_eq!(client.ask(get("/w", true)).await, Err(Code::NoNode.number()));
+
     for request in [create("/w", 0), set("/w", "1"), set("/w", "2"), delete("/w")] {
         client.ask(request).await.unwrap();
     }
@@ -30,61 +31,71 @@ async fn a_watch_fires_once_and_a_missing_znode_can_be_awaited() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watches_that_stay_stay_beside_those_that_fire_once() {
+async fn persistent_watches_coexist_with_one_shot_watches() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/w", 0)).await.unwrap();
     assert_eq!(client.ask(add_watch("/w", 0)).await, Ok(Response::Number(0)));
     client.ask(get("/w", true)).await.unwrap();
+
     for request in [set("/w", "1"), set("/w", "2"), create("/w/c", 0), set("/w/c", "3")] {
         client.ask(request).await.unwrap();
     }
     let seen: Vec<_> = client.events.drain(..).map(|(_, kind, path)| (kind, path)).collect();
-    let at = |kind| (kind, "/w".to_owned());
-    let changed = at(EventType::NodeDataChanged);
-    assert_eq!(seen, [changed.clone(), changed, at(EventType::NodeChildrenChanged)]);
+    let on_parent = |kind| (kind, "/w".to_owned());
+    let changed = on_parent(EventType::NodeDataChanged);
+    assert_eq!(seen, [changed.clone(), changed, on_parent(EventType::NodeChildrenChanged)]);
 
     assert_eq!(client.ask(add_watch("/w", 1)).await, Ok(Response::Number(0)));
-    for wanted in [4, 5, 3] {
-        assert!(client.ask(Request::CheckWatches(kind("/w", wanted))).await.is_ok(), "{wanted}");
+    for watcher_type in [4, 5, 3] {
+        assert!(
+            client.ask(Request::CheckWatches(kind("/w", watcher_type))).await.is_ok(),
+            "{watcher_type}"
+        );
     }
     assert!(client.ask(Request::RemoveWatches(kind("/w", 4))).await.is_ok());
-    let none = Err(errors::NO_WATCHER);
-    assert_eq!(client.ask(Request::RemoveWatches(kind("/w", 4))).await, none);
+    let no_watcher = Err(errors::NO_WATCHER);
+    assert_eq!(client.ask(Request::RemoveWatches(kind("/w", 4))).await, no_watcher);
+
     for request in [set("/w/c", "4"), delete("/w/c"), set("/w", "5")] {
         client.ask(request).await.unwrap();
     }
     let seen: Vec<_> = client.events.drain(..).map(|(_, kind, path)| (kind, path)).collect();
-    let below = |kind| (kind, "/w/c".to_owned());
+    let on_child = |kind| (kind, "/w/c".to_owned());
     let (changed, deleted) = (EventType::NodeDataChanged, EventType::NodeDeleted);
-    assert_eq!(seen, [below(changed), below(deleted), at(changed)]);
+    assert_eq!(seen, [on_child(changed), on_child(deleted), on_parent(changed)]);
+
     assert!(client.ask(Request::RemoveWatches(kind("/w", 3))).await.is_ok());
-    assert_eq!(client.ask(Request::CheckWatches(kind("/w", 3))).await, none);
-    let wrong = Err(Code::MarshallingError.number());
-    assert_eq!(client.ask(Request::CheckWatches(kind("/w", 9))).await, wrong);
-    assert_eq!(client.ask(add_watch("/w", 2)).await, wrong);
+    assert_eq!(client.ask(Request::CheckWatches(kind("/w", 3))).await, no_watcher);
+    let malformed = Err(Code::MarshallingError.number());
+    assert_eq!(client.ask(Request::CheckWatches(kind("/w", 9))).await, malformed);
+    assert_eq!(client.ask(add_watch("/w", 2)).await, malformed);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_returns_gets_missed_events_before_its_watches_are_set_again() {
+async fn a_reconnecting_client_gets_missed_events_before_its_watches_are_set_again() {
     let (_cluster, servers) = cluster(3).await;
     let mut writer = Client::new(servers[0]).await;
     for path in ["/same", "/changed", "/deleted", "/grown", "/quiet"] {
         writer.ask(create(path, 0)).await.unwrap();
     }
+
     let mut client = Client::new(servers[1]).await;
     client.send(&[Request::Sync("/".to_owned())]).await;
-    let (known, _) = client.reply().await;
-    let hello = client.again(known);
+    let (known_zxid, _) = client.reply().await;
+    let hello = client.again(known_zxid);
     drop(client);
+
+    // Change the znodes while the client is disconnected.
     for request in
         [set("/changed", "x"), delete("/deleted"), create("/grown/c", 0), create("/born", 0)]
     {
         writer.ask(request).await.unwrap();
     }
+
     let mut client = Client::connect(servers[2], hello).await.unwrap();
     let one_shot = SetWatches {
-        relative_zxid: known,
+        relative_zxid: known_zxid,
         data: texts(&["/same", "/changed", "/deleted"]),
         exist: texts(&["/born", "/unborn"]),
         child: texts(&["/grown", "/quiet", "/deleted"]),
@@ -92,8 +103,9 @@ async fn a_client_that_returns_gets_missed_events_before_its_watches_are_set_aga
     client.send(&[Request::Sync("/".to_owned())]).await;
     client.reply().await.1.unwrap();
     let (persistent, persistent_recursive) = (texts(&["/stays"]), Vec::new());
-    let again = SetWatches2 { one_shot, persistent, persistent_recursive };
-    client.send(&[Request::SetWatches2(again)]).await;
+    let restored = SetWatches2 { one_shot, persistent, persistent_recursive };
+    client.send(&[Request::SetWatches2(restored)]).await;
+
     let mut missed = Vec::new();
     loop {
         match client.next().await.unwrap() {
@@ -115,6 +127,7 @@ async fn a_client_that_returns_gets_missed_events_before_its_watches_are_set_aga
         (EventType::NodeDeleted, "/deleted"),
     ];
     assert_eq!(missed, expected.map(|(kind, path)| (kind, path.to_owned())));
+
     for (request, expected) in [
         (set("/same", "y"), (EventType::NodeDataChanged, "/same")),
         (create("/unborn", 0), (EventType::NodeCreated, "/unborn")),
@@ -133,17 +146,21 @@ async fn thousands_of_watches_are_set_again_and_fire() {
     let (_cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     client.ask(create("/many", 0)).await.unwrap();
+
     let paths: Vec<String> = (0..COUNT).map(|n| format!("/many/{n}")).collect();
     client.send(&paths.iter().map(|path| create(path, 0)).collect::<Vec<_>>()).await;
     for _ in 0..COUNT {
         client.reply().await.1.unwrap();
     }
-    // The client claims that half of them existed. They were deleted while it was disconnected.
+
+    // The client also restores watches on znodes that do not exist, as if they had been deleted
+    // while it was disconnected.
     let gone: Vec<String> = (0..COUNT).map(|n| format!("/gone/{n}")).collect();
     let data = paths.iter().chain(&gone).cloned().collect();
-    let again = SetWatches { relative_zxid: i64::MAX, data, exist: vec![], child: vec![] };
-    assert_eq!(client.ask(Request::SetWatches(again)).await, Ok(Response::Empty));
+    let restored = SetWatches { relative_zxid: i64::MAX, data, exist: vec![], child: vec![] };
+    assert_eq!(client.ask(Request::SetWatches(restored)).await, Ok(Response::Empty));
     assert_eq!(client.events.len(), COUNT);
+
     client.events.clear();
     client.send(&paths.iter().map(|path| delete(path)).collect::<Vec<_>>()).await;
     for _ in 0..COUNT {
@@ -157,20 +174,24 @@ async fn a_client_that_may_not_read_gets_no_events() {
     let (_cluster, servers) = cluster(1).await;
     let mut owner = Client::new(servers[0]).await;
     let mut stranger = Client::new(servers[0]).await;
+
     let auth =
         Auth { kind: 0, scheme: "digest".to_owned(), auth: Some(Data::new(b"user:password")) };
     assert_eq!(owner.ask(Request::Auth(auth.clone())).await, Ok(Response::Empty));
     let id = AclId::new("auth", "");
     let acl = vec![Acl { perms: Perms::ALL, id }];
     let secret = Create { path: "/secret".to_owned(), data: None, acl, flags: 0 };
+
     assert!(stranger.ask(add_watch("/secret", 1)).await.is_ok());
     assert!(owner.ask(add_watch("/secret", 1)).await.is_ok());
     owner.ask(Request::Write(WriteOp::Create(secret))).await.unwrap();
     owner.ask(set("/secret", "x")).await.unwrap();
     assert_eq!(owner.events.len(), 2);
+
     assert_eq!(stranger.ask(get("/secret", true)).await, Err(Code::NoAuth.number()));
     assert_eq!(stranger.ask(exists("/secret", true)).await, Err(Code::NoAuth.number()));
     assert_eq!(stranger.events, []);
+
     assert_eq!(stranger.ask(Request::Auth(auth)).await, Ok(Response::Empty));
     assert!(stranger.ask(get("/secret", false)).await.is_ok());
     owner.ask(set("/secret", "y")).await.unwrap();

@@ -8,17 +8,17 @@ use tokio::net::TcpStream;
 use crate::client::{Client, cluster, create, get, open, section};
 use crate::harness::in_time;
 
-/// Asks a word and returns the answer.
+/// Sends a four-letter word and returns the response.
 pub(crate) async fn ask(server: SocketAddr, word: &str) -> String {
     let mut stream = TcpStream::connect(server).await.unwrap();
     stream.write_all(word.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    in_time("the word is answered", stream.read_to_string(&mut answer)).await.unwrap();
-    answer
+    let mut response = String::new();
+    in_time("the word is answered", stream.read_to_string(&mut response)).await.unwrap();
+    response
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn words_are_answered_as_monitors_read_them() {
+async fn four_letter_words_have_the_format_that_monitoring_tools_expect() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let mut client = Client::new(servers[leader as usize - 1]).await;
@@ -26,6 +26,7 @@ async fn words_are_answered_as_monitors_read_them() {
     client.ask(get("/w", true)).await.unwrap();
     let server = servers[leader as usize - 1];
     let session = format!("0x{:x}", client.session.0);
+
     assert_eq!(ask(server, "ruok").await, "imok");
     assert_eq!(ask(server, "isro").await, "rw");
     let srvr = ask(server, "srvr").await;
@@ -33,19 +34,23 @@ async fn words_are_answered_as_monitors_read_them() {
     assert!(srvr.contains("\nMode: leader\nNode count: 5\nProposal sizes "), "{srvr}");
     let stat = ask(server, "stat").await;
     assert!(stat.contains("Clients:\n /127.0.0.1:") && stat.contains("\n\nLatency min/"), "{stat}");
+
     let mntr = ask(server, "mntr").await;
     for line in ["zk_server_state\tleader", "zk_znode_count\t5", "zk_watch_count\t1"] {
-        assert!(mntr.lines().any(|shown| shown == line), "{line} in {mntr}");
+        assert!(mntr.lines().any(|actual| actual == line), "{line} in {mntr}");
     }
     assert!(mntr.lines().all(|line| line.starts_with("zk_") && line.contains('\t')), "{mntr}");
+
     let cons = ask(server, "cons").await;
     assert!(cons.contains(&format!("sid={session},lop=GETD")), "{cons}");
     let zxid = cluster.node(leader).local().zxid().0;
     assert!(cons.contains(&format!(",lcxid=0x2,lzxid=0x{zxid:x},lresp=")), "{cons}");
+
     assert!(ask(server, "dump").await.contains(&format!("{session}:\n\t/w\n")));
     assert_eq!(ask(server, "wchs").await, "1 connections watching 1 paths\nTotal watches:1\n");
     assert_eq!(ask(server, "wchc").await, format!("{session}\n\t/w\n\n"));
     assert_eq!(ask(server, "wchp").await, format!("/w\n\t{session}\n\n"));
+
     let conf = ask(server, "conf").await;
     assert!(conf.contains(&format!("clientPort={}\n", server.port())), "{conf}");
     let hash = |node| {
@@ -55,6 +60,7 @@ async fn words_are_answered_as_monitors_read_them() {
     assert_eq!(ask(server, "hash").await, hash(leader));
     assert!(ask(server, "dirs").await.starts_with("datadir_size: "));
     assert!(ask(server, "envi").await.starts_with("Environment:\nzookeeper.version=3.9."));
+
     assert_eq!(ask(server, "crst").await, "Connection stats reset.\n");
     let line = |text: &str, key: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(key).map(str::to_owned));
@@ -70,18 +76,19 @@ async fn words_are_answered_as_monitors_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_word_that_is_not_on_the_list_says_so_and_a_node_without_a_leader_too() {
+async fn a_disallowed_word_and_a_leaderless_node_respond_like_zookeeper() {
     let (cluster, servers) = cluster(3).await;
     let words = roost::zk::parse_words(&["ruok".to_owned()]).unwrap();
     let server = open(&cluster, 1, Section { words, ..section() }).await;
     assert_eq!(ask(server, "ruok").await, "imok");
-    let refused = "stat is not executed because it is not in the whitelist.\n";
-    assert_eq!(ask(server, "stat").await, refused);
+    let rejection = "stat is not executed because it is not in the whitelist.\n";
+    assert_eq!(ask(server, "stat").await, rejection);
+
     cluster.crash(2, 0).await;
     cluster.crash(3, 0).await;
     crate::harness::eventually("the node knows that it has no leader", async || {
-        let answer = ask(servers[0], "srvr").await;
-        (answer == "This ZooKeeper instance is not currently serving requests\n").then_some(())
+        let response = ask(servers[0], "srvr").await;
+        (response == "This ZooKeeper instance is not currently serving requests\n").then_some(())
     })
     .await;
     assert_eq!(ask(servers[0], "isro").await, "null");

@@ -1,4 +1,4 @@
-//! What is printed is parsed, and mistakes are named.
+//! Tests that the text form round-trips, and that parse errors identify the problem.
 
 use super::super::Schedule;
 
@@ -33,7 +33,7 @@ at 26s for 1s reorder follower 25% 20ms
 ";
 
 #[test]
-fn every_fault_is_printed_as_it_is_parsed() {
+fn every_fault_round_trips() {
     let schedule: Schedule = ALL.parse().unwrap();
     assert_eq!(schedule.steps.len(), 26);
     assert_eq!(schedule.to_string(), ALL);
@@ -47,8 +47,8 @@ fn comments_and_order_do_not_matter() {
 }
 
 #[test]
-fn a_mistake_is_named_with_its_line() {
-    for (wrong, named) in [
+fn a_parse_error_reports_its_line() {
+    for (line, expected) in [
         ("at 1s for 1s kill n0", "\"n0\" is no node"),
         ("at 1s for 1s kill", "names nobody"),
         ("at 1 for 1s ring", "\"1\" is not a time"),
@@ -70,8 +70,8 @@ fn a_mistake_is_named_with_its_line() {
         ("at 1s for 1s leave n0", "\"n0\" is no node"),
         ("at 1s ring", "expected `at"),
     ] {
-        let text = format!("schedule seed 1 nodes 3 duration 9s\n{wrong}\n");
+        let text = format!("schedule seed 1 nodes 3 duration 9s\n{line}\n");
         let error = text.parse::<Schedule>().unwrap_err();
-        assert!(error.starts_with("line 2: ") && error.contains(named), "{wrong}: {error}");
+        assert!(error.starts_with("line 2: ") && error.contains(expected), "{line}: {error}");
     }
 }

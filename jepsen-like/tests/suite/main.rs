@@ -1,5 +1,5 @@
-//! The suite as its users have it: its program, its script and its report. One test program, because each of these tests mostly
-//! waits for clusters of its own, and can do so beside the others.
+//! End-to-end tests of the suite: its binary, its script and its report. They share one test
+//! binary, because each test mostly waits for its own clusters, so they can run in parallel.
 
 mod browser;
 mod compare;

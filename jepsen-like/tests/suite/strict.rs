@@ -1,5 +1,6 @@
-//! Is the suite too strict, or too weak? It must find nothing wrong with etcd's keys under faults, and must find that a
-//! read behind ZooKeeper's `sync` may be stale, which is known. Without these programs there is nothing to compare with.
+//! Checks that the suite is neither too strict nor too weak. It must find no violations in etcd
+//! under faults, and it must find the known stale reads after ZooKeeper's `sync`. The tests are
+//! skipped if these systems are not installed.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +13,8 @@ use roost_jepsen::target::{Etcd, ZooKeeper};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_roost-jepsen");
 
-/// The leader is cut off with its clients, killed, paused; then everything at once is killed.
+/// The leader is partitioned with its clients, then killed, then paused. Finally all nodes are
+/// killed.
 const HARD: &str = "\
 schedule seed 11 nodes 3 duration 20s
 at 2s for 4s partition leader c-leader | rest
@@ -23,9 +25,12 @@ at 13s for 1s kill last
 at 15s for 1s kill-all
 ";
 
-/// The leader is cut off, and the others lose it at once, because they are killed: until it has given them up itself,
-/// which takes four ticks of four seconds, two servers lead. It goes on to answer `sync` and read to clients at its side.
-/// Before and after, it is silent for longer than clients have patience, as it is on a busy machine.
+/// Produces two leaders at once. The old leader is partitioned, and the followers are restarted so
+/// that they elect a new one immediately. The old leader only steps down after four ticks of four
+/// seconds, and meanwhile keeps serving `sync` and reads to the clients on its side.
+///
+/// Before and after the partition starts, the leader is paused for longer than the clients'
+/// timeout, as it might be on a busy machine.
 const DEPOSED: &str = "\
 schedule seed 5 nodes 3 duration 27s
 at 1s for 1500ms pause leader
@@ -41,10 +46,12 @@ fn run(schedule: &str, arguments: &[&str]) -> RunResult {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("schedule");
     fs::write(&file, schedule).unwrap();
+
     let mut command = Command::new(PROGRAM);
     command.args(["run", "--workload=register", "--timeout=4s"]).args(arguments);
     command.arg(path("--schedule=", &file)).arg(path("--out=", dir.path()));
     let output = command.output().unwrap();
+
     let summary = fs::read_to_string(dir.path().join("summary.json"));
     let summary = summary.unwrap_or_else(|err| panic!("{err}: {output:?}"));
     let mut results: Vec<RunResult> = serde_json::from_str(&summary).unwrap();
@@ -59,10 +66,11 @@ fn path(option: &str, path: &Path) -> String {
 
 #[test]
 fn the_suite_is_not_too_strict_for_etcd() {
-    if let Some(why) = Etcd::missing() {
-        eprintln!("skipped: {why}");
+    if let Some(reason) = Etcd::missing() {
+        eprintln!("skipped: {reason}");
         return;
     }
+
     let result = run(HARD, &["--target=etcd"]);
     for name in [ENOUGH, WITNESS, LINEARIZABLE, WHOLE, MONOTONIC] {
         assert_eq!(result.verdicts[name], Verdict::Ok, "{name}");
@@ -71,16 +79,18 @@ fn the_suite_is_not_too_strict_for_etcd() {
 
 #[test]
 fn the_suite_is_not_too_weak_for_the_sync_of_zookeeper() {
-    if let Some(why) = ZooKeeper::missing() {
-        eprintln!("skipped: {why}");
+    if let Some(reason) = ZooKeeper::missing() {
+        eprintln!("skipped: {reason}");
         return;
     }
-    // Whether a client reads in the right moment depends on chance.
+
+    // Whether a client reads at the right moment is a matter of chance, so allow several runs.
     let is_stale = |result: &RunResult| result.verdicts[LINEARIZABLE].is_violated();
     let mut runs = (0..ATTEMPTS).map(|_| run(DEPOSED, &["--target=zookeeper", "--zk-tick=4s"]));
     let result = runs.find(is_stale).expect("a stale read in one of the runs");
     assert_eq!(result.verdicts[ENOUGH], Verdict::Ok);
-    // That the server says so itself, by its zxids, and that clients can tell without believing it.
+    // The linearizability checker found the stale read from values alone. The server's own zxids
+    // must reveal it too.
     assert!(result.verdicts[WITNESS].is_violated(), "{:?}", result.verdicts);
     assert!(result.is_good(), "it is not promised, and all else was kept: {:?}", result.verdicts);
 }
