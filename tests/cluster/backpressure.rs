@@ -1,4 +1,4 @@
-//! A full queue refuses, and keeps what it has taken.
+//! Tests that a full queue rejects new writes without losing those that it has accepted.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ fn raise(node: &Node, version: usize) -> Op {
     set(&format!("/counter-{}", node.id()), b"", Some(version as i32))
 }
 
-/// Submits until the node is full. Each write succeeds only if all before it were done, once.
+/// Submits writes until the node's outbox is full. Each write only succeeds if all earlier ones
+/// were applied exactly once.
 fn fill(node: &Node) -> Pipeline<usize> {
     let mut pipeline = Pipeline::new(node.clone());
     for version in 0..=OUTBOX_TXNS_MAX {
@@ -32,8 +33,9 @@ fn fill(node: &Node) -> Pipeline<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_every_queue_fills_up_then_refuses_and_loses_nothing() {
-    // After four of these timeouts without a leader, the nodes refuse writes at once. Their queues must be full before that.
+async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
+    // After four election timeouts without a leader, nodes reject writes immediately. Their queues
+    // must fill up before then.
     let defaults = Setup::default();
     let raft = raft::Options { election_ms_max: 15_000, ..defaults.raft };
     let cluster = Cluster::start(3, Setup { seed: 91, raft, ..Setup::default() }).await;
@@ -41,6 +43,7 @@ async fn without_a_quorum_every_queue_fills_up_then_refuses_and_loses_nothing() 
         done(&cluster.node(1), request(create(&format!("/counter-{id}"), b""))).await;
     }
     cluster.settled().await;
+
     for id in 1..=3 {
         cluster.isolate(id);
     }
@@ -48,24 +51,28 @@ async fn without_a_quorum_every_queue_fills_up_then_refuses_and_loses_nothing() 
     for id in 1..=3 {
         pipelines.insert(id, fill(&cluster.node(id)));
     }
+
     for id in 1..=3 {
         cluster.rejoin(id);
     }
     for (id, mut pipeline) in pipelines {
         while let Some((version, outcome)) = in_time("an answer", pipeline.next()).await {
-            let answer = match outcome {
-                Ok(answer) => answer,
-                // On a busy machine the client's time limit can pass first.
+            let response = match outcome {
+                Ok(response) => response,
+                // On a busy machine, the request may time out first.
                 Err(Error::OutcomeUnknown) => continue,
                 Err(err) => panic!("node {id}, {version}: {err}"),
             };
-            let reply = answer.result.unwrap_or_else(|why| panic!("node {id}, {version}: {why:?}"));
+            let reply = response
+                .result
+                .unwrap_or_else(|failure| panic!("node {id}, {version}: {failure:?}"));
             assert_eq!(stat_of(&reply).version, version as i32 + 1, "node {id}");
         }
+
         let (node, counter) = (cluster.node(id), format!("/counter-{id}"));
         let version = || node.local().get(&counter).map(|znode| znode.stat().version);
-        let all = Some(OUTBOX_TXNS_MAX as i32);
-        until("each write is done once", || (version() == all).then_some(())).await;
+        let final_version = Some(OUTBOX_TXNS_MAX as i32);
+        until("each write is done once", || (version() == final_version).then_some(())).await;
         done(&node, request(raise(&node, OUTBOX_TXNS_MAX))).await;
     }
     cluster.settled().await;

@@ -1,5 +1,6 @@
-//! Simulated nodes and their time. Each node has a runtime of its own on the one thread, whose clock stands still unless the
-//! world moves it: a step of the world is a step of every node that is not paused, in an order that the seed decides.
+//! Simulated nodes and their clocks. All nodes share one thread, and each has its own runtime with
+//! a paused clock that only the world advances. One step of the world steps every node that is not
+//! paused, in an order determined by the seed.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -30,30 +31,31 @@ use tokio::time::Instant;
 
 use crate::net::Links;
 
-/// What one step of the world takes, µs.
+/// The simulated duration of one step.
 pub(crate) const STEP_US: u64 = 1_000;
-/// What the wall clocks show when the world begins, ms.
+/// The wall time at which the simulation starts.
 const WALL_MS: u64 = 1_700_000_000_000;
 
-/// Where the copy of a node is in the network: at the node's id and this.
+/// The offset added to a node's id to get the network address of its clone.
 const COPY: NodeId = 100;
 
-/// Where something that a node does leaves its outcome.
+/// A cell that receives the output of a task on a node.
 pub(crate) type Slot<T> = Arc<Mutex<Option<T>>>;
 
-/// The disk of a node: its log and its snapshots.
+/// A node's disks: its log and its snapshots.
 type Copied = (MemoryDisk, MemoryDisks);
 
-/// What differs between worlds.
+/// The settings that differ between simulations.
 #[derive(Clone)]
 pub(crate) struct Setup {
     pub(crate) nodes: NodeId,
     pub(crate) raft: raft::Options,
     pub(crate) snapshot_log_bytes: u64,
-    /// A commit takes between these, µs; now and then ten times as long.
+    /// The range of a commit's duration, in µs. Occasionally, a commit takes ten times as long.
     pub(crate) commit_us: (u64, u64),
-    /// Other work with the disk or a large state, such as a snapshot, takes up to this, µs; now and then up to a thousand times as long, and
-    /// 2500 times on a node that is [sluggish](World::make_sluggish).
+    /// The maximum duration of other blocking work, such as a snapshot, in µs. Occasionally, it
+    /// takes up to 1,000 times as long, and on a [sluggish](World::make_sluggish) node always 2,500
+    /// times as long.
     pub(crate) work_us: u64,
 }
 
@@ -75,7 +77,7 @@ impl Default for Setup {
     }
 }
 
-/// Where a node lives: what a crash leaves, and the node while it runs.
+/// A node's disks, which survive a crash, and the node itself while it is running.
 struct Place {
     disk: MemoryDisk,
     snapshots: MemoryDisks,
@@ -87,19 +89,20 @@ struct Running {
     runtime: Runtime,
     started: Slot<Result<Node, String>>,
     clock: Clock,
-    /// Its clock at the world's time `booted_us`, which a pause that stops the clock moves on.
+    /// The node's clock reading at the world time `booted_us`. A pause that stops the clock moves
+    /// `booted_us` forward.
     origin: Instant,
     booted_us: u64,
     paused: bool,
 }
 
-/// What the ports of programs say to a node that connects. Others do not answer.
+/// The outcome of probing each provider's port. Probes of other addresses time out.
 #[derive(Clone, Default)]
 pub(crate) struct Ports(Arc<Mutex<BTreeMap<SocketAddr, ProbeOutcome>>>);
 
 impl Ports {
-    pub(crate) fn set(&self, at: SocketAddr, found: ProbeOutcome) {
-        self.0.lock().insert(at, found);
+    pub(crate) fn set(&self, addr: SocketAddr, outcome: ProbeOutcome) {
+        self.0.lock().insert(addr, outcome);
     }
 }
 
@@ -109,19 +112,19 @@ impl Prober for Ports {
     }
 
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed> {
-        let found = self.0.lock().get(&target.at).copied();
-        let answer = async move {
-            match found {
+        let outcome = self.0.lock().get(&target.at).copied();
+        let probing = async move {
+            match outcome {
                 Some(_) => tokio::time::sleep(Duration::from_millis(1)).await,
                 None => tokio::time::sleep(target.within).await,
             }
-            (found.unwrap_or(ProbeOutcome::Silent), String::new())
+            (outcome.unwrap_or(ProbeOutcome::Silent), String::new())
         };
-        answer.boxed()
+        probing.boxed()
     }
 }
 
-/// All nodes, the network between them, and the time.
+/// All simulated nodes, the network between them, and the current time.
 pub(crate) struct World {
     pub(crate) seed: u64,
     pub(crate) now_us: u64,
@@ -131,16 +134,18 @@ pub(crate) struct World {
     setup: Setup,
     turns: Arc<Turns>,
     places: BTreeMap<NodeId, Place>,
-    /// Processes with copies of the nodes' disks, by node.
+    /// Processes that run from a copy of a node's disks, by node id.
     copies: BTreeMap<NodeId, Place>,
+
+    /// The number of copies started so far.
     copied: u64,
 }
 
-/// Ids of nodes.
+/// The node ids that determine how long blocking work takes.
 struct Turns {
-    /// Whose step it is.
+    /// The node that is currently being stepped.
     present: AtomicU64,
-    /// Whose work takes long.
+    /// The node whose blocking work is slow, or `NodeId::MAX` for none.
     sluggish: AtomicU64,
 }
 
@@ -151,19 +156,20 @@ impl Default for Turns {
 }
 
 impl World {
-    /// Starts the nodes of a world as one cluster, and returns once it has a leader.
+    /// Starts the nodes as one cluster, and steps the world until it has a leader.
     pub(crate) fn start(seed: u64, setup: Setup) -> World {
         let (mut random, work_us) = (StdRng::seed_from_u64(seed ^ 0x776f_726b), setup.work_us);
         let turns = Arc::new(Turns::default());
-        let seen = turns.clone();
+        let shared_turns = turns.clone();
         blocking::simulate(Box::new(move || {
-            if seen.present.load(Relaxed) == seen.sluggish.load(Relaxed) {
+            if shared_turns.present.load(Relaxed) == shared_turns.sluggish.load(Relaxed) {
                 return Duration::from_micros(work_us * 2_500);
             }
             let is_slow = random.random_range(0..20) == 0;
             let longest_us = work_us * if is_slow { 1_000 } else { 1 };
             Duration::from_micros(random.random_range(0..=longest_us))
         }));
+
         let mut world = World {
             seed,
             now_us: 0,
@@ -176,14 +182,18 @@ impl World {
             copies: BTreeMap::new(),
             copied: 0,
         };
+
         let ids = 1..=world.setup.nodes;
-        ids.clone().for_each(|id| world.boot(id));
+        for id in ids.clone() {
+            world.boot(id);
+        }
         world.until("every node has started", |world| {
             ids.clone().all(|id| world.node(id).is_some())
         });
+
         let members: Vec<Member> = ids.clone().map(World::member).collect();
-        let done = world.run_on(1, |node| async move { node.cluster().init(members).await });
-        done.expect("a fresh cluster can be initialised");
+        let result = world.run_on(1, |node| async move { node.cluster().init(members).await });
+        result.expect("a fresh cluster can be initialised");
         world.until("there is a leader", |world| world.leader().is_some());
         world
     }
@@ -202,7 +212,7 @@ impl World {
         self.places.keys().copied().collect()
     }
 
-    /// Starts a node with the present content of its disk. It takes part after some steps.
+    /// Starts a node from the current contents of its disks. It needs a few steps to join in.
     pub(crate) fn boot(&mut self, id: NodeId) {
         let place = self.places.entry(id).or_insert_with(|| Place {
             disk: MemoryDisk::new(),
@@ -212,17 +222,18 @@ impl World {
         });
         assert!(place.running.is_none(), "node {id} runs already");
         place.starts += 1;
+
         self.links.refuse_silenced(id);
         let running = self.run(id, id, &self.places[&id]);
         self.places.get_mut(&id).expect("it is there").running = Some(running);
     }
 
-    /// Starts a process with a copy of a node's present disk, at another address.
+    /// Starts a second process at another address, from a copy of a node's current disks.
     pub(crate) fn boot_copy(&mut self, id: NodeId) {
         self.boot_copy_with(id, self.disk_of(id));
     }
 
-    /// Starts a process with an earlier copy of a node's disk, at another address.
+    /// Starts a second process at another address, from an earlier copy of a node's disks.
     pub(crate) fn boot_copy_with(&mut self, id: NodeId, (disk, snapshots): Copied) {
         self.end_copy(id);
         self.copied += 1;
@@ -239,46 +250,47 @@ impl World {
         }
     }
 
-    /// Returns the copies that have started, by node, or why they do not.
+    /// Returns the startup result of each copy that has finished starting, by node id.
     pub(crate) fn copies(&self) -> BTreeMap<NodeId, Result<Node, String>> {
         let started = |(id, copy): (&NodeId, &Place)| Some((*id, copy.started()?));
         self.copies.iter().filter_map(started).collect()
     }
 
-    /// Returns a copy of the disk of a node.
+    /// Returns a copy of a node's disks.
     pub(crate) fn disk_of(&self, id: NodeId) -> Copied {
         let place = &self.places[&id];
         (place.disk.copied(), place.snapshots.copied())
     }
 
-    /// Puts another disk into the place of that of a node, which does not run.
+    /// Replaces the disks of a stopped node.
     pub(crate) fn replace_disk(&mut self, id: NodeId, (disk, snapshots): Copied) {
         let place = self.places.get_mut(&id).expect("the node exists");
         assert!(place.running.is_none(), "node {id} runs");
         (place.disk, place.snapshots) = (disk, snapshots);
     }
 
-    /// Returns why a node does not start, or has stopped.
+    /// Returns why a node failed to start or has stopped, if it did.
     pub(crate) fn refusal(&self, id: NodeId) -> Option<String> {
         match self.places[&id].started()? {
             Ok(node) => node.fatal(),
-            Err(why) => Some(why),
+            Err(reason) => Some(reason),
         }
     }
 
-    /// Starts the process of a node that is at this place in the network.
-    fn run(&self, id: NodeId, at: NodeId, place: &Place) -> Running {
-        let seed = self.seed << 16 | at << 12 | place.starts;
+    /// Starts a process for the node `id` at the network address `address`.
+    fn run(&self, id: NodeId, address: NodeId, place: &Place) -> Running {
+        let seed = self.seed << 16 | address << 12 | place.starts;
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without I/O can be made");
         let (clock, origin) = {
             let _inside = runtime.enter();
             (Clock::simulated(WALL_MS + self.now_us / 1_000), Instant::now())
         };
+
         let started: Slot<Result<Node, String>> = Slot::default();
         let starting = start(StartOf {
             id,
-            at,
+            at: address,
             seed,
             setup: self.setup.clone(),
             links: self.links.clone(),
@@ -287,33 +299,37 @@ impl World {
             disk: place.disk.clone(),
             snapshots: place.snapshots.clone(),
         });
-        let to_fill = started.clone();
+
+        let result_slot = started.clone();
         runtime.spawn(async move {
             let outcome = starting.await;
-            *to_fill.lock() = Some(outcome);
+            *result_slot.lock() = Some(outcome);
         });
+
         let booted_us = self.now_us;
         Running { runtime, started, clock, origin, booted_us, paused: false }
     }
 
-    /// Returns whether a node runs, even if it is still starting.
+    /// Returns whether a node is running, even if it is still starting.
     pub(crate) fn is_up(&self, id: NodeId) -> bool {
         self.places[&id].running.is_some()
     }
 
-    /// Returns how often a node was started: what was asked of an earlier start is never answered.
+    /// Returns how often a node has been started. Requests to an earlier incarnation never get a
+    /// response.
     pub(crate) fn starts(&self, id: NodeId) -> u64 {
         self.places[&id].starts
     }
 
-    /// Returns a node that runs and has started.
+    /// Returns a node if it is running and has finished starting.
     pub(crate) fn node(&self, id: NodeId) -> Option<Node> {
         let started = self.places[&id].started()?;
-        Some(started.unwrap_or_else(|why| panic!("node {id} does not start: {why}")))
+        Some(started.unwrap_or_else(|reason| panic!("node {id} does not start: {reason}")))
     }
 
-    /// Kills a node. `kept` says how many of its unsynced writes remain, see [`MemoryDisk::crash`]. If its power is cut, its connections
-    /// hang until it restarts. Otherwise they end.
+    /// Kills a node. `kept` is how many of its unsynced writes survive (see [`MemoryDisk::crash`]).
+    /// If `power` is set, this is a power failure, and the node's connections hang until it
+    /// restarts. Otherwise, they are closed.
     pub(crate) fn crash(&mut self, id: NodeId, kept: usize, power: bool) {
         self.links.leave(id, power);
         let place = self.places.get_mut(&id).expect("the node exists");
@@ -322,16 +338,16 @@ impl World {
         place.snapshots.crash(kept);
     }
 
-    /// Stops giving a node time.
+    /// Stops stepping a node.
     pub(crate) fn pause(&mut self, id: NodeId) {
         if let Some(running) = &mut self.places.get_mut(&id).expect("the node exists").running {
             running.paused = true;
         }
     }
 
-    /// Lets a node that was paused go on. Its clock has gone on meanwhile, or has stood still as that of a machine that was
-    /// suspended.
-    pub(crate) fn resume(&mut self, id: NodeId, clock_went_on: bool) {
+    /// Resumes a paused node. If `clock_advanced` is set, its clock kept running during the pause.
+    /// Otherwise it stood still, as on a suspended machine.
+    pub(crate) fn resume(&mut self, id: NodeId, clock_advanced: bool) {
         let now_us = self.now_us;
         let Some(running) = &mut self.places.get_mut(&id).expect("the node exists").running else {
             return;
@@ -339,14 +355,16 @@ impl World {
         if !std::mem::replace(&mut running.paused, false) {
             return;
         }
+
         let behind = running.behind(now_us);
-        match clock_went_on {
+        match clock_advanced {
             true => running.runtime.block_on(tokio::time::advance(behind)),
             false => running.booted_us += behind.as_micros() as u64,
         }
     }
 
-    /// Lets the work of one node that begins from now on take long, or that of none.
+    /// Makes all blocking work that the node `id` starts from now on slow. `None` restores normal
+    /// speed.
     pub(crate) fn make_sluggish(&self, id: Option<NodeId>) {
         self.turns.sluggish.store(id.unwrap_or(NodeId::MAX), Relaxed);
     }
@@ -356,17 +374,18 @@ impl World {
         self.places[&id].running.as_ref().is_some_and(|running| running.paused)
     }
 
-    /// Makes the wall clock of a node jump.
+    /// Shifts a node's wall clock by `ms`.
     pub(crate) fn jump_wall(&self, id: NodeId, ms: i64) {
         if let Some(running) = &self.places[&id].running {
             running.clock.jump_wall(ms);
         }
     }
 
-    /// Lets one step of time pass everywhere.
+    /// Advances the whole world by one step.
     pub(crate) fn step(&mut self) {
         self.now_us += STEP_US;
         self.links.advance(self.now_us);
+
         let mut order: Vec<(&NodeId, &Place)> = self.places.iter().chain(&self.copies).collect();
         order.shuffle(&mut self.random);
         for (id, place) in order {
@@ -380,21 +399,25 @@ impl World {
         }
     }
 
-    /// Steps until a condition holds; panics with its name after a minute of the world's time.
-    pub(crate) fn until(&mut self, what: &str, is_so: impl Fn(&World) -> bool) {
-        let late_us = self.now_us + 60_000_000;
-        while !is_so(self) {
-            assert!(self.now_us < late_us, "it takes more than a minute until {what}");
+    /// Steps until `condition` holds. After a minute of simulated time, panics with the description
+    /// `what`.
+    pub(crate) fn until(&mut self, what: &str, condition: impl Fn(&World) -> bool) {
+        let deadline_us = self.now_us + 60_000_000;
+        while !condition(self) {
+            assert!(self.now_us < deadline_us, "it takes more than a minute until {what}");
             self.step();
         }
     }
 
-    /// Lets this many ms pass.
+    /// Advances the world by `ms`.
     pub(crate) fn pass(&mut self, ms: u64) {
-        (0..ms * 1_000 / STEP_US).for_each(|_| self.step());
+        for _ in 0..ms * 1_000 / STEP_US {
+            self.step();
+        }
     }
 
-    /// Starts something on a node; its outcome comes into the slot, unless the node dies before.
+    /// Spawns `work` on a node. Its output appears in the returned slot, unless the node dies
+    /// first.
     pub(crate) fn spawn_on<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &self,
         id: NodeId,
@@ -402,17 +425,18 @@ impl World {
     ) -> Slot<T> {
         let node = self.node(id).expect("the node runs");
         let slot = Slot::default();
-        let to_fill: Slot<T> = slot.clone();
+        let result_slot: Slot<T> = slot.clone();
         let work = work(node);
+
         let running = self.places[&id].running.as_ref().expect("the node runs");
         running.runtime.spawn(async move {
             let outcome = work.await;
-            *to_fill.lock() = Some(outcome);
+            *result_slot.lock() = Some(outcome);
         });
         slot
     }
 
-    /// Carries something out on a node while the world goes on, and returns its outcome.
+    /// Runs `work` on a node, stepping the world until it completes, and returns its output.
     pub(crate) fn run_on<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
         &mut self,
         id: NodeId,
@@ -423,36 +447,38 @@ impl World {
         slot.lock().take().expect("it is there")
     }
 
-    /// Returns the leader, once it knows it and no running node knows a later term.
+    /// Returns the node that considers itself the leader of the highest term among the running
+    /// nodes.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         let nodes: Vec<Node> = self.ids().into_iter().filter_map(|id| self.node(id)).collect();
         let term = nodes.iter().map(|node| node.leadership().term).max()?;
-        let leads = |node: &&Node| {
-            let now = node.leadership();
-            now.term == term && now.leader == Some(node.id())
+        let is_leader = |node: &&Node| {
+            let leadership = node.leadership();
+            leadership.term == term && leadership.leader == Some(node.id())
         };
-        nodes.iter().find(leads).map(Node::id)
+        nodes.iter().find(is_leader).map(Node::id)
     }
 }
 
 impl Place {
-    /// Returns the node when it has started, or why it does not.
+    /// Returns the startup result, or `None` if the node is down or still starting.
     fn started(&self) -> Option<Result<Node, String>> {
         self.running.as_ref()?.started.lock().clone()
     }
 }
 
 impl Running {
-    /// Returns by how much its clock is behind the world's.
+    /// Returns how far the node's clock lags behind the world's.
     fn behind(&self, now_us: u64) -> Duration {
         let own = self.runtime.block_on(async { Instant::now() }) - self.origin;
         Duration::from_micros(now_us - self.booted_us).saturating_sub(own)
     }
 }
 
+/// Everything that is needed to start one node.
 struct StartOf {
     id: NodeId,
-    /// Its place in the network.
+    /// The node's network address.
     at: NodeId,
     seed: u64,
     setup: Setup,
@@ -463,39 +489,41 @@ struct StartOf {
     snapshots: MemoryDisks,
 }
 
-async fn start(of: StartOf) -> Result<Node, String> {
-    let net = of.links.at(of.at);
+async fn start(params: StartOf) -> Result<Node, String> {
+    let net = params.links.at(params.at);
     let acceptor = net.listen("").await.map_err(|err| err.to_string())?;
-    let random = Mutex::new(StdRng::seed_from_u64(of.seed ^ 0x6469_736b));
-    let (least, most) = of.setup.commit_us;
+
+    let random = Mutex::new(StdRng::seed_from_u64(params.seed ^ 0x6469_736b));
+    let (min_us, max_us) = params.setup.commit_us;
     let commit_time: CommitTime = Arc::new(move || {
         let mut random = random.lock();
         let is_slow = random.random_range(0..50) == 0;
-        let us = random.random_range(least..=most) * if is_slow { 10 } else { 1 };
+        let us = random.random_range(min_us..=max_us) * if is_slow { 10 } else { 1 };
         Duration::from_micros(us)
     });
+
     let options = NodeOptions {
-        node: of.id,
+        node: params.id,
         secret: Secret::new(b"the secret of these tests"),
         net,
         acceptor,
         storage: Arc::new(Memory {
-            disk: of.disk,
-            snapshots: of.snapshots,
+            disk: params.disk,
+            snapshots: params.snapshots,
             commit_time: Some(commit_time),
         }),
-        clock: of.clock,
-        seed: of.seed,
-        raft: of.setup.raft,
+        clock: params.clock,
+        seed: params.seed,
+        raft: params.setup.raft,
         tick: Duration::from_millis(50),
         check_interval: Duration::from_millis(100),
         container_empty_ms: CONTAINER_EMPTY_MS,
         timeouts_ms: (200, 60_000),
         super_digest: None,
         founder: None,
-        snapshot_log_bytes: of.setup.snapshot_log_bytes,
+        snapshot_log_bytes: params.setup.snapshot_log_bytes,
         watch_bounds: Bounds::default(),
-        prober: Some(Arc::new(of.ports)),
+        prober: Some(Arc::new(params.ports)),
         servers: None,
         audit: None,
         surroundings: Default::default(),

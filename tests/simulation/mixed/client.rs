@@ -31,7 +31,7 @@ pub(super) enum Failed {
     Unknown(String),
 }
 
-/// A client that stays with one node until that node fails to respond.
+/// A client that sticks to one node until that node fails to respond.
 pub(super) struct Client {
     pub(super) handle: Handle,
     pub(super) history: SharedHistory,
@@ -65,7 +65,7 @@ impl Client {
         self.node = *self.handle.nodes().choose(&mut self.random).expect("there are nodes");
     }
 
-    /// Moves to another node if a request got no result.
+    /// Unwraps the outcome of a request. If there is no result, switches to a random node.
     fn check<T, E: ToString>(&mut self, outcome: Option<Result<T, E>>) -> Result<T, Failed> {
         let reason = match outcome {
             Some(Ok(output)) => return Ok(output),
@@ -91,15 +91,15 @@ impl Client {
         let work = |node: Node| async move { node.submit(request).await }.boxed();
 
         let outcome = self.handle.call(self.node, work).await;
-        let done = self.check(outcome)?;
-        match done.result {
+        let response = self.check(outcome)?;
+        match response.result {
             Ok(Reply::Keys(keys)) if !keys.succeeded => Err(Failed::Rejected(Code::NodeExists)),
-            Ok(reply) => Ok((done.zxid, reply)),
+            Ok(reply) => Ok((response.zxid, reply)),
             Err(failure) => Err(Failed::Rejected(failure.code)),
         }
     }
 
-    /// Returns the state with a linearizable read.
+    /// Reads the state with linearizable consistency.
     pub(super) async fn read(&mut self) -> Result<Arc<Tree>, Failed> {
         let work =
             |node: Node| async move { node.read(Consistency::Linearizable, Zxid(0)).await }.boxed();
@@ -126,7 +126,7 @@ impl Client {
         }
     }
 
-    /// Returns whether the session still exists.
+    /// Renews `session`, and returns whether it still exists.
     pub(super) async fn renew(&mut self, session: SessionId) -> Result<bool, Failed> {
         let work = move |node: Node| async move { node.sessions().renew(session).await }.boxed();
         let outcome = self.handle.call(self.node, work).await;
@@ -168,7 +168,8 @@ pub(super) fn parse_path(path: &str) -> ZnodePath {
     ZnodePath::parse(path).expect("the path is valid")
 }
 
-/// Returns the znode of an entry. The names of etcd keys, which are under `/etcd`, start with `=`.
+/// Returns the znode path of an entry. etcd keys are stored under `/etcd`, with names that start
+/// with `=`.
 pub(super) fn join(directory: &str, name: &str) -> String {
     let prefix = if is_etcd(directory) { "=" } else { "" };
     format!("{directory}/{prefix}{name}")
@@ -229,15 +230,15 @@ pub(super) fn delete_range_op(range: KeyRange) -> Op {
 /// Returns the range of the etcd keys in a directory under `/etcd`.
 pub(super) fn prefix_range(directory: &str) -> KeyRange {
     let prefix = directory.trim_start_matches("/etcd/");
-    // `0` follows `/`.
+    // `0` is the character after `/`, so this range covers exactly the prefix.
     let [key, end] = ["/", "0"].map(|last| Data::new(format!("{prefix}{last}").as_bytes()));
     KeyRange { key, end }
 }
 
-/// Returns what an etcd client gets for a query.
+/// Returns the keys that an etcd client would get for `query`.
 pub(super) fn query_keys(tree: &Tree, query: KeyQuery) -> Vec<KeyValue> {
-    let done = tree.read_keys(&KeyTxn::of(KeyRequest::Range(query)), &[]);
-    match done.expect("anyone may read keys").replies.pop() {
+    let result = tree.read_keys(&KeyTxn::of(KeyRequest::Range(query)), &[]);
+    match result.expect("anyone may read keys").replies.pop() {
         Some(KeyReply::Range(page)) => page.keys,
         other => panic!("a range returned {other:?}"),
     }

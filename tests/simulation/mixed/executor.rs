@@ -24,7 +24,7 @@ use crate::world::World;
 /// How long a client waits for a response, in µs.
 const REQUEST_TIMEOUT_US: u64 = 700_000;
 
-/// Work that a client wants a node to do.
+/// Work that a client wants to run on a node.
 enum Call {
     Direct(Box<dyn FnOnce(Node) -> BoxFuture<'static, ()>>),
     Http(Box<dyn FnOnce(Router) -> BoxFuture<'static, ()>>),
@@ -41,9 +41,9 @@ struct Shared {
 pub(super) struct Executor {
     handle: Handle,
     clients: Vec<LocalBoxFuture<'static, ()>>,
-    /// Clients that never finish.
+    /// Background clients, which never finish.
     background: Vec<LocalBoxFuture<'static, ()>>,
-    /// The HTTP interface of each node, with the number of the start that it belongs to.
+    /// Each node's HTTP router, with the start count of the incarnation that it belongs to.
     routers: BTreeMap<NodeId, (u64, Router)>,
 }
 
@@ -131,7 +131,7 @@ impl Handle {
         self.0.borrow().nodes.clone()
     }
 
-    /// Returns the leader and its term, unless a node is paused. A paused node cannot hear
+    /// Returns the leader and its term, unless a node is paused. A paused node receives no
     /// heartbeats, so that time does not count against sessions.
     pub(super) fn steady_leader(&self) -> Option<(NodeId, u64)> {
         self.0.borrow().steady_leader
@@ -153,7 +153,7 @@ impl Handle {
         self.send(id, Call::Direct(Box::new(work)), receiver).await
     }
 
-    /// Like [`Handle::call`], with the node's HTTP interface.
+    /// Like [`Handle::call`], but passes the node's HTTP router to `work`.
     pub(super) async fn call_http<T: Send + 'static>(
         &self,
         id: NodeId,

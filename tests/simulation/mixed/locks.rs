@@ -1,4 +1,5 @@
-//! Contenders, which hold an instance and a lock in one session, and sometimes hang with them.
+//! Lock contenders. Each holds an instance and a lock in one session, and sometimes hangs while
+//! holding them.
 
 use rand::Rng;
 use roost::node::Node;
@@ -17,14 +18,17 @@ pub(super) const CONTENDERS: u32 = 2 * LOCKS.len() as u32;
 pub(super) const SERVICE: &str = "workers";
 const TIMEOUT_MS: u32 = 1_000;
 const TIMEOUT_US: u64 = TIMEOUT_MS as u64 * 1_000;
+
+/// The probability that a lock holder hangs.
 const HANG_SHARE: f64 = 0.15;
 
 /// How clients decide who holds a lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Recipe {
-    /// Whoever creates the entry `owner`.
+    /// The client that creates the entry `owner` holds the lock.
     Exclusive,
-    /// The oldest entry: a sequential znode, or a key that is named after its lease.
+    /// The oldest entry holds the lock. Entries are sequential znodes, or keys named after their
+    /// lease.
     Queue,
 }
 
@@ -46,7 +50,7 @@ pub(super) async fn create_directories(node: Node) {
     }
 }
 
-/// Returns the entries of all locks.
+/// Returns the current entries of every lock.
 pub(super) fn sight_all(tree: &Tree, now_us: u64) -> Vec<Sighting> {
     let sight = |(lock, _): &(&str, Recipe)| {
         let entries = tree.descendants(lock).map(|(_, znode)| {
@@ -96,7 +100,7 @@ struct Contender {
     renewed_us: u64,
     /// Whether a renewal of the session got no response, and may still reach the leader.
     has_lost_heartbeat: bool,
-    /// The positions of the session's claims in the history.
+    /// The indexes of this session's claims in the history.
     claims: Vec<usize>,
 }
 
@@ -254,7 +258,7 @@ impl Contender {
         Ok(())
     }
 
-    /// Returns an address, a URL or JSON.
+    /// Returns a new unique lock value, which is an address, a URL or JSON.
     fn next_value(&mut self) -> String {
         self.port += 1;
         let host = host_of(self.process);

@@ -1,8 +1,9 @@
-//! The chaos suite's `mixed` workload in the simulation, judged by the suite's checkers.
+//! Runs the chaos suite's `mixed` workload in the simulation, and verifies it with the suite's
+//! checkers.
 //!
-//! Sessions and leases hold instances and locks together, while an operator drains, overrides,
-//! deregisters, undoes and restores. Clients submit the operations that their protocol's interface
-//! would submit. The operator uses the HTTP interface, without a socket.
+//! Sessions and leases hold both instances and locks, while an operator drains, overrides,
+//! deregisters, undoes and restores. Clients submit the same operations that their protocol's
+//! handler would. The operator calls the HTTP API directly, without a socket.
 
 mod client;
 mod executor;
@@ -29,12 +30,12 @@ use client::Client;
 use executor::Executor;
 pub(crate) use operator::COMMANDS;
 
-/// How long the clients continue after the faults, in µs. This lets rounds finish.
+/// How long the clients keep running after the faults end, so that their rounds can finish.
 const CALM_US: u64 = 4_000_000;
-/// How much later than its timeout a lock may be freed, in µs. After a pause, a leader waits for
-/// the length of the pause and up to 2 s.
+/// How long after its timeout a lock may still be held. After a pause, a leader waits for the
+/// length of the pause plus up to 2 s.
 const GRACE_US: u64 = 5_000_000;
-/// How long the run waits for the locks of silent clients, in µs.
+/// How long the run waits for the locks of unresponsive clients to expire.
 const LINGER_US_MAX: u64 = 15_000_000;
 const SIGHTING_INTERVAL_US: u64 = 20_000;
 const PROBE_INTERVAL_MS: u64 = 100;
@@ -57,9 +58,9 @@ type SharedHistory = Rc<RefCell<History>>;
 pub(crate) struct Workload {
     executor: Executor,
     history: SharedHistory,
-    /// The newest state that any node has shown. Every acknowledged write is part of it.
+    /// The newest state seen on any node. It includes every acknowledged write.
     latest: Arc<Tree>,
-    /// When the clients fall silent, in µs.
+    /// When the clients stop sending requests, in µs.
     end_us: u64,
 }
 
@@ -108,7 +109,7 @@ impl Workload {
         self.executor.step(world);
     }
 
-    /// Returns whether all clients have stopped and the locks are free, or should long have been.
+    /// Returns whether all clients have stopped, and the locks are either free or long overdue.
     pub(crate) fn is_done(&self, now_us: u64) -> bool {
         if !now_us.is_multiple_of(SIGHTING_INTERVAL_US) || !self.executor.is_idle() {
             return false;
@@ -119,7 +120,7 @@ impl Workload {
         is_free || now_us > self.end_us + LINGER_US_MAX
     }
 
-    /// Reports violations to the checker, and returns how often each kind of thing has happened.
+    /// Reports violations to `checker`, and returns how often each kind of event occurred.
     pub(crate) fn judge(self, checker: &mut Checker) -> BTreeMap<&'static str, u64> {
         let history = self.history.take();
         checker.note(format!("{history:?}"));
@@ -138,7 +139,7 @@ impl Workload {
         for claim in &claims {
             holdings.entry(&claim.lock).or_default().extend(claim.holding.clone());
         }
-        verdicts.extend(holdings.values().map(|of_lock| check::lock::check(of_lock)));
+        verdicts.extend(holdings.values().map(|lock_holdings| check::lock::check(lock_holdings)));
 
         for verdict in verdicts {
             match verdict {
@@ -149,8 +150,11 @@ impl Workload {
         }
 
         let mut counts = commands;
-        counts.insert("grant", holdings.values().map(|of_lock| of_lock.len() as u64).sum());
-        counts.insert("steering step", rounds.iter().map(|it| it.steps.len() as u64).sum());
+        counts.insert(
+            "grant",
+            holdings.values().map(|lock_holdings| lock_holdings.len() as u64).sum(),
+        );
+        counts.insert("steering step", rounds.iter().map(|round| round.steps.len() as u64).sum());
         counts.insert("recovery", recoveries.len() as u64);
         counts
     }

@@ -37,7 +37,7 @@ impl Client {
         self.command("deregister", "POST /v1/deregister", json!({ "ip": host })).await
     }
 
-    /// Reverts the latest deletion that the node knows at a path.
+    /// Undoes the latest deletion at `path` that the node knows about.
     pub(super) async fn undo(&mut self, path: &str) -> Result<Value, Failed> {
         let (_, list) = self.http(&format!("GET /v1/deletions?path={path}"), Value::Null).await?;
         let Some(deletion) = list["deletions"][0]["deletion"].as_u64() else {
@@ -58,12 +58,12 @@ impl Client {
             }
 
             let data = String::from_utf8_lossy(znode.bytes().unwrap_or_default());
-            let mut former = json!({ "path": path.as_str(), "data": data });
+            let mut entry = json!({ "path": path.as_str(), "data": data });
             if let Some(session) = znode.ephemeral_owner() {
-                former["mode"] = json!("ephemeral");
-                former["session"] = json!(session.to_string());
+                entry["mode"] = json!("ephemeral");
+                entry["session"] = json!(session.to_string());
             }
-            znodes.push(former);
+            znodes.push(entry);
         }
         self.command("restore", "POST /v1/undo", json!({ "znodes": znodes })).await
     }

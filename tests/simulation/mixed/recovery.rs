@@ -54,7 +54,7 @@ async fn play(client: &mut Client, directory: &str, uses_backup: bool) -> Result
         // Lock recipes treat a missing entry as a successful release.
         match client.write_in(session, delete_op(&lock)).await {
             Ok(_) | Err(Failed::Rejected(Code::NoNode)) => {}
-            Err(failed) => return Err(failed),
+            Err(err) => return Err(err),
         }
         client.undo(directory).await?
     };

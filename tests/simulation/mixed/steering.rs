@@ -1,5 +1,5 @@
-//! Rounds in which an operator and one instance take random turns. After each turn, consumers read
-//! whether the instance gets traffic.
+//! Rounds in which an operator and one instance take random turns. After each turn, consumers check
+//! whether the instance receives traffic.
 
 use rand::Rng;
 use rand::seq::IndexedRandom;
@@ -17,8 +17,9 @@ const TURNS: usize = 8;
 const TIMEOUT_MS: u32 = 60_000;
 /// Some turns happen before the deadline of a drain, and some after it.
 const DRAIN_DEADLINE_MS: u64 = 400;
-/// Each read that waits for an override pauses this much longer than the one before, 25 s in total.
-/// Planning overrides can take 2 s here. After two such runs, the leader rests ten times as long.
+/// While waiting for an override, the pause after each read grows by this much, to 25 s in total.
+/// Planning overrides can take 2 s here, and after two such runs the leader pauses for ten times as
+/// long.
 const READ_BACKOFF_MS: u64 = 20;
 
 /// The framework whose paths and data an instance uses.
@@ -91,7 +92,7 @@ pub(super) async fn run(mut client: Client, lane: u32) {
             is_overridden: false,
             steps: Vec::new(),
         };
-        let abandoned = player.play().await.err().map(|failed| format!("{failed:?}"));
+        let abandoned = player.play().await.err().map(|err| format!("{err:?}"));
 
         let Player { service, steps, .. } = player;
         let round = Round { name: format!("{service} ({layout:?})"), steps, abandoned };
@@ -225,7 +226,7 @@ impl Player<'_> {
         Ok(())
     }
 
-    /// Records and returns whether a view gives the instance traffic.
+    /// Records and returns whether `view` shows the instance as receiving traffic.
     async fn read(&mut self, view: View) -> Result<bool, Failed> {
         let has_traffic = match view {
             View::Http => {
@@ -255,7 +256,7 @@ impl Player<'_> {
     }
 }
 
-/// Fails if a command reports that it has left something out, for example after a timeout.
+/// Fails if a command reports that it skipped something, for example after a timeout.
 fn expect_complete(response: Value) -> Result<Value, Failed> {
     if response["refused"].get(0).is_some() {
         return Err(Failed::Unknown(response.to_string()));
@@ -263,7 +264,8 @@ fn expect_complete(response: Value) -> Result<Value, Failed> {
     Ok(response)
 }
 
-/// Also fails if an undo has restored nothing, as at a node that has missed the latest deletion.
+/// Like `expect_complete`, but also fails if the undo restored nothing, as happens on a node that
+/// missed the latest deletion.
 fn expect_restored(response: Value) -> Result<Value, Failed> {
     if response["restored"].get(0).is_none() {
         return Err(Failed::Unknown(response.to_string()));
