@@ -70,12 +70,12 @@ async fn measure(load: &BenchLoad, workspace: &Field, as_json: bool) -> Result<R
     let bar = |steps| progress_bar(steps, as_json);
     let linearizable = ReadOptions::Linearizable;
     match load {
-        BenchLoad::Write(args) => load::run(args, ("write", 0, linearizable), field, bar).await,
+        BenchLoad::Write(args) => load::run(args, ("write", 0, linearizable), workspace, bar).await,
         BenchLoad::Read { load: args, consistency } => {
-            load::run(args, ("read", 100, reads(consistency)), field, bar).await
+            load::run(args, ("read", 100, reads(consistency)), workspace, bar).await
         }
         BenchLoad::Mixed { load: args, read_percent, consistency } => {
-            load::run(args, ("mixed", *read_percent, reads(consistency)), field, bar).await
+            load::run(args, ("mixed", *read_percent, reads(consistency)), workspace, bar).await
         }
         BenchLoad::Storm(args) => storm::run(args, workspace, bar).await,
         BenchLoad::Fanout(args) => fanout::run(args, workspace, bar).await,

@@ -1,4 +1,4 @@
-//! The arguments of `dev`.
+//! The arguments of `roost dev`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use super::{PEER_PORT_OFFSET, ports};
 use crate::config::INTERFACES;
 
-/// Returns the description of `--base-port`.
+/// Returns the help text for `--base-port`.
 fn about_ports() -> String {
-    let others = INTERFACES.iter().map(|it| format!("{} for {}", it.dev_offset, it.title));
+    let others = INTERFACES.iter().map(|about| format!("{} for {}", about.dev_offset, about.title));
     format!(
         "HTTP port of the first node. The other nodes use the next ports. Those for clients of other registries are higher: {}; between \
          nodes {PEER_PORT_OFFSET}. Without this option, a new cluster begins at {}, or if these ports are taken, at the next free ones",
@@ -19,7 +19,7 @@ fn about_ports() -> String {
 
 #[derive(Debug, clap::Args)]
 pub struct DevArgs {
-    /// Use a temporary directory and delete it at the end.
+    /// Use a temporary directory, and delete it on exit.
     #[arg(long, conflicts_with = "dir")]
     pub ephemeral: bool,
     /// Number of nodes.
@@ -27,11 +27,13 @@ pub struct DevArgs {
     pub nodes: u16,
     #[arg(long, alias = "port", value_parser = clap::value_parser!(u16).range(2000..=65_000), help = about_ports())]
     pub base_port: Option<u16>,
-    /// Address by which other machines and containers reach this machine, such as 10.0.0.5. In a container whose ports are published, use
-    /// 127.0.0.1. All nodes then accept clients from everywhere, so consider --secure, whose certificate has the address of the first start.
+    /// Address at which other machines and containers reach this machine, such as 10.0.0.5. In a
+    /// container with published ports, use 127.0.0.1. The nodes then accept clients from anywhere,
+    /// so consider --secure. Its certificate contains the address given on the first run.
     #[arg(long, value_name = "ADDRESS")]
     pub host: Option<IpAddr>,
-    /// Use TLS on all ports, and require logins. The certificates and the administrator's password are in the directory.
+    /// Enable TLS on all ports and require authentication. The certificates and the administrator's
+    /// password are stored in the cluster's directory.
     #[arg(long)]
     pub secure: bool,
     /// Directory for data and logs.

@@ -1,7 +1,8 @@
-//! `roost dev`: a cluster on this machine for development, with one process for each node.
+//! `roost dev`: runs a local development cluster, with one process per node.
 //!
-//! Each node is this program as `roost serve` with its own configuration, as in production. A node stops when its stdin is
-//! closed, so it never outlives this command, even if the command is killed.
+//! Each node runs this binary as `roost serve` with its own configuration, as in production. A node
+//! exits when its stdin is closed, so it never outlives this command, even if the command is
+//! killed.
 
 mod args;
 mod ports;
@@ -36,30 +37,32 @@ use crate::threads::boxed;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the cluster may take to become ready before this command gives up.
+/// How long to wait for the cluster to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a node may take to stop before it is killed.
+/// How long a node may take to shut down before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A node that ran longer than this and then died is restarted as at its first death.
+/// A node that has run for longer than this has its crash count, and so its restart backoff, reset.
 const STEADY: Duration = Duration::from_secs(10);
-/// Deaths of one node, each soon after its start, after which a cluster that was never ready is given up.
+/// The number of consecutive quick crashes of one node after which startup is abandoned.
 const EARLY_DEATHS_MAX: u32 = 5;
 const CONFIG: &str = "node.toml";
-/// The address that only programs on this machine reach.
+/// The loopback address, which only local processes can reach.
 const LOCAL: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// The ports between nodes lie this much above the HTTP ports, behind those of the interfaces for clients of other registries.
+/// The offset from the HTTP ports to the peer ports. The ports for other registries' protocols lie
+/// in between.
 const PEER_PORT_OFFSET: u16 = 90;
 
-/// One node: its directory and what its configuration says.
+/// A node of the development cluster: its directory and configuration.
 #[derive(Clone, Debug)]
 struct DevNode {
     dir: PathBuf,
     config: Config,
-    /// The sections of its configuration whose ports other programs use.
+    /// The configuration sections whose listeners are disabled because another process has their
+    /// port.
     closed: Vec<&'static str>,
-    /// Where clients reach it.
+    /// The address at which clients reach the node.
     host: IpAddr,
-    /// For a secure cluster.
+    /// The CA and credentials, if the cluster is secure.
     login: Option<DevLogin>,
 }
 
@@ -85,15 +88,17 @@ impl DevNode {
         }
     }
 
+    /// Returns the address at which clients reach the listener `listen`.
     fn at(&self, listen: SocketAddr) -> SocketAddr {
         SocketAddr::new(self.host, listen.port())
     }
 
-    /// Returns a client that asks this node once, for polling.
+    /// Returns a client for polling this node. It does not retry.
     fn probe(&self) -> Result<Client, CliError> {
-        // Its own address may lead through another machine.
+        // Use loopback, because the advertised address may route through another machine.
         let port = self.config.http.listen.port();
         let client = Client::new(vec![format!("{}://{LOCAL}:{port}", self.scheme())])?;
+
         let client = match &self.login {
             Some(login) => login.log_in(client)?,
             None => client,
@@ -109,20 +114,20 @@ impl DevNode {
         format!("{}://{}", self.scheme(), self.at(self.config.http.listen))
     }
 
-    /// Returns where clients of another registry reach it, if this interface is open.
+    /// Returns the advertised address of another registry's protocol, if its listener is enabled.
     fn address_of(&self, interface: &str) -> Option<SocketAddr> {
         let interfaces = self.config.interfaces();
-        let found = interfaces.iter().find(|it| it.about.name == interface)?;
+        let found = interfaces.iter().find(|candidate| candidate.about.name == interface)?;
         found.listen.filter(|_| !self.closed.contains(&interface)).map(|listen| self.at(listen))
     }
 }
 
-/// How far the cluster has come.
+/// The cluster's lifecycle signals.
 #[derive(Clone, Debug, Default)]
 struct Phase {
-    /// Cancelled once every node was ready.
+    /// Cancelled once all nodes have become ready.
     ready: CancellationToken,
-    /// Cancelled when every node shall stop.
+    /// Cancelled to shut all nodes down.
     stop: CancellationToken,
 }
 
@@ -130,13 +135,16 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
     let temporary = args.ephemeral.then(|| tempfile::Builder::new().prefix("roost-dev-").tempdir());
     let temporary = temporary.transpose().map_err(at("a temporary directory"))?;
     let dir = temporary.as_ref().map_or(args.dir.as_path(), tempfile::TempDir::path);
+
     let mut nodes = prepare(dir, &args)?;
     ports::check(&mut nodes)?;
+
     let phase = Phase::default();
     let mut supervisors = JoinSet::new();
     for node in &nodes {
         supervisors.spawn(boxed(supervise(node.clone(), nodes.clone(), phase.clone())));
     }
+
     let result = tokio::select! {
         result = bring_up(&nodes, &phase, global) => result,
         () = interrupted() => Ok(()),
@@ -144,6 +152,7 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
             Err(local("the cluster cannot start, because a node fails repeatedly: its log has the reason"))
         }
     };
+
     phase.stop.cancel();
     while supervisors.join_next().await.is_some() {}
     if let Some(temporary) = temporary {
@@ -152,32 +161,39 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
     result
 }
 
-/// Writes the configurations of a new cluster, or reads and checks those of the one that the directory holds.
+/// Writes the configurations for a new cluster, or loads and validates those of the cluster in
+/// `dir`.
 fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
     let &DevArgs { nodes: count, secure: is_secure, host, .. } = args;
     fs::create_dir_all(dir).map_err(at(dir.display()))?;
     let dir = dir.canonicalize().map_err(at(dir.display()))?;
     let file = |number: u16| dir.join(number.to_string()).join(CONFIG);
+
+    // An existing cluster keeps its secret and its ports.
     let first = file(1);
-    let known = first.exists().then(|| Config::load(&first)).transpose().map_err(local)?;
-    let secret =
-        known.as_ref().map_or_else(new_cluster_secret, |known| known.cluster.secret.clone());
-    let known_port = known.as_ref().map(|known| known.http.listen.port());
-    let base_port = args.base_port.or(known_port).unwrap_or_else(|| ports::free_base(count));
-    let has_tls = |known: &Config| !known.tls.certificate.as_os_str().is_empty();
-    if known.as_ref().is_some_and(|known| has_tls(known) != is_secure) {
-        let (has, way) = if is_secure { ("an open", "without") } else { ("a secure", "with") };
+    let existing = first.exists().then(|| Config::load(&first)).transpose().map_err(local)?;
+    let secret = existing
+        .as_ref()
+        .map_or_else(new_cluster_secret, |existing| existing.cluster.secret.clone());
+    let existing_port = existing.as_ref().map(|existing| existing.http.listen.port());
+    let base_port = args.base_port.or(existing_port).unwrap_or_else(|| ports::free_base(count));
+
+    let has_tls = |existing: &Config| !existing.tls.certificate.as_os_str().is_empty();
+    if existing.as_ref().is_some_and(|existing| has_tls(existing) != is_secure) {
+        let (kind, how) = if is_secure { ("an open", "without") } else { ("a secure", "with") };
         let dir = dir.display();
         return Err(CliError::Usage(format!(
-            "{dir} has {has} cluster: start it {way} --secure, or use another --dir"
+            "{dir} has {kind} cluster: start it {how} --secure, or use another --dir"
         )));
     }
+
     let login = is_secure.then(|| secure::prepare(&dir, host)).transpose()?;
-    let access = login.as_ref().filter(|_| known.is_none()).map(DevLogin::access_section);
+    let access = login.as_ref().filter(|_| existing.is_none()).map(DevLogin::access_section);
     let planned: Vec<Value> = (1..=count)
         .map(|number| plan(&dir, number, base_port, &secret, is_secure, access.as_ref()))
         .collect();
-    if known.is_some() {
+
+    if existing.is_some() {
         let is_same = |(number, planned)| is_same(&file(number), planned);
         if !(1..).zip(&planned).all(is_same) || dir.join((count + 1).to_string()).exists() {
             return Err(CliError::Usage(format!(
@@ -186,15 +202,17 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
             )));
         }
     }
+
     let prepare = |(number, planned): (u16, Value)| {
         let dir = dir.join(number.to_string());
-        // An earlier version left the log and the data open to others.
-        if let Some(err) = known.as_ref().and_then(|_| file_access::restrict(&dir).err()) {
+        // Earlier versions left the log and the data world-readable.
+        if let Some(err) = existing.as_ref().and_then(|_| file_access::restrict(&dir).err()) {
             let dir = dir.display();
             eprintln!(
                 "roost: cannot restrict {dir} to its owner, so other users may read it: {err}"
             );
         }
+
         let file = dir.join(CONFIG);
         write_missing(&file, &planned).map_err(at(file.display()))?;
         let mut config = Config::load(&file).map_err(local)?;
@@ -204,9 +222,11 @@ fn prepare(dir: &Path, args: &DevArgs) -> Result<Vec<DevNode>, CliError> {
         let host = host.unwrap_or(LOCAL);
         Ok(DevNode { dir, config, closed: Vec::new(), host, login: login.clone() })
     };
+
     (1..).zip(planned).map(prepare).collect()
 }
 
+/// Builds the configuration of node `number`.
 fn plan(
     dir: &Path,
     number: u16,
@@ -222,17 +242,20 @@ fn plan(
         }
         section
     };
+
     let mut sections = json!({
         "node": { "id": number, "data_dir": dir.join(number.to_string()).join("data") },
         "http": listen(base_port, true),
         "peer": listen(base_port + PEER_PORT_OFFSET, true),
-        // Programs on this machine only.
+        // Only probe local processes.
         "probe": { "networks": ["127.0.0.0/8"] },
         "cluster": { "secret": secret },
     });
+
     for about in INTERFACES {
         sections[about.name] = listen(base_port + about.dev_offset, about.has_tls);
     }
+
     if is_secure {
         sections["tls"] = secure::tls_section(dir);
     }
@@ -242,14 +265,15 @@ fn plan(
     sections
 }
 
-/// Returns a secret by which the nodes of a new cluster know each other.
+/// Generates the secret with which the nodes of a new cluster authenticate each other.
 pub(super) fn new_cluster_secret() -> String {
     format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
 }
 
-/// Returns whether a file configures the planned node, whatever else somebody has changed.
+/// Returns whether `file` configures the `planned` node. Only compares the settings that identify a
+/// node, so the user may edit the rest.
 fn is_same(file: &Path, planned: &Value) -> bool {
-    // Earlier versions had other ports between nodes.
+    // Ignore the peer port, which was different in earlier versions.
     let identity = |Config { node, http, cluster, .. }: Config| {
         (node.id, node.data_dir, http.listen, cluster.secret)
     };
@@ -257,26 +281,29 @@ fn is_same(file: &Path, planned: &Value) -> bool {
     planned.is_some() && planned.map(identity) == Config::load(file).ok().map(identity)
 }
 
-/// Adds the missing sections to a configuration, for example to one from an earlier version. It keeps all changes of the user.
+/// Appends the sections that a configuration file lacks, for example because an earlier version
+/// wrote it. Preserves the user's edits.
 fn write_missing(file: &Path, planned: &Value) -> std::io::Result<()> {
     let mut text = if file.exists() { fs::read_to_string(file)? } else { String::new() };
-    let present: HashMap<String, IgnoredAny> =
+    let existing: HashMap<String, IgnoredAny> =
         toml::from_str(&text).map_err(std::io::Error::other)?;
     let mut missing = planned.as_object().cloned().unwrap_or_default();
-    missing.retain(|section, _| !present.contains_key(section));
+    missing.retain(|section, _| !existing.contains_key(section));
     if missing.is_empty() {
         return Ok(());
     }
+
     if !text.is_empty() {
         text.push('\n');
     }
     text += &toml::to_string(&missing).map_err(std::io::Error::other)?;
     fs::create_dir_all(file.parent().unwrap_or(file))?;
-    // It holds the secret: nobody else may read it.
+    // The file contains the cluster secret, so keep it private.
     file_access::write(file, text.trim_end())
 }
 
-/// Initialises the cluster if it is new, waits until every node is ready, and says so. Then waits for ever.
+/// Initializes the cluster if it is new, waits until every node is ready, and prints the summary.
+/// After that it never returns.
 async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Result<(), CliError> {
     let started = Instant::now();
     let ready = async {
@@ -289,6 +316,7 @@ async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Resu
         }
         Ok::<(), CliError>(())
     };
+
     match timeout(READY_TIMEOUT, ready).await {
         Ok(result) => result?,
         Err(_) => {
@@ -301,19 +329,21 @@ async fn bring_up(nodes: &[DevNode], phase: &Phase, global: &GlobalArgs) -> Resu
             )));
         }
     }
+
     phase.ready.cancel();
     correct_addresses(nodes).await?;
     announce(nodes, started.elapsed(), global)?;
     std::future::pending().await
 }
 
-/// Makes one cluster of the nodes unless they are one already.
+/// Forms a cluster from `nodes`, unless they already are one.
 async fn initialize(nodes: &[DevNode]) -> Result<(), CliError> {
     let members: Vec<Member> = nodes.iter().map(DevNode::member).collect();
     let first = nodes[0].probe()?;
     let is_new = loop {
         match first.cluster().await {
-            // An init that was cut off leaves an id without members; repeating it completes it.
+            // An interrupted init leaves a cluster id without members. Repeating the init completes
+            // it.
             Ok(cluster) => break cluster.cluster_id.is_none() || cluster.members.is_empty(),
             Err(error) if error.is("not_initialized") => break true,
             Err(_) => sleep(POLL_INTERVAL).await,
@@ -322,27 +352,30 @@ async fn initialize(nodes: &[DevNode]) -> Result<(), CliError> {
     if !is_new {
         return Ok(());
     }
-    // The others must listen before they can be voted into a cluster; a refusal to speak to them would be
-    // final.
+
+    // Wait until all nodes are listening, because the init fails for good if one of them is
+    // unreachable.
     for node in nodes {
         let probe = node.probe()?;
         while matches!(probe.digest().await, Err(crate::client::Error::Unreachable(_))) {
             sleep(POLL_INTERVAL).await;
         }
     }
+
     first.with_timeout(READY_TIMEOUT).init_cluster(&members).await?;
     Ok(())
 }
 
-/// Tells the cluster where clients reach its nodes, if this start opens other ports or has another --host than the last one.
+/// Updates the members' client addresses if the listeners or `--host` differ from the previous run.
 async fn correct_addresses(nodes: &[DevNode]) -> Result<(), CliError> {
     let first = nodes[0].probe()?.with_timeout(READY_TIMEOUT);
     let known = first.cluster().await?.members;
+
     for node in nodes {
         let Member { node, http_addr, zk_addr, .. } = node.member();
-        let is_other =
+        let has_changed =
             |known: &Member| (&known.http_addr, &known.zk_addr) != (&http_addr, &zk_addr);
-        if known.iter().any(|known| known.member.node == node && is_other(&known.member)) {
+        if known.iter().any(|known| known.member.node == node && has_changed(&known.member)) {
             let (http_addr, zk_addr) = (Some(http_addr), Some(zk_addr.unwrap_or_default()));
             first
                 .set_addresses(&NewAddresses { node, peer_addr: None, http_addr, zk_addr })
@@ -352,7 +385,8 @@ async fn correct_addresses(nodes: &[DevNode]) -> Result<(), CliError> {
     Ok(())
 }
 
-fn announce(nodes: &[DevNode], took: Duration, global: &GlobalArgs) -> Result<(), CliError> {
+/// Prints the cluster's endpoints and some commands to try.
+fn announce(nodes: &[DevNode], elapsed: Duration, global: &GlobalArgs) -> Result<(), CliError> {
     let endpoints: Vec<String> = nodes.iter().map(DevNode::url).collect();
     let login = nodes.iter().find_map(|node| node.login.as_ref());
     let interfaces: Vec<(&About, String)> = INTERFACES
@@ -362,10 +396,12 @@ fn announce(nodes: &[DevNode], took: Duration, global: &GlobalArgs) -> Result<()
             (*about, (about.addresses)(nodes[0].scheme(), &open.collect::<Vec<_>>()))
         })
         .collect();
-    let mut value = json!({ "endpoints": endpoints, "ready_ms": took.as_millis() as u64 });
+
+    let mut value = json!({ "endpoints": endpoints, "ready_ms": elapsed.as_millis() as u64 });
     for (about, addresses) in &interfaces {
         value[about.name] = addresses.as_str().into();
     }
+
     let mut exports = String::new();
     if let Some(DevLogin { ca, auth }) = login {
         let ca = ca.display().to_string();
@@ -374,8 +410,10 @@ fn announce(nodes: &[DevNode], took: Duration, global: &GlobalArgs) -> Result<()
         value["ca"] = ca.into();
         value["auth"] = auth.as_str().into();
     }
+
     let text = || {
-        let mut text = format!("{} nodes are ready after {} ms\n", nodes.len(), took.as_millis());
+        let mut text =
+            format!("{} nodes are ready after {} ms\n", nodes.len(), elapsed.as_millis());
         for (node, endpoint) in nodes.iter().zip(&endpoints) {
             text +=
                 &format!("  node {}  {endpoint}  log {}\n", node.id(), node.log_file().display());
@@ -392,30 +430,33 @@ fn announce(nodes: &[DevNode], took: Duration, global: &GlobalArgs) -> Result<()
         }
         text + "Ctrl-C stops the cluster.\n"
     };
+
     super::Output { json: global.json }.result(&value, text)
 }
 
-/// Whether the other nodes form a cluster that this one does not belong to any more.
+/// Returns whether the other nodes form a cluster that no longer includes `node`.
 async fn is_removed(node: &DevNode, nodes: &[DevNode]) -> bool {
     for other in nodes.iter().filter(|other| other.id() != node.id()) {
         let Ok(probe) = other.probe() else { continue };
         if let Ok(cluster) = probe.cluster().await
             && cluster.leader.is_some()
         {
-            return !cluster.members.iter().any(|one| one.member.node == node.id());
+            return !cluster.members.iter().any(|status| status.member.node == node.id());
         }
     }
     false
 }
 
-/// Keeps one node running until told to stop, or until it is removed from the cluster. Returns earlier only if it dies again
-/// and again before the cluster was ready.
+/// Restarts `node` whenever it exits, until shutdown. A node that was removed from the cluster
+/// stays stopped.
+///
+/// Only returns early if the node keeps crashing before the cluster has become ready.
 async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
     let id = node.id();
-    let mut deaths = 0;
+    let mut crashes = 0;
     while !phase.stop.is_cancelled() {
         let started = Instant::now();
-        let why = match start(&node) {
+        let reason = match start(&node) {
             Err(err) => format!("cannot be started: {err}"),
             Ok((mut child, stdin)) => {
                 let status = tokio::select! {
@@ -425,19 +466,22 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
                 status.map_or_else(|err| err.to_string(), |status| format!("ended ({status})"))
             }
         };
+
         if !phase.stop.is_cancelled() && is_removed(&node, &nodes).await {
             eprintln!("roost: node {id} was removed from the cluster, so it stays stopped");
             return phase.stop.cancelled().await;
         }
-        deaths = if started.elapsed() > STEADY { 1 } else { deaths + 1 };
+
+        crashes = if started.elapsed() > STEADY { 1 } else { crashes + 1 };
         let log = node.log_file().display().to_string();
-        if deaths >= EARLY_DEATHS_MAX && !phase.ready.is_cancelled() {
-            eprintln!("roost: node {id} {why}, {deaths} times in a row: see {log}");
+        if crashes >= EARLY_DEATHS_MAX && !phase.ready.is_cancelled() {
+            eprintln!("roost: node {id} {reason}, {crashes} times in a row: see {log}");
             return;
         }
-        let wait = jittered(deaths);
+
+        let wait = jittered(crashes);
         let ms = wait.as_millis();
-        eprintln!("roost: node {id} {why}; restarting it in {ms} ms, see {log}");
+        eprintln!("roost: node {id} {reason}; restarting it in {ms} ms, see {log}");
         tokio::select! {
             () = sleep(wait) => {}
             () = phase.stop.cancelled() => {}
@@ -457,16 +501,18 @@ fn start(node: &DevNode) -> std::io::Result<(Child, ChildStdin)> {
         .stdin(Stdio::piped())
         .stdout(log.try_clone()?)
         .stderr(log)
-        // The terminal's Ctrl-C is for this process, which then stops the nodes in order.
+        // Keep the terminal's Ctrl-C away from the nodes. This process stops them in an orderly
+        // way.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
-    // Waiting for a child closes its stdin, which would stop it, unless it is held elsewhere.
+
+    // Take stdin, because waiting for the child would otherwise close it and stop the node.
     let stdin = child.stdin.take().ok_or_else(|| std::io::Error::other("no stdin"))?;
     Ok((child, stdin))
 }
 
-/// Asks a node to stop by closing its stdin, and kills it when it does not.
+/// Asks a node to exit by closing its stdin, and kills it if it does not.
 async fn end(mut child: Child, stdin: ChildStdin, id: u64) {
     drop(stdin);
     if timeout(STOP_TIMEOUT, child.wait()).await.is_err() {
@@ -474,7 +520,7 @@ async fn end(mut child: Child, stdin: ChildStdin, id: u64) {
             "roost: node {id} did not stop within {} s and was killed",
             STOP_TIMEOUT.as_secs()
         );
-        // An error means that it has just ended.
+        // An error means that it has just exited.
         let _ = child.kill().await;
     }
 }
@@ -483,14 +529,14 @@ async fn end(mut child: Child, stdin: ChildStdin, id: u64) {
 pub(super) mod tests {
     use super::{Config, DevArgs, fs, prepare};
 
-    /// The arguments for so many nodes on ports from this one on.
+    /// Returns the arguments for `nodes` nodes whose ports start at `base_port`.
     pub(in super::super) fn args(nodes: u16, base_port: u16) -> DevArgs {
         let base_port = Some(base_port);
         DevArgs { ephemeral: false, nodes, base_port, host: None, secure: false, dir: "".into() }
     }
 
     #[test]
-    fn a_directory_keeps_its_secret_and_refuses_another_shape() {
+    fn a_directory_keeps_its_secret_and_rejects_a_different_layout() {
         let dir = tempfile::tempdir().unwrap();
         let nodes = prepare(dir.path(), &args(3, 8081)).unwrap();
         let config = Config::load(&nodes[2].config_file()).unwrap();
@@ -499,11 +545,13 @@ pub(super) mod tests {
             (3, 8083, 8173)
         );
         assert_eq!(config.cluster.secret.len(), 64);
+
         let written = fs::read_to_string(nodes[1].config_file()).unwrap();
         let again = prepare(dir.path(), &args(3, 8081)).unwrap();
         assert_eq!(again[0].config.cluster.secret, config.cluster.secret);
         assert_eq!(fs::read_to_string(nodes[1].config_file()).unwrap(), written);
-        // Of a version without the interfaces for clients of other registries, and changed since.
+
+        // Simulate a user-edited file from a version without the other registries' protocols.
         let mut older: toml::Table = toml::from_str(&written).unwrap();
         older.retain(|section, _| ["node", "http", "peer", "cluster"].contains(&section));
         let changed = toml::to_string(&older).unwrap() + "[znodes]\ncheck_interval_ms = 500";
@@ -513,6 +561,7 @@ pub(super) mod tests {
         assert_eq!(again[1].address_of("consul"), nodes[1].address_of("consul"));
         assert_eq!(again[1].config.probe.networks, nodes[1].config.probe.networks);
         assert!(fs::read_to_string(again[1].config_file()).unwrap().starts_with(&changed));
+
         for (count, base_port) in [(2, 8081), (4, 8081), (3, 9081)] {
             let failure = prepare(dir.path(), &args(count, base_port)).unwrap_err();
             assert_eq!(failure.exit_code(), 2, "{count} {base_port}");

@@ -1,4 +1,4 @@
-//! Checks the ports of the nodes before they start.
+//! Chooses and checks the nodes' ports before they start.
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
@@ -6,14 +6,14 @@ use super::{DevNode, LOCAL, PEER_PORT_OFFSET};
 use crate::cli::output::{CliError, local};
 use crate::interface::Socket;
 
-/// The first port of a cluster, unless other programs use its ports. Clients use it by default.
+/// The first port of a cluster, if it is free. This is also the clients' default port.
 pub(super) const BASE: u16 = 8_081;
-/// So many ports lie between the clusters on one machine.
+/// The distance between the base ports of clusters on the same machine.
 const BLOCK: u16 = 200;
-/// How many clusters one machine has at most, unless `--base-port` gives further ones their ports.
+/// The number of base ports to try. Further clusters need an explicit `--base-port`.
 const CLUSTERS_MAX: u16 = 20;
 
-/// Returns the first port of a new cluster: one from which on the ports are free that every cluster needs.
+/// Returns a base port for a new cluster at which all HTTP and peer ports are free.
 pub(super) fn free_base(nodes: u16) -> u16 {
     let is_free = |port| TcpListener::bind((LOCAL, port)).is_ok();
     let all_free = |base: &u16| {
@@ -22,8 +22,8 @@ pub(super) fn free_base(nodes: u16) -> u16 {
     (0..CLUSTERS_MAX).map(|number| BASE + BLOCK * number).find(all_free).unwrap_or(BASE)
 }
 
-/// Checks that the nodes can listen on their ports. If another program uses a port for clients of other registries, this interface stays
-/// closed until the next start.
+/// Checks that the nodes can bind their ports. If a port for another registry's protocol is taken,
+/// that listener is disabled for this run.
 pub(super) fn check(nodes: &mut [DevNode]) -> Result<(), CliError> {
     let mut taken = Vec::new();
     for node in nodes {
@@ -36,6 +36,7 @@ pub(super) fn check(nodes: &mut [DevNode]) -> Result<(), CliError> {
                 ))
             })?;
         }
+
         for interface in node.config.interfaces() {
             let (about, Some(listen)) = (interface.about, interface.listen) else { continue };
             if !about.sockets_at(listen).all(|(socket, address)| is_free(socket, address)) {
@@ -44,6 +45,7 @@ pub(super) fn check(nodes: &mut [DevNode]) -> Result<(), CliError> {
             }
         }
     }
+
     if !taken.is_empty() {
         let taken = taken.join(", ");
         eprintln!(
@@ -69,15 +71,18 @@ mod tests {
     use crate::config::{Config, INTERFACES};
 
     #[test]
-    fn only_the_ports_that_every_cluster_needs_keep_it_from_starting() {
+    fn only_the_http_and_peer_ports_are_required() {
         let dir = tempfile::tempdir().unwrap();
         let mut nodes = prepare(dir.path(), &args(1, 8081)).unwrap();
         let config = &mut nodes[0].config;
-        INTERFACES.iter().for_each(|about| config.close(about.name));
+        for about in INTERFACES {
+            config.close(about.name);
+        }
         config.http.listen.set_port(0);
         config.peer.listen.set_port(0);
-        let program = TcpListener::bind("127.0.0.1:0").unwrap();
-        let taken = program.local_addr().unwrap();
+
+        let occupant = TcpListener::bind("127.0.0.1:0").unwrap();
+        let taken = occupant.local_addr().unwrap();
         config.consul.listen = Some(taken);
         check(&mut nodes).unwrap();
         assert_eq!(nodes[0].closed, ["consul"]);
@@ -91,8 +96,8 @@ mod tests {
 
     #[test]
     fn a_new_cluster_takes_ports_that_are_free() {
-        // If this fails, another program has the port, which is as good.
-        let _program = TcpListener::bind(("127.0.0.1", BASE + 1));
+        // If this bind fails, another process has the port, which works just as well.
+        let _occupant = TcpListener::bind(("127.0.0.1", BASE + 1));
         let base = free_base(3);
         assert!(base > BASE + 1 && TcpListener::bind(("127.0.0.1", base)).is_ok(), "{base}");
         assert!(free_base(1) <= base, "one node needs fewer ports");

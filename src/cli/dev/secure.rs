@@ -1,4 +1,5 @@
-//! `roost dev --secure`: TLS on all ports, and mandatory logins. Everything that it creates is in the directory of the cluster.
+//! `roost dev --secure`: TLS on all ports and mandatory authentication. All files are created in
+//! the cluster's directory.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -14,14 +15,14 @@ use crate::clock::Clock;
 use crate::node::Founder;
 use crate::tls::{Authority, Subject};
 
-/// The user who may do everything.
+/// The name of the administrator.
 const ADMINISTRATOR: &str = "admin";
-/// Certificates are valid for so many days. After that, another directory has to be used.
+/// The validity period of the certificates. Once they expire, a new directory is needed.
 const DAYS: u32 = 3_650;
-/// The names of the nodes in their certificate.
+/// The names in the nodes' certificate.
 const NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// How to use a secure cluster.
+/// The CA certificate and credentials for a secure cluster.
 #[derive(Clone, Debug)]
 pub(super) struct DevLogin {
     pub(super) ca: PathBuf,
@@ -29,27 +30,28 @@ pub(super) struct DevLogin {
 }
 
 impl DevLogin {
-    /// Returns a client that trusts the cluster's authority and logs in.
+    /// Configures `client` to trust the cluster's CA and to authenticate.
     pub(super) fn log_in(&self, client: Client) -> Result<Client, CliError> {
         let client = client.with_tls(TlsFiles { ca: Some(self.ca.clone()), ..TlsFiles::default() });
         let credentials: Credentials = self.auth.parse().map_err(local)?;
         Ok(client.with_login(credentials))
     }
 
-    /// Returns the section `[access]` of the nodes, which creates the administrator and requires logins.
+    /// Returns the nodes' `[access]` section, which creates the administrator and requires
+    /// authentication.
     pub(super) fn access_section(&self) -> Value {
         let (name, password) = self.auth.split_once(':').unwrap_or_default();
         json!({ "administrator": Founder::new(name, password).to_string() })
     }
 }
 
-/// Returns the section `[tls]` of the nodes of a cluster in this directory.
+/// Returns the nodes' `[tls]` section for the cluster in `dir`.
 pub(super) fn tls_section(dir: &Path) -> Value {
     let path = |name| dir.join("certs").join(name);
     json!({ "certificate": path("localhost.crt"), "key": path("localhost.key"), "ca": path("ca.crt") })
 }
 
-/// Creates the certificates and the administrator's password, or finds those of an earlier start.
+/// Creates the certificates and the administrator's password, or reuses those from an earlier run.
 pub(super) fn prepare(dir: &Path, host: Option<IpAddr>) -> Result<DevLogin, CliError> {
     let certs = dir.join("certs");
     let now_s = Clock::system().wall_ms() / 1_000;
@@ -57,12 +59,14 @@ pub(super) fn prepare(dir: &Path, host: Option<IpAddr>) -> Result<DevLogin, CliE
         let authority = Authority::create(DAYS, now_s).map_err(local)?;
         cert::write(&certs, "ca", &authority)?;
     }
+
     if !certs.join("localhost.crt").exists() {
         let mut names = NAMES.map(str::to_owned).to_vec();
         names.extend(host.map(|host| host.to_string()).filter(|host| !NAMES.contains(&&**host)));
         let issued = cert::issue(&certs, Subject::Node(&names), DAYS, now_s)?;
         cert::write(&certs, &names[0], &issued)?;
     }
+
     let file = dir.join("auth");
     let auth = match fs::read_to_string(&file) {
         Ok(auth) => auth.trim().to_owned(),

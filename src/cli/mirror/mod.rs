@@ -1,4 +1,4 @@
-//! `roost mirror`: copies a tree between servers of ZooKeeper's protocol.
+//! `roost mirror`: copies a tree between servers that speak the ZooKeeper protocol.
 
 mod registry;
 
@@ -30,30 +30,31 @@ use crate::text;
 use crate::tree::Lifetime;
 use crate::types::{CreateMode, ZnodePath};
 
-/// Interval between two looks at the progress.
+/// How often the progress display is updated.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between two status lines while the copy is current.
+/// The interval between status lines while the copy is up to date.
 const STATUS_INTERVAL_MS: u64 = 60_000;
-/// Interval between two status lines while it is behind.
+/// The interval between status lines while the copy is behind.
 const BEHIND_INTERVAL_MS: u64 = 5_000;
-/// From this lag on the copy is behind. An idle mirror asks both sides every second.
+/// The lag at which the copy counts as behind. An idle mirror polls both sides every second.
 const BEHIND_MS: u64 = 3_000;
 
-/// The environment variables with the logins.
+/// The environment variables that hold the credentials for the source and the target.
 const FROM_AUTH: &str = "ROOST_FROM_AUTH";
 const TO_AUTH: &str = "ROOST_TO_AUTH";
 
-/// The options that make sense only for a copy of znodes.
+/// The options that only apply when copying znodes.
 const OF_TREES: [&str; 7] =
     ["follow", "verify", "path", "as_path", "existing", "kinds_from", "recheck"];
 
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("origin").required(true))]
 pub struct MirrorArgs {
-    /// Servers to copy from: ZooKeeper or roost.
+    /// ZooKeeper or roost servers to copy from.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', group = "origin", value_parser = address)]
     pub from: Vec<String>,
-    /// Copy from the files of a stopped ZooKeeper server: `dataDir` and `dataLogDir` of its configuration, or one snapshot.
+    /// Copy from the files of a stopped ZooKeeper server: its `dataDir` and `dataLogDir`, or a
+    /// single snapshot.
     #[arg(
         long,
         value_name = "PATH",
@@ -62,67 +63,74 @@ pub struct MirrorArgs {
         conflicts_with = "follow"
     )]
     pub from_files: Vec<PathBuf>,
-    /// Show the instances of these Eureka servers in roost, and those of roost in Eureka, until interrupted. Write the URL of one server or
-    /// several, such as http://HOST:8761/eureka/. See --from-auth for the login.
+    /// Mirror instances between these Eureka servers and roost, in both directions, until
+    /// interrupted. Takes one or more URLs, such as http://HOST:8761/eureka/. Use --from-auth for
+    /// credentials.
     #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
     pub eureka: Vec<String>,
-    /// As --eureka, with an agent of Consul: http://HOST:8500.
+    /// Like --eureka, but for a Consul agent, such as http://HOST:8500.
     #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
     pub consul: Vec<String>,
-    /// As --eureka, with servers of Nacos: http://HOST:8848/nacos.
+    /// Like --eureka, but for Nacos servers, such as http://HOST:8848/nacos.
     #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
     pub nacos: Vec<String>,
-    /// As --eureka, for the keys with a lease in etcd: http://HOST:2379.
+    /// Like --eureka, but for the leased keys in etcd, such as http://HOST:2379.
     #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = OF_TREES)]
     pub etcd: Vec<String>,
-    /// End a migration: delete the copies of ephemeral znodes, and what the mirror has noted in the target.
+    /// Finish a migration: delete the copies of ephemeral znodes, and the mirror's own records in
+    /// the target.
     #[arg(long, group = "origin", conflicts_with_all = ["follow", "verify"])]
     pub finish: bool,
-    /// Servers to copy to: ZooKeeper or roost (the port in `zk.listen`; with --eureka, --consul, --nacos and --etcd that in
-    /// `eureka.listen`, `consul.listen`, `nacos.listen` and `etcd.listen`).
+    /// ZooKeeper or roost servers to copy to. For roost, use the port from `zk.listen`. With
+    /// --eureka, --consul, --nacos or --etcd, use the port from `eureka.listen`, `consul.listen`,
+    /// `nacos.listen` or `etcd.listen` instead.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true, value_parser = address)]
     pub to: Vec<String>,
-    /// Copy only this znode and what is below it.
+    /// Copy only this znode and its descendants.
     #[arg(long, value_name = "PATH", default_value = "/", value_parser = path)]
     pub path: ZnodePath,
-    /// Where to put the copy, if not at the same path.
+    /// Destination path in the target. Defaults to the same path as in the source.
     #[arg(long = "as", value_name = "PATH", value_parser = path)]
     pub as_path: Option<ZnodePath>,
-    /// Keep the copy current until interrupted, and copy ephemeral znodes, too.
+    /// Keep the copy up to date until interrupted. Also copies ephemeral znodes.
     #[arg(long)]
     pub follow: bool,
-    /// Change nothing, but compare both sides. Exits with 1 if they differ.
+    /// Compare both sides without changing anything. Exits with status 1 if they differ.
     #[arg(long, conflicts_with = "follow")]
     pub verify: bool,
-    /// What to do with znodes that the target has before the first copy. With --verify, `merge` accepts znodes that only the target has.
+    /// How to handle znodes that already exist in the target before the first copy. With --verify,
+    /// `merge` tolerates znodes that only the target has.
     #[arg(long, value_enum, default_value = "refuse")]
     pub existing: ExistingArg,
-    /// Where to learn which znodes are containers or have a TTL, because running servers do not show it: directories or a snapshot of
-    /// ZooKeeper as for --from-files, or a backup of roost.
+    /// Files that show which znodes are containers or have a TTL, which running servers do not
+    /// reveal. Give ZooKeeper's directories or a snapshot, as for --from-files, or a roost backup.
     #[arg(long, value_name = "PATH", value_delimiter = ',', conflicts_with = "from_files")]
     pub kinds_from: Vec<PathBuf>,
     #[command(flatten)]
     pub identity: IdentityArgs,
-    /// Interval between complete comparisons with --follow, which also find changed access control lists.
+    /// With --follow, the interval between full comparisons. These also detect changed access
+    /// control lists.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse::duration)]
     pub recheck: Duration,
-    /// Name and password for the source, as used in access control lists, or for the servers of Eureka, Consul, Nacos or etcd. Consul and
-    /// Nacos can also have a token. Other users of this machine can see arguments: prefer the environment variable.
+    /// Username and password for the source: a ZooKeeper digest user, or a user of Eureka, Consul,
+    /// Nacos or etcd. Consul and Nacos also accept a token. Prefer the environment variable,
+    /// because other users of this machine can see command-line arguments.
     #[arg(long, env = FROM_AUTH, hide_env_values = true, value_name = "NAME:PASSWORD")]
     pub from_auth: Option<String>,
-    /// File with one NAME:PASSWORD for the source in each line.
+    /// File with credentials for the source, one NAME:PASSWORD per line.
     #[arg(long, value_name = "FILE")]
     pub from_auth_file: Option<PathBuf>,
-    /// Name and password for the target. With --eureka, --consul and --nacos, it can be a token.
+    /// Username and password for the target. With --eureka, --consul or --nacos, this can also be a
+    /// token.
     #[arg(long, env = TO_AUTH, hide_env_values = true, value_name = "NAME:PASSWORD")]
     pub to_auth: Option<String>,
-    /// File with one NAME:PASSWORD for the target in each line.
+    /// File with credentials for the target, one NAME:PASSWORD per line.
     #[arg(long, value_name = "FILE")]
     pub to_auth_file: Option<PathBuf>,
-    /// Connect to the source with TLS (see --ca, --cert and --key).
+    /// Use TLS to connect to the source. See --ca, --cert and --key.
     #[arg(long)]
     pub from_tls: bool,
-    /// Connect to the target with TLS.
+    /// Use TLS to connect to the target.
     #[arg(long)]
     pub to_tls: bool,
 }
@@ -130,11 +138,11 @@ pub struct MirrorArgs {
 /// Values of `--existing`.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum ExistingArg {
-    /// Copy nothing if there are any.
+    /// Copy nothing if the target already has znodes.
     Refuse,
-    /// Replace the znodes that the source has, too, and keep the others.
+    /// Overwrite the znodes that the source also has, and keep the others.
     Merge,
-    /// Make the target equal to the source: replace or delete them all.
+    /// Make the target identical to the source, overwriting or deleting existing znodes.
     Replace,
 }
 
@@ -148,9 +156,9 @@ fn path(text: &str) -> Result<ZnodePath, String> {
     Ok(path)
 }
 
-/// Returns the lifetimes of the znodes in a backup of roost, or in files of ZooKeeper.
-fn lifetimes(places: &[PathBuf], identity: &IdentityArgs) -> Result<Option<Lifetimes>, CliError> {
-    match places {
+/// Loads the znodes' lifetimes from a roost backup or from ZooKeeper's files.
+fn lifetimes(paths: &[PathBuf], identity: &IdentityArgs) -> Result<Option<Lifetimes>, CliError> {
+    match paths {
         [] => Ok(None),
         [backup] if backup.is_file() && !mirror::is_snapshot(backup) => {
             let (_, tree) = load(backup, identity)?;
@@ -162,21 +170,24 @@ fn lifetimes(places: &[PathBuf], identity: &IdentityArgs) -> Result<Option<Lifet
                 })
             })))
         }
-        places => mirror::lifetimes(places).map(Some).map_err(local),
+        paths => mirror::lifetimes(paths).map(Some).map_err(local),
     }
 }
 
-/// Returns the logins for one side.
+/// Returns the credentials for one side, from `file` if there is one and otherwise from the
+/// argument.
 fn logins(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, CliError> {
     let Some(file) = file else { return Ok(given.cloned().into_iter().collect()) };
-    let named = |why: &dyn std::fmt::Display| local(format!("{}: {why}", file.display()));
-    let text = text::read(file).map_err(|err| named(&err))?;
+    let file_error =
+        |reason: &dyn std::fmt::Display| local(format!("{}: {reason}", file.display()));
+    let text = text::read(file).map_err(|err| file_error(&err))?;
+
     let lines = text.lines().filter(|line| !line.trim().is_empty());
     let all: Vec<String> = lines.map(str::to_owned).collect();
-    if all.is_empty() { Err(named(&"it has no NAME:PASSWORD")) } else { Ok(all) }
+    if all.is_empty() { Err(file_error(&"it has no NAME:PASSWORD")) } else { Ok(all) }
 }
 
-/// Returns the logins for one side of a copy between servers of ZooKeeper's protocol, which has no tokens.
+/// Like `read_credentials`, but rejects tokens, which the ZooKeeper protocol does not support.
 fn all_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, CliError> {
     let all = logins(given, file)?;
     match all.iter().all(|login| login.contains(':')) {
@@ -185,11 +196,12 @@ fn all_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<St
     }
 }
 
-/// Warns of secrets in the arguments of a mirror that runs until it is interrupted.
+/// Warns if a long-running mirror has secrets in its arguments.
 fn warn_of_secrets(args: &MirrorArgs) {
     let is_argument = |login: &Option<String>, variable: &str| {
         login.is_some() && std::env::var(variable).ok() != *login
     };
+
     let mut urls = args.eureka.iter().chain(&args.consul).chain(&args.nacos).chain(&args.etcd);
     if urls.any(|url| url.contains('@')) || is_argument(&args.from_auth, FROM_AUTH) {
         warn_of_secret("ROOST_FROM_AUTH or --from-auth-file");
@@ -199,10 +211,11 @@ fn warn_of_secrets(args: &MirrorArgs) {
     }
 }
 
-/// Makes the client of a registry for its servers.
+/// Creates a registry's client for the given servers.
 type RegistryClient = fn(Servers) -> Box<dyn Registry>;
 
-/// Shows the instances of the registry `name` in roost, and those of roost there. The nodes have its interface at this path.
+/// Mirrors instances between roost and the registry `name` at `urls`. roost serves that registry's
+/// API under `path`.
 async fn join(
     args: &MirrorArgs,
     name: &str,
@@ -212,23 +225,30 @@ async fn join(
     global: &GlobalArgs,
 ) -> Result<(), CliError> {
     let scheme = if args.to_tls { "https" } else { "http" };
-    let nodes: Vec<String> = args.to.iter().map(|at| format!("{scheme}://{at}{path}")).collect();
+    let nodes: Vec<String> =
+        args.to.iter().map(|address| format!("{scheme}://{address}{path}")).collect();
     let from = logins(args.from_auth.as_ref(), args.from_auth_file.as_deref())?;
     let to = logins(args.to_auth.as_ref(), args.to_auth_file.as_deref())?;
     let servers = |urls: &[String], logins: &[String]| {
         Servers::new(urls, logins.first().map(String::as_str), global.tls.files())
     };
-    let (old, new) = (servers(urls, &from)?, servers(&nodes, &to)?);
-    if let Some(both) = old.addresses().find(|at| new.addresses().any(|other| other == *at)) {
+
+    let (external, roost) = (servers(urls, &from)?, servers(&nodes, &to)?);
+    if let Some(both) =
+        external.addresses().find(|address| roost.addresses().any(|other| other == *address))
+    {
         return Err(CliError::Usage(format!(
             "{both} is on both sides: --to must name nodes of roost"
         )));
     }
-    registry::execute(name, client(old), client(new), Output { json: global.json }).await
+
+    registry::execute(name, client(external), client(roost), Output { json: global.json }).await
 }
 
 pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(), CliError> {
     let output = Output { json: global.json };
+
+    // Mirror another registry if one was given, and a znode tree otherwise.
     let registries: [(&str, &[String], &str, RegistryClient); 4] = [
         ("Eureka", &args.eureka, "/eureka", |servers| Box::new(EurekaClient(servers))),
         ("Consul", &args.consul, "", |servers| Box::new(ConsulClient(servers))),
@@ -242,6 +262,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     if let Some((name, urls, path, client)) = registry {
         return join(&args, name, urls, path, client, global).await;
     }
+
     let tls = |is_used: bool| is_used.then(|| global.tls.files());
     let from = match args.from_files.is_empty() {
         false => MirrorSource::Files(args.from_files),
@@ -258,11 +279,13 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
         credentials: all_credentials(args.to_auth.as_ref(), args.to_auth_file.as_deref())?,
         tls: tls(args.to_tls),
     };
+
     if args.follow && matches!(args.existing, ExistingArg::Replace) {
-        // Each restart would delete what programs have created in the target since.
-        let why = "--existing replace is for a single copy: run the command once without --follow, and then with --follow only";
-        return Err(CliError::Usage(why.to_owned()));
+        // Every restart would delete what clients have created in the target in the meantime.
+        let message = "--existing replace is for a single copy: run the command once without --follow, and then with --follow only";
+        return Err(CliError::Usage(message.to_owned()));
     }
+
     let as_path = args.as_path.unwrap_or_else(|| args.path.clone());
     let mirror = Mirror {
         from,
@@ -280,11 +303,13 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
         tell: Box::new(|text| eprintln!("roost: {text}")),
         stop: Default::default(),
     };
+
     if args.finish {
         let summary = mirror.finish().await.map_err(failure)?;
         let text = format!("finished: {} copies of ephemeral znodes deleted\n", summary.deleted);
         return report(&summary, text, output);
     }
+
     let task = match (args.follow, args.verify) {
         (true, _) => Task::Follow,
         (_, true) => Task::Verify,
@@ -294,10 +319,11 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     bar.set_style(ProgressStyle::with_template("{pos} znodes, {elapsed}").expect("a constant"));
     let summary = tokio::select! {
         biased;
-        done = mirror.run(task) => done,
-        shown = show(&mirror, task, &bar, output) => return shown,
+        result = mirror.run(task) => result,
+        display_result = show(&mirror, task, &bar, output) => return display_result,
     };
     bar.finish_and_clear();
+
     let summary = match summary {
         Err(MirrorError::Interrupted) if task == Task::Follow => {
             eprintln!(
@@ -307,6 +333,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
         }
         summary => summary.map_err(failure)?,
     };
+
     let text = match (task, summary.differences) {
         (Task::Verify, 0) => {
             let left_out = match summary.ephemerals_left_out {
@@ -321,20 +348,21 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
     report(&summary, text, output)
 }
 
-fn failure(ended: MirrorError) -> CliError {
-    match ended {
+fn failure(err: MirrorError) -> CliError {
+    match err {
         MirrorError::Interrupted => local("interrupted: repeat the command to continue"),
-        MirrorError::Lost(why) => CliError::Client(client::Error::Unreachable(why)),
-        MirrorError::Fatal(why) => local(why),
+        MirrorError::Lost(reason) => CliError::Client(client::Error::Unreachable(reason)),
+        MirrorError::Fatal(reason) => local(reason),
     }
 }
 
-/// Prints what was done. Error: both sides still differ.
+/// Prints the summary. Fails if the two sides still differ.
 fn report(summary: &Summary, mut text: String, output: Output) -> Result<(), CliError> {
     for difference in &summary.examples {
         text += &format!("{}: {}\n", difference.path, difference.what);
     }
     output.result(summary, || text)?;
+
     match summary.differences {
         0 => Ok(()),
         1 => Err(local("there is 1 difference between source and target")),
@@ -342,7 +370,8 @@ fn report(summary: &Summary, mut text: String, output: Output) -> Result<(), Cli
     }
 }
 
-/// Shows the progress, and stops the mirror when the user interrupts it. Returns only if nobody reads the output any longer.
+/// Shows progress, and stops the mirror on an interrupt. Only returns if the output cannot be
+/// written.
 async fn show(
     mirror: &Mirror,
     task: Task,
@@ -354,6 +383,7 @@ async fn show(
         mirror.stop.notify_one();
         std::future::pending::<()>().await;
     };
+
     let showing = async {
         let (mut was_behind, mut shown_ms) = (None, 0);
         loop {
@@ -371,14 +401,15 @@ async fn show(
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
     };
+
     tokio::select! {
         biased;
         () = stopping => Ok(()),
-        failed = showing => failed,
+        result = showing => result,
     }
 }
 
-/// Prints how far the copy is behind.
+/// Prints the copy's current lag.
 fn status(mirror: &Mirror, is_behind: bool, lag_ms: u64, output: Output) -> Result<(), CliError> {
     let pending = mirror.progress.pending.load(Ordering::Relaxed);
     let state = if is_behind { "behind" } else { "current" };

@@ -1,4 +1,5 @@
-//! `roost mirror --eureka`, `--consul`, `--nacos` and `--etcd`: shows the instances of another registry in roost, and those of roost there.
+//! `roost mirror --eureka`, `--consul`, `--nacos` and `--etcd`: mirrors service instances between
+//! another registry and roost, in both directions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,36 +15,37 @@ use crate::mirror::registry::{
     AT_ONCE, CopyChange, Doubt, Instances, LEASE_S, MirroredName, Plan, Registry,
 };
 
-/// Shortest pause between two comparisons.
+/// The minimum delay between comparisons.
 const PAUSE: Duration = Duration::from_secs(5);
-/// If a comparison takes long, the pause is this many times as long, so that large lists do not keep the servers busy.
+/// After a slow comparison, the delay is this multiple of its duration, so that large lists do not
+/// keep the servers busy.
 const REST: u32 = 5;
-/// Interval between two signs of life for a copy, and the longest pause.
+/// The heartbeat interval for copies, which is also the maximum delay between comparisons.
 const RENEWAL: Duration = Duration::from_secs(LEASE_S / 3);
 
-/// One registry, and its instances when they could be read last.
+/// A registry, with its instances as of the last successful read.
 struct MirroredRegistry {
     registry: Box<dyn Registry>,
     known: Option<Instances>,
 }
 
 impl MirroredRegistry {
-    /// Error: the instances cannot be read.
+    /// Refreshes `known`. On failure, the previous instances are kept.
     async fn read(&mut self) -> Result<(), Error> {
         self.known = Some(self.registry.instances().await?);
         Ok(())
     }
 }
 
-/// One direction.
+/// The state of mirroring in one direction.
 #[derive(Default)]
 struct Way {
     doubt: Doubt,
-    /// When each copy was renewed, ms.
+    /// When each copy was last renewed, in milliseconds.
     renewed: BTreeMap<MirroredName, u64>,
 }
 
-/// How many copies there are, and which instances the other registry refuses, with the reason.
+/// The number of copies, and the instances that the target rejected, with reasons.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Copied {
     count: usize,
@@ -51,23 +53,27 @@ struct Copied {
 }
 
 impl Way {
-    /// Brings the copies in `to` in step. Error: a request failed; the next comparison repeats it.
+    /// Brings the copies in `to` in line with the instances in `from`. Fails if a request fails, in
+    /// which case the next comparison retries it.
     async fn follow(
         &mut self,
         from: &MirroredRegistry,
         to: &MirroredRegistry,
         now_ms: u64,
     ) -> Result<Copied, Error> {
-        let (Some(originals), Some(present)) = (&from.known, &to.known) else {
+        let (Some(originals), Some(current)) = (&from.known, &to.known) else {
             return Ok(Copied::default());
         };
-        let mut plan = Plan::new(originals, present, &mut self.doubt, now_ms);
+        let mut plan = Plan::new(originals, current, &mut self.doubt, now_ms);
+
+        // Also remove a copy if its instance now registers in the target directly.
         let has_moved = |name: &&MirroredName| {
-            present.get(*name).is_some_and(|instance| instance.mark.is_none())
+            current.get(*name).is_some_and(|instance| instance.mark.is_none())
         };
         if to.registry.keeps_copies() {
             plan.remove.extend(self.renewed.keys().filter(has_moved).cloned());
         }
+
         let is_due = |name: &MirroredName| {
             let renewed = self.renewed.get(name).map(|at_ms| Duration::from_millis(now_ms - at_ms));
             renewed.is_none_or(|ago| ago >= RENEWAL)
@@ -78,36 +84,40 @@ impl Way {
             plan.register.into_iter().map(|(name, copy)| (name, CopyChange::Register(copy)));
         let renew = plan.renew.into_iter().filter(is_due).map(|name| (name, CopyChange::Renew));
         let remove = plan.remove.into_iter().map(|name| (name, CopyChange::Remove));
+
         let registered = all(registry, register.collect()).await;
         let renewed = all(registry, renew.collect()).await;
         let removed = all(registry, remove.collect()).await;
-        self.renewed.extend(registered.done.into_iter().chain(renewed.done).map(|it| (it, now_ms)));
+
+        self.renewed
+            .extend(registered.done.into_iter().chain(renewed.done).map(|key| (key, now_ms)));
         self.renewed.retain(|name, _| !removed.done.contains(name));
-        let failed = registered.failed.or(renewed.failed).or(removed.failed);
+        let last_error = registered.failed.or(renewed.failed).or(removed.failed);
         let refused = registered.refused;
-        failed.map_or(Ok(Copied { count: count - refused.len(), refused }), Err)
+        last_error.map_or(Ok(Copied { count: count - refused.len(), refused }), Err)
     }
 }
 
-/// The results of requests for copies.
+/// The results of a batch of changes to copies.
 #[derive(Default)]
 struct Results {
     done: Vec<MirroredName>,
-    /// The instances that the registry does not accept, with the reason.
+    /// The instances that the registry rejected, with reasons.
     refused: Vec<String>,
-    /// The last error that is not about one instance.
+    /// The last error that was not specific to one instance.
     failed: Option<Error>,
 }
 
-/// Requests these changes, several at the same time.
+/// Applies `changes` concurrently.
 async fn all(registry: &dyn Registry, changes: Vec<(MirroredName, CopyChange)>) -> Results {
     let request = async |(name, change): (MirroredName, CopyChange)| {
         (registry.change(&name, change).await, name)
     };
-    let mut answers = futures::stream::iter(changes).map(request).buffer_unordered(AT_ONCE);
+    let mut responses = futures::stream::iter(changes).map(request).buffer_unordered(AT_ONCE);
+
     let mut results = Results::default();
-    while let Some((answer, name)) = answers.next().await {
-        match answer {
+    while let Some((response, name)) = responses.next().await {
+        match response {
             Ok(()) => results.done.push(name),
             Err(error) if error.status() == Some(400) => {
                 results.refused.push(format!("{} {}: {error}", name.0, name.1));
@@ -115,79 +125,89 @@ async fn all(registry: &dyn Registry, changes: Vec<(MirroredName, CopyChange)>) 
             Err(error) => results.failed = Some(error),
         }
     }
+
     results.refused.sort();
     results
 }
 
-/// Runs until interrupted. `old` is the other registry, which has this name, `new` are nodes.
+/// Mirrors in both directions until interrupted. `external` is the registry called `name`.
 pub(super) async fn execute(
     name: &str,
-    old: Box<dyn Registry>,
-    new: Box<dyn Registry>,
+    external: Box<dyn Registry>,
+    roost: Box<dyn Registry>,
     output: Output,
 ) -> Result<(), CliError> {
     let side = |registry| MirroredRegistry { registry, known: None };
-    let (mut old, mut new) = (side(old), side(new));
-    let (mut there, mut back) = (Way::default(), Way::default());
+    let (mut external, mut roost) = (side(external), side(roost));
+    let (mut to_roost, mut from_roost) = (Way::default(), Way::default());
     let clock = Clock::system();
-    let following = async {
+
+    let mirroring = async {
         let mut shown = None;
-        let mut took_before = Duration::ZERO;
+        let mut previous_elapsed = Duration::ZERO;
         loop {
             let now_ms = clock.now_ms();
-            let (old_read, new_read) = tokio::join!(old.read(), new.read());
-            // If one side cannot be read, the copies of its instances stay. What one refuses must not end the copies in the other.
-            let there = match &new_read {
-                Ok(()) => there.follow(&old, &new, now_ms).await,
+            let (external_read, roost_read) = tokio::join!(external.read(), roost.read());
+
+            // If one side cannot be read, the copies of its instances are kept. A failure in one
+            // direction must not stop the renewals in the other.
+            let to_roost = match &roost_read {
+                Ok(()) => to_roost.follow(&external, &roost, now_ms).await,
                 Err(_) => Ok(Copied::default()),
             };
-            let back = match &old_read {
-                Ok(()) => back.follow(&new, &old, now_ms).await,
+            let from_roost = match &external_read {
+                Ok(()) => from_roost.follow(&roost, &external, now_ms).await,
                 Err(_) => Ok(Copied::default()),
             };
-            let state = old_read.and(new_read).and_then(|()| Ok((there?, back?)));
+
+            let state = external_read.and(roost_read).and_then(|()| Ok((to_roost?, from_roost?)));
             let state = state.map_err(|error| error.to_string());
             if shown.as_ref() != Some(&state) {
                 let (value, text) = state_report(name, &state);
                 output.result(&value, || text)?;
                 shown = Some(state);
             }
-            let took = Duration::from_millis(clock.now_ms() - now_ms);
-            tokio::time::sleep(pause_after(took, took_before)).await;
-            took_before = took;
+
+            let elapsed = Duration::from_millis(clock.now_ms() - now_ms);
+            tokio::time::sleep(pause_after(elapsed, previous_elapsed)).await;
+            previous_elapsed = elapsed;
         }
     };
+
     tokio::select! {
-        failed = following => failed,
+        result = mirroring => result,
         () = interrupted() => Ok(()),
     }
 }
 
-/// Returns the pause before the next comparison, given the duration of the last two.
+/// Returns the delay before the next comparison, given the durations of the last two.
 ///
-/// Large lists make every comparison slow. A single slow one is usually an election or a stalled
-/// server, and must not leave the copies out of date for five times as long.
-fn pause_after(took: Duration, took_before: Duration) -> Duration {
-    (took.min(took_before) * REST).clamp(PAUSE, RENEWAL)
+/// Large lists make every comparison slow. A single slow one is usually caused by an election or a
+/// stalled server, and must not leave the copies out of date for five times as long.
+fn pause_after(latest: Duration, previous: Duration) -> Duration {
+    (latest.min(previous) * REST).clamp(PAUSE, RENEWAL)
 }
 
-/// Returns the state as JSON and as text.
+/// Formats the mirror's state as JSON and as text.
 fn state_report(name: &str, state: &Result<(Copied, Copied), String>) -> (Value, String) {
     match state {
-        Ok((there, back)) => {
-            let refused: Vec<&String> = there.refused.iter().chain(&back.refused).collect();
-            let (there, back) = (there.count, back.count);
-            let mut value = json!({"state": "current", "from_roost": back, "not_copied": refused});
-            value[format!("from_{}", name.to_lowercase())] = json!(there);
+        Ok((to_roost, from_roost)) => {
+            let refused: Vec<&String> =
+                to_roost.refused.iter().chain(&from_roost.refused).collect();
+            let (to_roost, from_roost) = (to_roost.count, from_roost.count);
+            let mut value =
+                json!({"state": "current", "from_roost": from_roost, "not_copied": refused});
+            value[format!("from_{}", name.to_lowercase())] = json!(to_roost);
+
             let mut text = format!(
-                "current: {there} instances of {name} are in roost, {back} of roost in {name}\n"
+                "current: {to_roost} instances of {name} are in roost, {from_roost} of roost in {name}\n"
             );
-            text.extend(refused.iter().map(|why| format!("not copied: {why}\n")));
+            text.extend(refused.iter().map(|reason| format!("not copied: {reason}\n")));
             (value, text)
         }
-        Err(why) => (
-            json!({"state": "failing", "reason": why}),
-            format!("failing, copies stay for {LEASE_S} s unless they can be renewed: {why}\n"),
+        Err(reason) => (
+            json!({"state": "failing", "reason": reason}),
+            format!("failing, copies stay for {LEASE_S} s unless they can be renewed: {reason}\n"),
         ),
     }
 }

@@ -1,4 +1,4 @@
-//! A network within the process, without sockets or tasks, and with faults that tests can inject.
+//! An in-process network for tests. It uses no sockets or tasks, and supports fault injection.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -20,19 +20,21 @@ use crate::tls::Duplex;
 
 use super::net::{Acceptor, Net};
 
-/// Bytes under way in one direction of a connection. Beyond: the writer waits.
+/// The most bytes in flight in one direction of a connection. Beyond this, the writer waits.
 const PIPE_BYTES_MAX: usize = 256 << 10;
-/// Connections that wait to be accepted. Beyond: refused.
+/// The most connections waiting to be accepted. Further connections are refused.
 const BACKLOG_MAX: usize = 64;
 
-/// All links of a memory network. A link is directed: it carries the connections that one label makes to one
-/// address, with the bytes of both of their directions. At first, links are up and have no delay.
+/// The links of an in-memory network.
+///
+/// A link is directed: it carries the connections that one label opens to one address, including
+/// the traffic in both directions of those connections. Links start out up and without delay.
 #[derive(Clone, Default)]
 pub struct MemoryLinks {
     state: Arc<Mutex<Links>>,
 }
 
-/// A memory network seen from one place of it.
+/// One node's view of an in-memory network.
 #[derive(Clone)]
 pub struct MemoryNet {
     links: MemoryLinks,
@@ -53,27 +55,33 @@ struct Link {
 }
 
 impl MemoryLinks {
-    /// Returns the network as seen by the node of that label.
+    /// Returns the network as seen by the node `label`.
     pub fn at(&self, label: &str) -> MemoryNet {
         MemoryNet { links: self.clone(), label: label.to_owned() }
     }
 
-    /// Takes a link up or down. Down resets its connections and refuses new ones. Cost: O(its connections).
+    /// Brings a link up or down. Taking it down resets its connections and refuses new ones. Runs
+    /// in time linear in the link's connections.
     pub fn set_link(&self, from: &str, to: &str, up: bool) {
         self.change(from, to, |link| {
             link.down = !up;
             if link.down {
-                link.pipes.drain(..).for_each(|pipe| pipe.lock().cut());
+                for pipe in link.pipes.drain(..) {
+                    pipe.lock().cut();
+                }
             }
         });
     }
 
-    /// Makes everything on a link take this long, also what is under way: a delay of hours is a link that
-    /// swallows everything, until it is set back. Cost: O(its connections).
+    /// Sets a link's latency, including for bytes that are already in flight. A delay of hours
+    /// makes the link a black hole until it is reset. Runs in time linear in the link's
+    /// connections.
     pub fn set_delay(&self, from: &str, to: &str, delay: Duration) {
         self.change(from, to, |link| {
             link.delay = delay;
-            link.pipes.iter().for_each(|pipe| pipe.lock().set_delay(delay));
+            for pipe in &link.pipes {
+                pipe.lock().set_delay(delay);
+            }
         });
     }
 
@@ -92,14 +100,19 @@ impl MemoryLinks {
         let link = state.links.entry((from.to_owned(), to.to_owned())).or_default();
         let listener = state.listeners.get(to).filter(|_| !link.down);
         let refusal = || io::Error::from(io::ErrorKind::ConnectionRefused);
+
         let pipe = || Arc::new(Mutex::new(Pipe { delay: link.delay, ..Pipe::default() }));
-        let (there, back) = (pipe(), pipe());
-        let far = MemoryStream::new(there.clone(), back.clone());
-        listener.ok_or_else(refusal)?.try_send((far, from.to_owned())).map_err(|_| refusal())?;
-        // Connections that are gone have left their pipe with this one owner.
+        let (outbound, inbound) = (pipe(), pipe());
+        let server_end = MemoryStream::new(outbound.clone(), inbound.clone());
+        listener
+            .ok_or_else(refusal)?
+            .try_send((server_end, from.to_owned()))
+            .map_err(|_| refusal())?;
+
+        // Forget the pipes of closed connections, which have no other owner.
         link.pipes.retain(|pipe| Arc::strong_count(pipe) > 1);
-        link.pipes.extend([there.clone(), back.clone()]);
-        Ok(MemoryStream::new(back, there))
+        link.pipes.extend([outbound.clone(), inbound.clone()]);
+        Ok(MemoryStream::new(inbound, outbound))
     }
 }
 
@@ -108,9 +121,9 @@ impl Net for MemoryNet {
         let (net, addr) = (self.clone(), addr.to_owned());
         async move {
             let delay = net.links.delay(&net.label, &addr);
-            let patience = Duration::from_millis(PEER_CONNECT_MS_MAX);
-            // The time that the link takes.
-            timeout(patience, tokio::time::sleep(delay)).await?;
+            let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
+            // Simulate the link's latency.
+            timeout(connect_timeout, tokio::time::sleep(delay)).await?;
             let stream = net.links.connect(&net.label, &addr)?;
             Ok(Box::new(stream) as Box<dyn Duplex>)
         }
@@ -124,6 +137,7 @@ impl Net for MemoryNet {
             if state.listeners.get(&addr).is_some_and(|listener| !listener.is_closed()) {
                 return Err(io::Error::from(io::ErrorKind::AddrInUse));
             }
+
             let (sender, incoming) = mpsc::channel(BACKLOG_MAX);
             state.listeners.insert(addr.clone(), sender);
             Ok(Box::new(MemoryAcceptor { incoming, addr }) as Box<dyn Acceptor>)
@@ -141,7 +155,7 @@ impl Acceptor for MemoryAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(Box<dyn Duplex>, String)>> {
         async move {
             let Some((stream, remote)) = self.incoming.recv().await else {
-                // The network is gone: nobody can connect any more.
+                // The network was dropped, so no more connections can arrive.
                 return std::future::pending().await;
             };
             Ok((Box::new(stream) as Box<dyn Duplex>, remote))
@@ -157,13 +171,13 @@ impl Acceptor for MemoryAcceptor {
 /// One direction of a connection.
 #[derive(Default)]
 struct Pipe {
-    /// What was written and not read, and when it was written. An empty chunk is the end.
+    /// The unread chunks, with the times at which they were written. An empty chunk marks EOF.
     chunks: VecDeque<(Instant, Bytes)>,
     bytes: usize,
     delay: Duration,
-    /// No more will be written.
+    /// The writer has shut down.
     ended: bool,
-    /// The link was cut, or the reader is gone.
+    /// The link went down, or the reader was dropped.
     broken: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -171,7 +185,12 @@ struct Pipe {
 
 impl Pipe {
     fn wake(&mut self) {
-        self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
     }
 
     fn cut(&mut self) {
@@ -198,7 +217,7 @@ impl Pipe {
 struct MemoryStream {
     incoming: Arc<Mutex<Pipe>>,
     outgoing: Arc<Mutex<Pipe>>,
-    /// Wakes the reader when the oldest bytes have been under way for long enough.
+    /// Wakes the reader when the oldest chunk's delay has elapsed.
     arrival: Option<Pin<Box<Sleep>>>,
 }
 
@@ -219,21 +238,23 @@ impl AsyncRead for MemoryStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         let mut pipe = this.incoming.lock();
         if pipe.broken {
             return Poll::Ready(Err(io::Error::from(io::ErrorKind::ConnectionReset)));
         }
+
         pipe.reader = Some(context.waker().clone());
         let delay = pipe.delay;
         let Some((written, chunk)) = pipe.chunks.front_mut() else {
             return Poll::Pending;
         };
+
         let due = *written + delay;
         if due > Instant::now() {
-            // The time that the link takes.
+            // Simulate the link's latency.
             let arrival = this.arrival.insert(Box::pin(sleep_until(due)));
             if arrival.as_mut().poll(context).is_pending() {
                 return Poll::Pending;
@@ -242,14 +263,17 @@ impl AsyncRead for MemoryStream {
         if chunk.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        let taken = chunk.len().min(into.remaining());
-        into.put_slice(&chunk[..taken]);
-        chunk.advance(taken);
+
+        let count = chunk.len().min(buf.remaining());
+        buf.put_slice(&chunk[..count]);
+        chunk.advance(count);
         if chunk.is_empty() {
             pipe.chunks.pop_front();
         }
-        pipe.bytes -= taken;
-        pipe.writer.take().into_iter().for_each(Waker::wake);
+        pipe.bytes -= count;
+        if let Some(writer) = pipe.writer.take() {
+            writer.wake();
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -264,18 +288,22 @@ impl AsyncWrite for MemoryStream {
         if pipe.broken || pipe.ended {
             return Poll::Ready(Err(io::Error::from(io::ErrorKind::BrokenPipe)));
         }
-        let taken = bytes.len().min(PIPE_BYTES_MAX - pipe.bytes);
+
+        let count = bytes.len().min(PIPE_BYTES_MAX - pipe.bytes);
         if bytes.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        if taken == 0 {
+        if count == 0 {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        pipe.chunks.push_back((Instant::now(), Bytes::copy_from_slice(&bytes[..taken])));
-        pipe.bytes += taken;
-        pipe.reader.take().into_iter().for_each(Waker::wake);
-        Poll::Ready(Ok(taken))
+
+        pipe.chunks.push_back((Instant::now(), Bytes::copy_from_slice(&bytes[..count])));
+        pipe.bytes += count;
+        if let Some(reader) = pipe.reader.take() {
+            reader.wake();
+        }
+        Poll::Ready(Ok(count))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -4,11 +4,12 @@ use base64::prelude::BASE64_STANDARD;
 use super::payload::CHUNK_BYTES;
 use super::{Decryptor, Encryptor, Identity, Recipient};
 
-/// An example of the specification.
+/// An example key pair from the age specification.
 const KEY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
 const RECIPIENT: &str = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj";
 
-/// Written by `age -r` 1.1.1 for two recipients, the first of which has the key above. The content follows the header in base64.
+/// A file that `age -r` 1.1.1 wrote for two recipients, the first of which is the key above.
+/// `PAYLOAD` is the rest of the file, in base64.
 const HEADER: &str = "\
 age-encryption.org/v1\n\
 -> X25519 yv6FW2hbkWEIqotNmhH3BXrQtEEYfLL4WAnr+7EJoxU\n\
@@ -22,36 +23,40 @@ fn key() -> Identity {
     Identity::parse(KEY).unwrap()
 }
 
-fn encrypt(content: &[u8], cut: usize, recipients: &[Recipient]) -> Vec<u8> {
+fn encrypt(content: &[u8], chunk_size: usize, recipients: &[Recipient]) -> Vec<u8> {
     let mut encryptor = Encryptor::new(recipients).unwrap();
-    let mut file: Vec<u8> = content.chunks(cut).flat_map(|piece| encryptor.push(piece)).collect();
+    let mut file: Vec<u8> =
+        content.chunks(chunk_size).flat_map(|chunk| encryptor.push(chunk)).collect();
     file.extend(encryptor.finish());
     file
 }
 
-fn decrypt(file: &[u8], cut: usize, identities: &[Identity]) -> Result<Vec<u8>, String> {
+fn decrypt(file: &[u8], chunk_size: usize, identities: &[Identity]) -> Result<Vec<u8>, String> {
     let (mut decryptor, mut content) = (Decryptor::new(identities.to_vec()), Vec::new());
-    for piece in file.chunks(cut) {
-        content.extend(decryptor.push(piece)?);
+    for chunk in file.chunks(chunk_size) {
+        content.extend(decryptor.push(chunk)?);
     }
     content.extend(decryptor.finish()?);
     Ok(content)
 }
 
 #[test]
-fn keys_are_written_as_age_writes_them_and_a_typing_mistake_is_noticed() {
+fn keys_use_the_age_encoding_and_typos_are_detected() {
     assert_eq!(key().recipient().to_string(), RECIPIENT);
     assert_eq!(key().to_secret_text(), KEY);
     assert_eq!(Recipient::parse(RECIPIENT), Some(key().recipient()));
+
     let new = Identity::random();
     assert_eq!(Identity::parse(&new.to_secret_text()), Some(new.clone()));
     assert_eq!(Recipient::parse(&new.recipient().to_string()), Some(new.recipient()));
-    for at in 0..RECIPIENT.len() {
-        let (before, rest) = RECIPIENT.split_at(at);
+
+    for index in 0..RECIPIENT.len() {
+        let (before, rest) = RECIPIENT.split_at(index);
         let other = if rest.starts_with('q') { 'p' } else { 'q' };
-        assert_eq!(Recipient::parse(&format!("{before}{other}{}", &rest[1..])), None, "{at}");
-        assert_eq!(Recipient::parse(&format!("{before}{}", &rest[1..])), None, "{at}");
+        assert_eq!(Recipient::parse(&format!("{before}{other}{}", &rest[1..])), None, "{index}");
+        assert_eq!(Recipient::parse(&format!("{before}{}", &rest[1..])), None, "{index}");
     }
+
     for other in ["", "age1", "age", &RECIPIENT.to_uppercase(), KEY] {
         assert_eq!(Recipient::parse(other), None, "{other}");
     }
@@ -62,64 +67,72 @@ fn keys_are_written_as_age_writes_them_and_a_typing_mistake_is_noticed() {
 }
 
 #[test]
-fn a_file_of_the_program_age_can_be_read() {
+fn decrypts_a_file_written_by_age() {
     let payload = BASE64_STANDARD.decode(PAYLOAD).unwrap();
     let file = [HEADER.as_bytes(), &payload].concat();
     assert_eq!(decrypt(&file, 50, &[key()]).unwrap(), b"made by age 1.1.1");
 }
 
 #[test]
-fn each_recipient_reads_the_content_however_it_is_cut() {
-    let (one, two) = (Identity::random(), Identity::random());
-    let recipients = [one.recipient(), two.recipient()];
+fn every_recipient_can_decrypt_for_any_chunk_size() {
+    let (first, second) = (Identity::random(), Identity::random());
+    let recipients = [first.recipient(), second.recipient()];
     let sizes = [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 2 * CHUNK_BYTES];
     for size in sizes {
-        let content: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
+        let content: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
         let file = encrypt(&content, 40_000, &recipients);
         assert_eq!(encrypt(&content, size + 1, &recipients).len(), file.len(), "{size}");
-        for (identity, cut) in [(&one, 1_000), (&two, 70_000), (&two, file.len())] {
+        for (identity, chunk_size) in [(&first, 1_000), (&second, 70_000), (&second, file.len())] {
             let keys = [Identity::random(), identity.clone()];
-            assert!(decrypt(&file, cut, &keys).as_ref() == Ok(&content), "{size} {cut}");
+            assert!(
+                decrypt(&file, chunk_size, &keys).as_ref() == Ok(&content),
+                "{size} {chunk_size}"
+            );
         }
     }
+
     let file = encrypt(b"x", 1, &recipients);
-    let why = decrypt(&file, 1, &[Identity::random()]).unwrap_err();
-    assert!(why.contains("encrypted for other keys"), "{why}");
-    let why = decrypt(&file, 1, &[]).unwrap_err();
-    assert!(why.contains("--identity"), "{why}");
-    assert!(Encryptor::new(&[one.recipient(); 1_001]).is_err_and(|why| why.contains("too many")));
+    let message = decrypt(&file, 1, &[Identity::random()]).unwrap_err();
+    assert!(message.contains("encrypted for other keys"), "{message}");
+    let message = decrypt(&file, 1, &[]).unwrap_err();
+    assert!(message.contains("--identity"), "{message}");
+    assert!(
+        Encryptor::new(&[first.recipient(); 1_001])
+            .is_err_and(|message| message.contains("too many"))
+    );
 }
 
 #[test]
-fn no_damage_goes_unnoticed() {
+fn truncation_corruption_and_reordering_are_detected() {
     let keys = [key()];
     let file = encrypt(b"content", 100, &[key().recipient()]);
-    for at in 0..file.len() {
-        let why = decrypt(&file[..at], file.len(), &keys).unwrap_err();
-        assert!(why.contains("incomplete"), "{at}: {why}");
+    for offset in 0..file.len() {
+        let message = decrypt(&file[..offset], file.len(), &keys).unwrap_err();
+        assert!(message.contains("incomplete"), "{offset}: {message}");
         let mut damaged = file.clone();
-        damaged[at] ^= 1;
-        assert!(decrypt(&damaged, file.len(), &keys).is_err(), "{at}");
+        damaged[offset] ^= 1;
+        assert!(decrypt(&damaged, file.len(), &keys).is_err(), "{offset}");
     }
 
     let long = encrypt(&vec![7; 3 * CHUNK_BYTES], CHUNK_BYTES, &[key().recipient()]);
     let chunk = CHUNK_BYTES + 16;
-    let begin = long.len() - 3 * chunk;
-    let cut = decrypt(&long[..begin + 2 * chunk], chunk, &keys).unwrap_err();
-    assert!(cut.contains("is incomplete:"), "{cut}");
+    let start = long.len() - 3 * chunk;
+    let truncated = decrypt(&long[..start + 2 * chunk], chunk, &keys).unwrap_err();
+    assert!(truncated.contains("is incomplete:"), "{truncated}");
+
     let swapped = [
-        &long[..begin],
-        &long[begin + chunk..begin + 2 * chunk],
-        &long[begin..begin + chunk],
-        &long[begin + 2 * chunk..],
+        &long[..start],
+        &long[start + chunk..start + 2 * chunk],
+        &long[start..start + chunk],
+        &long[start + 2 * chunk..],
     ];
-    let why = decrypt(&swapped.concat(), chunk, &keys).unwrap_err();
-    assert!(why.contains("damaged behind byte 0"), "{why}");
+    let message = decrypt(&swapped.concat(), chunk, &keys).unwrap_err();
+    assert!(message.contains("damaged behind byte 0"), "{message}");
     assert!(decrypt(&[&long[..], b"x"].concat(), chunk, &keys).is_err());
 }
 
 #[test]
-fn files_that_only_age_can_read_are_named() {
+fn unsupported_files_get_specific_errors() {
     let body = "3aKjozt9agh7jGmvOKvR4iax41Wl4zj95MKK4X9JuWc";
     let file = |version: &str, stanza: &str| {
         format!("age-encryption.org/{version}\n-> {stanza}\n{body}\n--- {body}\n").into_bytes()
@@ -133,7 +146,7 @@ fn files_that_only_age_can_read_are_named() {
         ([&b"age-encryption.org/v1\n-> "[..], &[b'x'; 2 << 20]].concat(), "damaged in its header"),
         (b"something else".to_vec(), "not encrypted with age"),
     ] {
-        let why = decrypt(&file, 1 << 20, &[key()]).unwrap_err();
-        assert!(why.contains(expected), "{why}");
+        let message = decrypt(&file, 1 << 20, &[key()]).unwrap_err();
+        assert!(message.contains(expected), "{message}");
     }
 }

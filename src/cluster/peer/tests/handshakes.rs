@@ -14,7 +14,7 @@ async fn refusal(peer: &Peer) -> String {
 }
 
 #[tokio::test]
-async fn a_wrong_secret_is_refused() {
+async fn a_wrong_secret_is_rejected() {
     let node = Node::tcp().await;
     let stranger = NodeIdentity::new(1, CLUSTER, Secret::new(b"guess"));
     let peer = node.peer_as(stranger, 2);
@@ -24,21 +24,22 @@ async fn a_wrong_secret_is_refused() {
     node.stop().await;
 }
 
-/// Returns whether a node with the first secret can call one with the second, as both see it.
+/// Returns whether a node with the secret `caller` can connect to one with the secret `acceptor`.
+/// Asserts that both sides agree.
 async fn can_call(caller: &Secret, acceptor: &Secret) -> bool {
     let (near, far) = tokio::io::duplex(4096);
     let [us, them] = [(1, caller), (2, acceptor)]
         .map(|(id, secret)| NodeIdentity::new(id, CLUSTER, secret.clone()));
-    let (out, taken) = tokio::join!(
+    let (initiated, accepted) = tokio::join!(
         handshake::call_out(Box::new(near), &us, 2, None),
         handshake::take_in(Box::new(far), &them, members)
     );
-    assert_eq!(out.is_ok(), taken.is_ok());
-    out.is_ok()
+    assert_eq!(initiated.is_ok(), accepted.is_ok());
+    initiated.is_ok()
 }
 
 #[tokio::test]
-async fn nodes_understand_each_other_at_each_step_while_their_secret_is_replaced() {
+async fn nodes_can_connect_at_every_step_of_a_secret_rotation() {
     let (old, new) = (b"correct horse battery staple", b"quite another secret of 2026");
     let steps = [
         Secret::new(old),
@@ -46,32 +47,35 @@ async fn nodes_understand_each_other_at_each_step_while_their_secret_is_replaced
         Secret::new(new).accepting(old),
         Secret::new(new),
     ];
-    // Which of them each can call. Nodes are at most one step apart.
+
+    // For each step, which steps it can call. During a rotation, nodes are at most one step apart.
     let expected = ["yyyn", "yyyn", "nyyy", "nyyy"];
-    for (at, caller) in steps.iter().enumerate() {
+    for (from, caller) in steps.iter().enumerate() {
         for (to, acceptor) in steps.iter().enumerate() {
-            let expected = expected[at].as_bytes()[to] == b'y';
-            assert_eq!(can_call(caller, acceptor).await, expected, "from step {at} to step {to}");
+            let expected = expected[from].as_bytes()[to] == b'y';
+            assert_eq!(can_call(caller, acceptor).await, expected, "from step {from} to step {to}");
         }
     }
 }
 
 #[test]
-fn a_secret_that_strangers_can_guess_is_told_from_a_random_one() {
+fn guessable_secrets_are_detected() {
     let weak = |text: &str| Secret::new(text.as_bytes()).weakness().is_some();
     for text in ["", " ", "replace me by a random text", "Replace me by a random text\n"] {
         assert!(weak(text), "{text:?}");
     }
     assert!(weak(&"ab".repeat(16)));
+
     for text in ["5f2c81d0a4e97b36", "a secret of the tests"] {
         assert!(!weak(text), "{text:?}");
     }
+
     let both = Secret::new(b"a secret of the tests").accepting(b"replace me by a random text");
     assert_eq!(both.weakness().unwrap(), "other_secret is the published example");
 }
 
 #[tokio::test]
-async fn the_admission_refuses_another_cluster_with_a_reason_of_one_line() {
+async fn admission_rejects_another_cluster_with_a_one_line_reason() {
     let node = Node::tcp().await;
     let peer = node.peer_as(NodeIdentity::new(1, 8, secret()), 2);
     assert_eq!(refusal(&peer).await, "cluster 8 is not this one");
@@ -79,11 +83,12 @@ async fn the_admission_refuses_another_cluster_with_a_reason_of_one_line() {
 }
 
 #[tokio::test]
-async fn a_caller_that_joins_a_cluster_is_let_in_from_then_on() {
+async fn a_caller_that_joins_a_cluster_is_admitted_afterwards() {
     let node = Node::tcp().await;
     let joiner = NodeIdentity::new(1, 0, secret());
     let peer = node.peer_as(joiner.clone(), 2);
     assert_eq!(refusal(&peer).await, "cluster 0 is not this one");
+
     joiner.set_cluster(CLUSTER);
     let peer = node.peer_as(joiner, 2);
     assert!(echo(&peer, b"").await.is_ok());
@@ -91,7 +96,7 @@ async fn a_caller_that_joins_a_cluster_is_let_in_from_then_on() {
 }
 
 #[tokio::test]
-async fn who_was_let_in_before_a_node_joined_a_cluster_is_judged_again_once_it_has() {
+async fn callers_are_checked_again_after_the_node_joins_a_cluster() {
     let newcomer = NodeIdentity::new(2, 0, secret());
     let own = newcomer.clone();
     let admits = move |hello: &Hello| match own.cluster() {
@@ -99,6 +104,7 @@ async fn who_was_let_in_before_a_node_joined_a_cluster_is_judged_again_once_it_h
         _ => Ok(()),
     };
     let node = Node::admitting(&TcpNet::default(), "127.0.0.1:0", newcomer.clone(), admits).await;
+
     let joiner = NodeIdentity::new(3, 0, secret());
     let (member, joiner_peer, foreign) = (
         node.peer(),
@@ -108,9 +114,12 @@ async fn who_was_let_in_before_a_node_joined_a_cluster_is_judged_again_once_it_h
     for peer in [&member, &joiner_peer, &foreign] {
         assert!(echo(peer, b"").await.is_ok());
     }
-    [newcomer, joiner].iter().for_each(|identity| identity.set_cluster(CLUSTER));
+
+    newcomer.set_cluster(CLUSTER);
+    joiner.set_cluster(CLUSTER);
     assert!(echo(&member, b"").await.is_ok(), "a member's connection goes on");
-    // Its present connection ends without an answer. The next attempt gets the reason.
+
+    // The existing connection is closed without a response. The next attempt gets the reason.
     assert!(matches!(echo(&foreign, b"").await, Err(PeerError::Unreachable(_))));
     assert_eq!(refusal(&foreign).await, "cluster 7 is here");
     assert!(matches!(echo(&joiner_peer, b"").await, Err(PeerError::Unreachable(_))));
@@ -119,74 +128,79 @@ async fn who_was_let_in_before_a_node_joined_a_cluster_is_judged_again_once_it_h
 }
 
 #[tokio::test]
-async fn a_connection_that_reached_another_node_is_refused() {
+async fn a_connection_to_the_wrong_node_is_rejected() {
     let node = Node::tcp().await;
     let peer = node.peer_as(identity(1), 3);
     assert_eq!(refusal(&peer).await, "this is node 2, not node 3");
-    let whoever = node.peer_as(identity(1), 0);
-    assert!(echo(&whoever, b"").await.is_ok());
+    let any_node = node.peer_as(identity(1), 0);
+    assert!(echo(&any_node, b"").await.is_ok());
     node.stop().await;
 }
 
 #[tokio::test]
-async fn both_nodes_know_each_others_start_and_the_admission_sees_who_calls() {
+async fn both_sides_learn_each_others_start_and_admission_sees_the_caller() {
     let (near, far) = tokio::io::duplex(4096);
     let (us, them) = (identity(1).with_start(8), identity(2).with_start(9));
     let (stream, seen) = (Some(CallKind::Snapshot), parking_lot::Mutex::default());
-    let see = |hello: &Hello| {
+    let record_caller = |hello: &Hello| {
         *seen.lock() = Some(hello.clone());
         Ok(())
     };
-    let (out, taken) = tokio::join!(
+
+    let (initiated, accepted) = tokio::join!(
         handshake::call_out(Box::new(near), &us, 2, stream),
-        handshake::take_in(Box::new(far), &them, see)
+        handshake::take_in(Box::new(far), &them, record_caller)
     );
-    assert_eq!(out.map(|opened| opened.start), Ok(Some(9)));
+
+    assert_eq!(initiated.map(|opened| opened.start), Ok(Some(9)));
     let expected =
         Hello { cluster: CLUSTER, from: 1, start: Some(8), stream, remote: String::new() };
-    assert_eq!(taken.map(|(hello, _)| hello).unwrap(), expected);
+    assert_eq!(accepted.map(|(hello, _)| hello).unwrap(), expected);
     assert_eq!(*seen.lock(), Some(expected));
 }
 
 #[tokio::test]
-async fn a_caller_refuses_an_acceptor_of_another_cluster() {
+async fn a_caller_rejects_an_acceptor_of_another_cluster() {
     let (near, far) = tokio::io::duplex(4096);
     let (us, them) = (identity(1), NodeIdentity::new(2, 9, secret()));
-    let (out, _) = tokio::join!(
+    let (initiated, _) = tokio::join!(
         handshake::call_out(Box::new(near), &us, 2, None),
         handshake::take_in(Box::new(far), &them, |_| Ok(()))
     );
     let reason = PeerError::Refused("node 2 belongs to another cluster".to_owned());
-    assert_eq!(out.map(drop), Err(reason));
+    assert_eq!(initiated.map(drop), Err(reason));
 }
 
 #[tokio::test]
-async fn a_caller_refuses_an_acceptor_that_does_not_know_the_secret() {
+async fn a_caller_rejects_an_acceptor_that_does_not_know_the_secret() {
     let (near, mut far) = tokio::io::duplex(4096);
     let us = identity(1);
     let impostor = async move {
         let challenge = [&[1u8][..], &[5; 32]].concat();
-        // Cluster, node and a made-up proof.
-        let said = [&CLUSTER.to_le_bytes()[..], &2u64.to_le_bytes(), &[6; 32]].concat();
-        for body in [challenge, [&[1], &said[..]].concat()] {
+        // The cluster id, the node id and a bogus proof.
+        let welcome = [&CLUSTER.to_le_bytes()[..], &2u64.to_le_bytes(), &[6; 32]].concat();
+        for body in [challenge, [&[1], &welcome[..]].concat()] {
             far.write_all(&frame(&body)).await.unwrap();
         }
         far
     };
-    let (out, _far) = tokio::join!(handshake::call_out(Box::new(near), &us, 2, None), impostor);
+
+    let (initiated, _far) =
+        tokio::join!(handshake::call_out(Box::new(near), &us, 2, None), impostor);
     let reason = "the node that answered does not know the cluster's secret";
-    assert_eq!(out.map(drop), Err(PeerError::Refused(reason.to_owned())));
+    assert_eq!(initiated.map(drop), Err(PeerError::Refused(reason.to_owned())));
 }
 
 fn frame(body: &[u8]) -> Vec<u8> {
     [&frame_header([body, &[]])[..], body].concat()
 }
 
-/// Sends a hello of some version to an acceptor and returns the body of its answer.
+/// Sends a hello with protocol `version` to an acceptor, and returns the body of its response.
 async fn answer_to(version: u16, hello: &HelloFrame) -> Bytes {
     let (mut near, far) = tokio::io::duplex(4096);
     let them = identity(2);
     near.write_all(&frame(&hello_body(version, hello))).await.unwrap();
+
     let mut reader = FrameReader::new(near, PEER_HANDSHAKE_BYTES_MAX);
     tokio::select! {
         body = reader.next() => body.unwrap(),
@@ -198,7 +212,7 @@ async fn answer_to(version: u16, hello: &HelloFrame) -> Bytes {
 }
 
 #[tokio::test]
-async fn other_versions_are_refused_with_a_reason() {
+async fn other_versions_are_rejected_with_a_reason() {
     let hello = || HelloFrame { cluster: CLUSTER, from: 1, to: 2, purpose: 0, nonce: [0; 32] };
     for version in [0, PROTOCOL_VERSION + 1, u16::MAX] {
         let expected = format!("\0node 2 speaks version 1 of the protocol, not {version}");
@@ -208,14 +222,15 @@ async fn other_versions_are_refused_with_a_reason() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn somebody_who_says_nothing_is_not_waited_for() {
+async fn a_silent_peer_times_out_the_handshake() {
     let them = identity(2);
     let (_near, far) = tokio::io::duplex(4096);
-    let taken = handshake::take_in(Box::new(far), &them, members).await;
-    assert!(matches!(taken, Err(PeerError::Unreachable(_))));
+    let accepted = handshake::take_in(Box::new(far), &them, members).await;
+    assert!(matches!(accepted, Err(PeerError::Unreachable(_))));
+
     let (near, _far) = tokio::io::duplex(4096);
-    let out = handshake::call_out(Box::new(near), &them, 1, None).await;
-    assert!(matches!(out, Err(PeerError::Unreachable(_))));
+    let initiated = handshake::call_out(Box::new(near), &them, 1, None).await;
+    assert!(matches!(initiated, Err(PeerError::Unreachable(_))));
 }
 
 #[test]
@@ -226,9 +241,9 @@ fn a_secret_is_not_printed() {
 }
 
 #[test]
-fn kinds_have_the_numbers_from_one_without_gap() {
-    for (at, kind) in CallKind::ALL.into_iter().enumerate() {
-        assert_eq!(usize::from(kind.number()), at + 1);
+fn call_kinds_are_numbered_consecutively_from_one() {
+    for (index, kind) in CallKind::ALL.into_iter().enumerate() {
+        assert_eq!(usize::from(kind.number()), index + 1);
         assert_eq!(CallKind::from_number(kind.number()), Some(kind));
     }
     assert_eq!(CallKind::from_number(0), None);

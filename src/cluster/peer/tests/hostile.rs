@@ -23,32 +23,33 @@ async fn read_from(bytes: &[u8], limit: usize) -> std::io::Result<Bytes> {
 }
 
 #[tokio::test]
-async fn a_frame_beyond_the_limit_is_refused_by_its_header_alone() {
+async fn an_oversized_frame_is_rejected_from_its_header_alone() {
     let header = [&1001u32.to_le_bytes()[..], &[0; 4]].concat();
-    let refused = read_from(&header, 1000).await.unwrap_err();
-    assert_eq!(refused.to_string(), "a frame has 1001 bytes, but the limit is 1000");
+    let err = read_from(&header, 1000).await.unwrap_err();
+    assert_eq!(err.to_string(), "a frame has 1001 bytes, but the limit is 1000");
     assert_eq!(read_from(&frame(&[7; 1000]), 1000).await.unwrap()[..], [7; 1000]);
 }
 
 #[tokio::test]
-async fn another_protocol_at_the_address_of_a_node_is_named() {
-    for (answer, name) in [
+async fn the_error_identifies_http_and_tls_servers() {
+    for (response, expected) in [
         (&b"HTTP/1.1 400 Bad Request\r\n"[..], "an HTTP server answers there"),
-        // An alert has 7 bytes, and the header of a frame 8.
+        // A TLS alert is 7 bytes long, one less than a frame header.
         (&[0x15, 3, 3, 0, 2, 2, 10][..], "the port uses TLS"),
     ] {
-        let why = read_from(answer, 1000).await.unwrap_err().to_string();
-        assert!(why.contains(name), "{why}");
+        let message = read_from(response, 1000).await.unwrap_err().to_string();
+        assert!(message.contains(expected), "{message}");
     }
 }
 
 #[tokio::test]
-async fn a_truncated_frame_is_an_end_and_a_changed_bit_is_damage() {
+async fn a_truncated_frame_is_eof_and_a_flipped_bit_fails_the_checksum() {
     let whole = frame(b"some body");
     for length in 0..whole.len() {
-        let cut = read_from(&whole[..length], 1000).await.unwrap_err();
-        assert_eq!(cut.kind(), std::io::ErrorKind::UnexpectedEof, "{length} bytes: {cut}");
+        let err = read_from(&whole[..length], 1000).await.unwrap_err();
+        assert_eq!(err.kind(), std::io::ErrorKind::UnexpectedEof, "{length} bytes: {err}");
     }
+
     for bit in 32..whole.len() * 8 {
         let mut changed = whole.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
@@ -58,24 +59,26 @@ async fn a_truncated_frame_is_an_end_and_a_changed_bit_is_damage() {
 }
 
 #[tokio::test]
-async fn an_unknown_kind_is_refused_and_the_connection_lives_on() {
+async fn an_unknown_kind_fails_the_call_but_not_the_connection() {
     let node = Node::tcp().await;
     let io = TcpNet::default().connect(&node.addr).await.unwrap();
     let mut opened = call_out(io, &identity(1), 2, None).await.map_err(drop).unwrap();
+
     for (kind, id) in [(0, 1), (99, 2), (CallKind::Vote.number(), 3)] {
         let call = Message::Call { kind, id, payload: Bytes::new() };
         opened.writer.write(call).await.unwrap();
     }
-    let mut failed = 0;
+
+    let mut failures = 0;
     loop {
         match Message::decode(opened.reader.next().await.unwrap()).unwrap() {
             Message::Failure { id: 1 | 2, reason } if reason.contains("no call of kind") => {
-                failed += 1
+                failures += 1
             }
             Message::Answer { id: 3, .. } => {}
             other => panic!("{other:?}"),
         }
-        if failed == 2 {
+        if failures == 2 {
             break;
         }
     }
@@ -83,7 +86,7 @@ async fn an_unknown_kind_is_refused_and_the_connection_lives_on() {
 }
 
 #[tokio::test]
-async fn a_message_that_has_no_place_closes_the_connection() {
+async fn an_unexpected_message_closes_the_connection() {
     let node = Node::tcp().await;
     for message in [
         Message::End,
@@ -98,7 +101,7 @@ async fn a_message_that_has_no_place_closes_the_connection() {
     node.stop().await;
 }
 
-/// Any message.
+/// Generates arbitrary messages.
 fn messages() -> impl Strategy<Value = Message> {
     let payload = || vec(any::<u8>(), 0..200).prop_map(Bytes::from);
     prop_oneof![
@@ -119,17 +122,18 @@ thread_local! {
     static PANICS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Runs a test on this thread and fails when anything on it panicked, also within a task, where tokio keeps
-/// it quiet.
+/// Runs `test` on this thread and fails if anything panicked, including in spawned tasks, whose
+/// panics tokio swallows.
 fn run_and_count_panics(test: impl Future<Output = ()>) {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let usual = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             PANICS.set(PANICS.get() + 1);
-            usual(info);
+            default_hook(info);
         }));
     });
+
     let before = PANICS.get();
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -140,7 +144,8 @@ fn run_and_count_panics(test: impl Future<Output = ()>) {
     assert_eq!(PANICS.get(), before, "a task panicked");
 }
 
-/// Bytes of no meaning, bodies of no meaning in sound frames, or messages in sound frames.
+/// Generates random bytes, valid frames with random bodies, or valid frames with arbitrary
+/// messages.
 fn garbage() -> impl Strategy<Value = Vec<u8>> {
     let bodies = vec(any::<u8>(), 0..100);
     prop_oneof![
@@ -156,21 +161,22 @@ fn encode(message: Message) -> Vec<u8> {
     frame(&[header, BytesMut::from(payload)].concat())
 }
 
-/// Sends garbage, hangs up, and reads what comes until the other side has hung up too.
+/// Sends `garbage`, hangs up, and reads until the other side hangs up too.
 async fn attack(mut io: DuplexStream, garbage: &[u8]) {
     io.write_all(garbage).await.ok();
     io.shutdown().await.ok();
     io.read_to_end(&mut Vec::new()).await.ok();
 }
 
-/// The same after a handshake that went well.
+/// Like `send_garbage`, but after a successful handshake.
 async fn betray(mut opened: Opened, garbage: &[u8]) {
     opened.writer.io.write_all(garbage).await.ok();
     opened.writer.shutdown().await.ok();
     while opened.reader.next().await.is_ok() {}
 }
 
-/// Connects two ends, of which one will serve as node 2 and the other is returned.
+/// Starts node 2 on one end of an in-memory connection, and returns the other end with the server's
+/// task.
 async fn served(stop: &CancellationToken) -> (DuplexStream, JoinHandle<()>) {
     struct One(Option<DuplexStream>);
     impl Acceptor for One {
@@ -184,6 +190,7 @@ async fn served(stop: &CancellationToken) -> (DuplexStream, JoinHandle<()>) {
             String::new()
         }
     }
+
     let (near, far) = tokio::io::duplex(1 << 20);
     let open = || Arc::new(Semaphore::new(1_000));
     let fixture = Fixture::new(open(), open(), members);
@@ -192,7 +199,7 @@ async fn served(stop: &CancellationToken) -> (DuplexStream, JoinHandle<()>) {
     (near, tokio::spawn(serving))
 }
 
-/// The other end of a peer's connections, each handed out once.
+/// A network that hands the far end of each new connection to the test.
 struct Caught(tokio::sync::mpsc::UnboundedSender<DuplexStream>);
 
 impl Net for Caught {
@@ -217,6 +224,7 @@ proptest! {
             let (near, far) = tokio::io::duplex(100);
             let mut writer = FrameWriter::new(near);
             let mut reader = FrameReader::new(far, PEER_FRAME_BYTES_MAX);
+
             let writing = async {
                 for message in all.clone() {
                     writer.write(message).await.unwrap();
@@ -233,7 +241,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_of_no_meaning_decode_to_nothing_or_to_themselves(body in vec(any::<u8>(), 0..40)) {
+    fn random_bytes_fail_to_decode_or_round_trip(body in vec(any::<u8>(), 0..40)) {
         if let Some(message) = Message::decode(Bytes::from(body.clone()))
             && !matches!(message, Message::Failure { .. })
         {
@@ -246,6 +254,7 @@ proptest! {
         run_and_count_panics(async {
             let stop = CancellationToken::new();
             let (mut io, serving) = served(&stop).await;
+
             match stage {
                 0 => attack(io, &garbage).await,
                 1 => {
@@ -260,6 +269,7 @@ proptest! {
                     betray(opened.map_err(drop).unwrap(), &garbage).await;
                 }
             }
+
             stop.cancel();
             serving.await.unwrap();
         });
@@ -271,6 +281,7 @@ proptest! {
             let (sender, mut caught) = tokio::sync::mpsc::unbounded_channel();
             let stop = CancellationToken::new();
             let peer = Peer::new(Arc::new(Caught(sender)), identity(1), 2, "", None, &stop);
+
             let hostile = async {
                 let mut io = caught.recv().await.unwrap();
                 if stage > 1 {
@@ -282,6 +293,7 @@ proptest! {
                 }
                 attack(io, &garbage).await;
             };
+
             let using = async {
                 if stage == 3 {
                     let (sender, mut receiver) = peer.open_stream(CallKind::Submit).await.map_err(drop)?;
@@ -293,7 +305,8 @@ proptest! {
                     peer.call(CallKind::Vote, Bytes::new(), LONG).await.map(drop).map_err(drop)
                 }
             };
-            // Ends with something, and the peer is still good for an orderly close.
+
+            // Any result is fine, as long as both sides finish and the peer still closes cleanly.
             let _: (Result<(), ()>, ()) = tokio::join!(using, hostile);
             peer.close().await;
         });

@@ -1,4 +1,4 @@
-//! Two nodes and what can go wrong between them.
+//! Tests of connections between two nodes, including their failure modes.
 
 mod calls;
 mod faults;
@@ -22,7 +22,7 @@ use crate::types::NodeId;
 
 use super::*;
 
-/// Long enough never to be reached unless something hangs.
+/// A timeout that is only reached if something hangs.
 const LONG: Duration = Duration::from_secs(60);
 const CLUSTER: u128 = 7;
 
@@ -34,7 +34,7 @@ fn identity(node: NodeId) -> NodeIdentity {
     NodeIdentity::new(node, CLUSTER, secret())
 }
 
-/// Lets in nodes of the test's cluster.
+/// Admits only nodes of the test cluster. The error has a line break, to test that it is removed.
 fn members(hello: &Hello) -> Result<(), String> {
     match hello.cluster {
         CLUSTER => Ok(()),
@@ -42,13 +42,13 @@ fn members(hello: &Hello) -> Result<(), String> {
     }
 }
 
-/// Does something different for each kind.
+/// A handler whose behaviour depends on the kind of call or stream.
 struct Fixture {
-    /// Calls of kind `Append` wait for one permit each.
+    /// Each `Append` call waits for one permit.
     gate: Arc<Semaphore>,
-    /// Gets one permit for each call of kind `Append` that has begun.
+    /// Gains a permit whenever an `Append` call starts.
     begun: Arc<Semaphore>,
-    /// Calls of kind `Lost` that have begun: each is answered with how many there were before it.
+    /// Counts `Lost` calls. Each one responds with the number of calls before it.
     numbered: AtomicU32,
     admits: Admits,
 }
@@ -81,6 +81,7 @@ impl Handler for Fixture {
             let number = self.numbered.fetch_add(1, Ordering::Relaxed);
             return std::future::ready(Ok(Bytes::from(number.to_string()))).boxed();
         }
+
         async move {
             match kind {
                 CallKind::Status => Ok(Bytes::from(format!("hello {from}"))),
@@ -109,20 +110,21 @@ impl Handler for Fixture {
             while let Some(Ok(item)) = receiver.next().await {
                 bytes += item.len();
                 match kind {
-                    // Fails in tests that hang up.
+                    // Sending fails in tests that hang up.
                     CallKind::Submit => sender.send(item).await.unwrap_or_default(),
                     CallKind::Touch => return,
                     _ => {}
                 }
             }
-            // Fails in tests that cut the connection.
+
+            // Report the total size. Sending fails in tests that cut the connection.
             sender.send(Bytes::from(bytes.to_string())).await.ok();
         }
         .boxed()
     }
 }
 
-/// A node that serves the fixture.
+/// A node that serves [`Fixture`].
 struct Node {
     addr: String,
     gate: Arc<Semaphore>,
@@ -145,6 +147,7 @@ impl Node {
         let acceptor = net.listen(addr).await.unwrap();
         let addr = acceptor.addr();
         let shutdown = CancellationToken::new();
+
         let (gate, begun) = (Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
         let fixture = Fixture::new(gate.clone(), begun.clone(), admits);
         let serving = serve(acceptor, identity, Arc::new(fixture), shutdown.clone());
@@ -155,7 +158,7 @@ impl Node {
         Node::start(&TcpNet::default(), "127.0.0.1:0", 2).await
     }
 
-    /// Node 1's handle to this node, which it takes for node 2.
+    /// Returns node 1's handle to this node, which it expects to be node 2.
     fn peer(&self) -> Peer {
         self.peer_as(identity(1), 2)
     }

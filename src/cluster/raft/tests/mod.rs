@@ -1,4 +1,4 @@
-//! The adapters of log and state machine: openraft's own suite of tests for them, and what it does not ask.
+//! Tests of the log and state machine adapters: openraft's own suite, and what that does not cover.
 
 mod order;
 mod snapshots;
@@ -26,7 +26,7 @@ use crate::storage::{
 use crate::tree::Tree;
 use crate::types::{CreateMode, Data, Op, Outcome, SessionId, Txn, TxnTime, ZnodePath};
 
-/// Keeps the state that it was told of last.
+/// A sink that remembers the latest state.
 #[derive(Default)]
 struct Seen {
     tree: Mutex<Tree>,
@@ -42,7 +42,7 @@ impl ApplySink for Seen {
     }
 }
 
-/// All that a node stores, opened.
+/// A node's opened storage.
 struct Store {
     wal: WalHandle,
     log: LogStore,
@@ -52,22 +52,26 @@ struct Store {
 }
 
 impl Store {
-    fn open(disk: Arc<dyn Disk>, shelf: impl FnOnce(Option<u64>) -> SnapshotStore) -> Store {
+    fn open(
+        disk: Arc<dyn Disk>,
+        open_snapshots: impl FnOnce(Option<u64>) -> SnapshotStore,
+    ) -> Store {
         let (log, recovered) = Log::open(disk).unwrap();
         let wal = spawn_writer(log, Box::new(|| 0)).unwrap();
-        Store::over(wal, recovered, shelf)
+        Store::over(wal, recovered, open_snapshots)
     }
 
     fn over(
         wal: WalHandle,
         recovered: Recovered,
-        shelf: impl FnOnce(Option<u64>) -> SnapshotStore,
+        open_snapshots: impl FnOnce(Option<u64>) -> SnapshotStore,
     ) -> Store {
         let log = LogStore::new(wal.clone(), &recovered).unwrap();
         let snapshot = recovered.snapshot().unwrap();
-        let shelf = shelf(snapshot.as_ref().map(|pointer| pointer.generation));
-        let snapshots = Snapshots::open(shelf, wal.clone(), snapshot, Clock::system());
+        let store = open_snapshots(snapshot.as_ref().map(|pointer| pointer.generation));
+        let snapshots = Snapshots::open(store, wal.clone(), snapshot, Clock::system());
         let snapshots = snapshots.unwrap();
+
         let seen = Arc::new(Seen::default());
         let machine = StateMachine::new(snapshots.clone(), seen.clone(), Tree::new());
         Store { wal, log, snapshots, machine, seen }
@@ -75,8 +79,8 @@ impl Store {
 
     fn in_memory(disk: &MemoryDisk, disks: &MemoryDisks) -> Store {
         let disks = disks.clone();
-        let shelf = |keep| SnapshotStore::in_memory(disks, keep).unwrap();
-        Store::open(Arc::new(disk.clone()), shelf)
+        let open_snapshots = |current| SnapshotStore::in_memory(disks, current).unwrap();
+        Store::open(Arc::new(disk.clone()), open_snapshots)
     }
 
     async fn apply(&mut self, entries: Vec<Entry>) {
@@ -89,13 +93,13 @@ pub(super) fn log_id(term: u64, index: u64) -> LogId {
     openraft::testing::log_id::<TypeConfig>(term, 1, index)
 }
 
-/// An entry of that many bytes, about.
+/// Returns an entry with a payload of `bytes` bytes.
 pub(super) fn entry(term: u64, index: u64, bytes: usize) -> Entry {
     let payload = EntryPayload::Normal(EncodedBatch(vec![index as u8; bytes].into()));
     openraft::Entry { log_id: log_id(term, index), payload }
 }
 
-/// An entry that creates a znode with that much data.
+/// Returns an entry that creates a znode with `data_bytes` bytes of data.
 fn creation(index: u64, data_bytes: usize) -> Entry {
     let op = Op::Create {
         parent: ZnodePath::root(),
@@ -128,7 +132,7 @@ fn vote(term: u64) -> Vote {
     Vote::new(term, 1)
 }
 
-/// Appends without waiting. The result is ready when the entries are durable.
+/// Appends `entries` without waiting. The returned receiver completes once they are durable.
 async fn append(
     log: &mut LogStore,
     entries: Vec<Entry>,

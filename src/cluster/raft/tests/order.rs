@@ -1,4 +1,5 @@
-//! When entries can be read, what a crash may leave of vote, log and commit index, and how much one read gives.
+//! Tests of write ordering: when entries become readable, what a crash can leave of the vote, the
+//! log and the commit index, and how much one read returns.
 
 use std::sync::Arc;
 
@@ -11,15 +12,16 @@ use super::{Store, append, entry, log_id, vote};
 use crate::limits::{APPEND_BYTES_MAX, WAL_COMMIT_BYTES_MAX};
 use crate::storage::{Log, MemoryDisk, MemoryDisks, SnapshotStore, WalWriter, wal};
 
-/// Returns a store and its writer, which works only when the test calls it.
+/// Returns a store whose writer only runs when the test steps it.
 fn by_hand(disk: &MemoryDisk) -> (Store, WalWriter) {
     let (log, recovered) = Log::open(Arc::new(disk.clone())).unwrap();
     let (handle, writer) = wal(log, Box::new(|| 0), Box::new(|| ()));
-    let shelf = |keep| SnapshotStore::in_memory(MemoryDisks::new(), keep).unwrap();
-    (Store::over(handle, recovered, shelf), writer)
+    let open_snapshots = |current| SnapshotStore::in_memory(MemoryDisks::new(), current).unwrap();
+    (Store::over(handle, recovered, open_snapshots), writer)
 }
 
-/// What a node that starts from this disk now finds: its vote's term, its log's last index, its commit index.
+/// Returns what a node would recover from `disk` right now: the term of its vote, its last log
+/// index and its commit index.
 async fn found(disk: &MemoryDisk) -> (u64, Option<u64>, Option<u64>) {
     let (mut store, _writer) = by_hand(disk);
     let vote = store.log.read_vote().await.unwrap();
@@ -37,6 +39,7 @@ async fn an_entry_is_readable_before_it_is_durable_and_acknowledged_only_then() 
     let disk = MemoryDisk::new();
     let (mut store, mut writer) = by_hand(&disk);
     let mut reader = store.log.get_log_reader().await;
+
     let mut durable = append(&mut store.log, vec![entry(1, 0, 10), entry(1, 1, 10)]).await;
     let read = reader.try_get_log_entries(0..9).await.unwrap();
     assert_eq!(read, [entry(1, 0, 10), entry(1, 1, 10)]);
@@ -49,10 +52,11 @@ async fn an_entry_is_readable_before_it_is_durable_and_acknowledged_only_then() 
 }
 
 #[tokio::test]
-async fn a_vote_waits_for_the_entries_before_it_and_is_not_read_before_it_is_durable() {
+async fn a_vote_is_ordered_after_earlier_entries_and_only_readable_once_durable() {
     let disk = MemoryDisk::new();
     let (mut store, mut writer) = by_hand(&disk);
-    // Each is too large to share a commit with what follows.
+
+    // This entry is too large to share a commit with the vote.
     let _durable = append(&mut store.log, vec![entry(1, 0, WAL_COMMIT_BYTES_MAX)]).await;
     let mut reader = store.log.get_log_reader().await;
     let new_vote = vote(2);
@@ -66,6 +70,7 @@ async fn a_vote_waits_for_the_entries_before_it_and_is_not_read_before_it_is_dur
         (&mut saving).now_or_never().is_none(),
         "a vote that a crash could take back is not given"
     );
+
     assert!(writer.step());
     saving.now_or_never().expect("it is saved").unwrap();
     assert_eq!(reader.read_vote().await.unwrap(), Some(vote(2)));
@@ -92,15 +97,17 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-/// Term of the vote, entries in the log, and up to where they are committed.
+/// The term of the vote, the number of entries in the log, and the number of committed entries.
 type DurableState = (u64, u64, u64);
 
-/// Does the steps, cuts the power, and checks that what is left is a state that was, not older than what was acknowledged.
+/// Runs `steps` and cuts the power. Checks that the recovered state is one that existed, and is no
+/// older than the last acknowledged one.
 async fn cut_after(steps: Vec<Step>, kept: usize) {
     let disk = MemoryDisk::new();
     let (mut store, mut writer) = by_hand(&disk);
     let mut states: Vec<DurableState> = vec![(0, 0, 0)];
     let mut acknowledged = 0;
+
     for step in steps {
         let (mut term, mut len, mut committed) = states[states.len() - 1];
         match step {
@@ -131,6 +138,7 @@ async fn cut_after(steps: Vec<Step>, kept: usize) {
         }
         states.push((term, len, committed));
     }
+
     drop((store, writer));
     disk.crash(kept);
     let (term, last, committed) = found(&disk).await;
@@ -139,12 +147,13 @@ async fn cut_after(steps: Vec<Step>, kept: usize) {
         committed.is_none_or(|index| index < len),
         "committed {committed:?}, log ends at {last:?}"
     );
-    let possible = |&(was_term, was_len, was_committed): &DurableState| {
-        // A commit index may be lost, and is then one that was there before.
-        (was_term, was_len) == (term, len) && committed.is_none_or(|index| index < was_committed)
+
+    let matches_recovered = |&(old_term, old_len, old_committed): &DurableState| {
+        // The latest commit index may be lost, in which case an earlier one is recovered.
+        (old_term, old_len) == (term, len) && committed.is_none_or(|index| index < old_committed)
     };
     assert!(
-        states[acknowledged..].iter().any(possible),
+        states[acknowledged..].iter().any(matches_recovered),
         "found {:?} after {:?}",
         (term, len, committed),
         &states[acknowledged..]
@@ -155,7 +164,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_power_cut_leaves_a_prefix_in_which_nothing_is_committed_that_is_not_there(
+    fn a_power_cut_leaves_a_prefix_that_contains_every_committed_entry(
         steps in steps(),
         kept in 0..4usize,
     ) {
@@ -165,12 +174,13 @@ proptest! {
 }
 
 #[tokio::test]
-async fn one_read_for_a_follower_is_bounded_in_bytes_but_gives_one_entry_at_least() {
+async fn a_replication_read_is_bounded_in_bytes_but_returns_at_least_one_entry() {
     let mut store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     let mut entries: Vec<_> =
         (0..5).map(|index| entry(1, index, APPEND_BYTES_MAX / 2 - 100)).collect();
     entries.push(entry(1, 5, APPEND_BYTES_MAX + 1));
     append(&mut store.log, entries.clone()).await.await.unwrap().unwrap();
+
     assert_eq!(store.log.limited_get_log_entries(0, 6).await.unwrap(), entries[..2]);
     assert_eq!(store.log.limited_get_log_entries(4, 6).await.unwrap(), entries[4..5]);
     assert_eq!(store.log.limited_get_log_entries(5, 6).await.unwrap(), entries[5..]);
@@ -178,10 +188,11 @@ async fn one_read_for_a_follower_is_bounded_in_bytes_but_gives_one_entry_at_leas
 }
 
 #[tokio::test]
-async fn a_stream_of_entries_goes_on_over_many_reads_and_ends_with_the_log() {
+async fn an_entry_stream_spans_many_reads_and_ends_with_the_log() {
     let mut store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     let entries: Vec<_> = (0..7).map(|index| entry(1, index, APPEND_BYTES_MAX / 3)).collect();
     append(&mut store.log, entries.clone()).await.await.unwrap().unwrap();
+
     let all: Vec<_> = store.log.entries_stream(0..7).await.map(Result::unwrap).collect().await;
     assert_eq!(all, entries);
     let some: Vec<_> = store.log.entries_stream(2..=4).await.map(Result::unwrap).collect().await;

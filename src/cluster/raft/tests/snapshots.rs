@@ -1,4 +1,4 @@
-//! Snapshots from one node's disk to another's, also when something comes between.
+//! Tests of snapshot transfer between nodes, including failures along the way.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::tree::{SnapshotWriter, Tree};
 
 const ENTRIES: u64 = 40;
 
-/// Applies what makes a snapshot of several pieces.
+/// Applies enough entries for a snapshot of several chunks.
 async fn fill(store: &mut Store) {
     store.apply((0..ENTRIES).map(|index| creation(index, 10_000)).collect()).await;
 }
@@ -36,13 +36,15 @@ async fn build(store: &mut Store) -> Snapshot {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_another_node_installs_is_the_same_state_also_after_a_restart() {
+async fn an_installed_snapshot_has_the_same_state_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let open = || {
         let disk = LogFiles::open(&dir.path().join("raft")).unwrap();
-        let shelf = |keep| SnapshotStore::open(&dir.path().join("snap"), keep).unwrap();
-        Store::open(Arc::new(disk), shelf)
+        let open_snapshots =
+            |generation| SnapshotStore::open(&dir.path().join("snap"), generation).unwrap();
+        Store::open(Arc::new(disk), open_snapshots)
     };
+
     let mut source = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     fill(&mut source).await;
     let digest = source.seen.tree.lock().digest();
@@ -54,34 +56,37 @@ async fn a_snapshot_that_another_node_installs_is_the_same_state_also_after_a_re
     target.machine.install_snapshot(&built.meta, built.snapshot).await.unwrap();
     assert_eq!(target.seen.tree.lock().digest(), digest);
     assert_eq!(target.machine.applied_state().await.unwrap().0, built.meta.last_log_id);
-    // What came before is gone, what comes after goes on from there.
+
+    // The target's earlier state is gone, and later entries apply on top of the snapshot.
     source.apply(vec![creation(ENTRIES, 1)]).await;
     target.apply(vec![creation(ENTRIES, 1)]).await;
     assert_eq!(target.seen.tree.lock().digest(), source.seen.tree.lock().digest());
 
     target.wal.close();
     drop(target);
-    let mut again = open();
-    let current = again.machine.get_current_snapshot().await.unwrap().expect("it was stored");
+    let mut reopened = open();
+    let current = reopened.machine.get_current_snapshot().await.unwrap().expect("it was stored");
     assert_eq!(current.meta, built.meta);
-    again.machine.install_snapshot(&current.meta, current.snapshot).await.unwrap();
-    assert_eq!(again.seen.tree.lock().digest(), digest);
+    reopened.machine.install_snapshot(&current.meta, current.snapshot).await.unwrap();
+    assert_eq!(reopened.seen.tree.lock().digest(), digest);
 }
 
 #[tokio::test]
-async fn a_snapshot_is_of_the_moment_it_was_begun_whatever_is_applied_meanwhile() {
+async fn a_snapshot_excludes_entries_applied_after_it_started() {
     let mut store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     fill(&mut store).await;
     let digest = store.seen.tree.lock().digest();
+
     let mut builder = store.machine.get_snapshot_builder().await;
     store.apply(vec![creation(ENTRIES, 1)]).await;
     let built = builder.build_snapshot().await.unwrap();
     assert_eq!(built.meta.last_log_id, Some(log_id(1, ENTRIES - 1)));
+
     store.machine.install_snapshot(&built.meta, built.snapshot).await.unwrap();
     assert_eq!(store.seen.tree.lock().digest(), digest);
 }
 
-/// Takes snapshots, and says what became of each.
+/// A handler that receives snapshots and reports the result of each.
 struct Taker {
     snapshots: Arc<Snapshots>,
     consensus: Consensus,
@@ -103,14 +108,14 @@ impl Handler for Taker {
         let (snapshots, consensus) = (self.snapshots.clone(), self.consensus.clone());
         let outcomes = self.outcomes.clone();
         async move {
-            // The test may be over.
+            // The test may have finished already.
             drop(outcomes.send(receive_snapshot(&snapshots, &consensus, sender, receiver).await));
         }
         .boxed()
     }
 }
 
-/// A node 2 that takes snapshots, and node 1's way to it.
+/// Node 2, which receives snapshots, and node 1's connection to it.
 struct Bed {
     links: MemoryLinks,
     disks: MemoryDisks,
@@ -128,6 +133,7 @@ impl Bed {
         let identity = |node| NodeIdentity::new(node, 7, Secret::new(b"a secret of tests"));
         let store = Store::in_memory(&MemoryDisk::new(), &disks);
         let Store { log, snapshots, machine, seen, .. } = store;
+
         let (net, token) = (links.at("2:1"), stop.clone());
         let dial: Dial = Arc::new(move |node, addr| {
             Peer::new(Arc::new(net.clone()), identity(2), node, addr, None, &token)
@@ -135,17 +141,24 @@ impl Bed {
         let (options, clock) = (Options::default(), Clock::system());
         let starting = Consensus::start(2, &options, clock, log, machine, dial);
         let consensus = starting.await.unwrap();
+
         let (sender, outcomes) = mpsc::unbounded_channel();
-        let taker = Taker { snapshots: snapshots.clone(), consensus, outcomes: sender };
+        let handler = Taker { snapshots: snapshots.clone(), consensus, outcomes: sender };
         let acceptor = links.at("2:1").listen("2:1").await.unwrap();
-        let serving = serve(acceptor, identity(2), Arc::new(taker), stop.clone());
+        let serving = serve(acceptor, identity(2), Arc::new(handler), stop.clone());
         tokio::spawn(serving);
+
         let peer = Peer::new(Arc::new(links.at("1:1")), identity(1), 2, "2:1", None, &stop);
         Bed { links, disks, snapshots, seen, outcomes, peer, stop }
     }
 
-    /// Sends what a leader would send, `spoil`ed, and ends the stream.
-    async fn send(&self, vote_term: u64, meta: &SnapshotMeta, spoil: impl FnOnce(&mut Vec<Bytes>)) {
+    /// Sends a snapshot like a leader would, after letting `corrupt` modify the stream's items.
+    async fn send(
+        &self,
+        vote_term: u64,
+        meta: &SnapshotMeta,
+        corrupt: impl FnOnce(&mut Vec<Bytes>),
+    ) {
         let mut items = vec![header(vote_term, meta)];
         let mut writer = SnapshotWriter::new(sample().await.0);
         while let Some(chunk) = writer.next_chunk() {
@@ -153,10 +166,11 @@ impl Bed {
         }
         assert!(items.len() > 4, "{} pieces", items.len());
         items.push(Bytes::new());
-        spoil(&mut items);
+        corrupt(&mut items);
+
         let (sender, mut receiver) = self.peer.open_stream(CallKind::Snapshot).await.unwrap();
         for item in items {
-            // The receiver may have refused already.
+            // The receiver may have rejected the snapshot already.
             if sender.send(item).await.is_err() {
                 break;
             }
@@ -182,13 +196,13 @@ fn header(vote_term: u64, meta: &SnapshotMeta) -> Bytes {
     codec::encode(&(vote, Meta::of(meta))).into()
 }
 
-/// Reads the current snapshot from a store that was just opened.
+/// Loads the current snapshot from a freshly opened `store`.
 fn read_back(store: &SnapshotStore, snapshots: &Arc<Snapshots>) -> Tree {
     let current = snapshots.current().unwrap().unwrap().snapshot.stored.unwrap();
     load(&store.keep(current.pointer).unwrap()).unwrap()
 }
 
-/// A state and what it stands for.
+/// Returns a sample state and its snapshot metadata.
 async fn sample() -> (Tree, SnapshotMeta) {
     let mut source = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     fill(&mut source).await;
@@ -208,20 +222,21 @@ async fn a_received_snapshot_is_installed_and_stored() {
     assert_eq!(bed.outcome().await, Ok(()));
     assert_eq!(bed.seen.tree.lock().digest(), tree.digest());
     assert_eq!(bed.snapshots.current().unwrap().unwrap().meta, meta);
+
     let reopened = SnapshotStore::in_memory(bed.disks.clone(), Some(1)).unwrap();
     assert_eq!(read_back(&reopened, &bed.snapshots).digest(), tree.digest());
 }
 
 #[tokio::test]
-async fn a_snapshot_that_comes_damaged_or_in_part_is_refused_and_leaves_nothing_behind() {
-    type Spoil = fn(&mut Vec<Bytes>);
+async fn a_damaged_or_partial_snapshot_is_rejected_and_leaves_nothing_behind() {
+    type Corruption = fn(&mut Vec<Bytes>);
     let flip = |bytes: &Bytes| {
         let mut bytes = bytes.to_vec();
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         Bytes::from(bytes)
     };
-    let cases: [(&str, Spoil); 7] = [
+    let cases: [(&str, Corruption); 7] = [
         ("no header", |items| items.clear()),
         ("a header that is none", |items| items[0] = Bytes::from_static(b"what?")),
         ("a header alone", |items| items.truncate(1)),
@@ -230,18 +245,21 @@ async fn a_snapshot_that_comes_damaged_or_in_part_is_refused_and_leaves_nothing_
         ("a piece missing", |items| drop(items.remove(2))),
         ("a piece twice", |items| items.insert(2, items[2].clone())),
     ];
+
     let mut bed = Bed::new().await;
     let (_, meta) = sample().await;
-    for (what, spoil) in cases {
-        bed.send(1, &meta, spoil).await;
+    for (what, corrupt) in cases {
+        bed.send(1, &meta, corrupt).await;
         assert!(bed.outcome().await.is_err(), "{what}");
         assert!(bed.disks.generations().is_empty(), "{what}");
     }
+
     bed.send(1, &meta, |items| items[2] = flip(&items[2])).await;
     assert!(bed.outcome().await.is_err(), "a flipped bit");
     assert!(bed.disks.generations().is_empty());
     assert!(bed.snapshots.current().unwrap().is_none());
     assert_eq!(bed.seen.tree.lock().digest(), Tree::new().digest());
+
     bed.send(1, &meta, |_| ()).await;
     assert_eq!(bed.outcome().await, Ok(()), "and a good one is taken after all of these");
 }
@@ -250,6 +268,7 @@ async fn a_snapshot_that_comes_damaged_or_in_part_is_refused_and_leaves_nothing_
 async fn a_snapshot_whose_sender_is_cut_off_leaves_nothing_behind() {
     let mut bed = Bed::new().await;
     let (tree, meta) = sample().await;
+
     let (sender, _receiver) = bed.peer.open_stream(CallKind::Snapshot).await.unwrap();
     sender.send(header(1, &meta)).await.unwrap();
     let mut writer = SnapshotWriter::new(tree);
@@ -257,31 +276,34 @@ async fn a_snapshot_whose_sender_is_cut_off_leaves_nothing_behind() {
     while bed.disks.generations().is_empty() {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
+
     bed.links.set_link("1:1", "2:1", false);
     assert!(bed.outcome().await.is_err());
     assert!(bed.disks.generations().is_empty());
 }
 
 #[tokio::test]
-async fn a_whole_snapshot_that_consensus_does_not_want_leaves_nothing_behind() {
+async fn an_outdated_snapshot_leaves_nothing_behind() {
     let mut bed = Bed::new().await;
     let (_, meta) = sample().await;
     bed.send(5, &meta, |_| ()).await;
     assert_eq!(bed.outcome().await, Ok(()));
     let kept = bed.disks.generations();
-    // From a leader of an earlier term, and once more what is there already.
+
+    // Send it from a leader of an earlier term, and then again in the current term.
     for term in [4, 5] {
         bed.send(term, &meta, |_| ()).await;
         assert_eq!(bed.outcome().await, Ok(()), "it is answered");
         assert_eq!(bed.disks.generations(), kept, "term {term}");
     }
+
     assert_eq!(bed.snapshots.current().unwrap().unwrap().meta, meta);
     let reopened = SnapshotStore::in_memory(bed.disks.clone(), Some(kept[0])).unwrap();
     read_back(&reopened, &bed.snapshots);
 }
 
 #[tokio::test]
-async fn an_own_snapshot_that_is_finished_late_does_not_replace_a_newer_one() {
+async fn a_local_snapshot_that_finishes_late_does_not_replace_a_newer_one() {
     let (disk, disks) = (MemoryDisk::new(), MemoryDisks::new());
     let mut source = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     fill(&mut source).await;
@@ -291,9 +313,11 @@ async fn an_own_snapshot_that_is_finished_late_does_not_replace_a_newer_one() {
     store.apply((0..3).map(|index| creation(index, 10)).collect()).await;
     let mut builder = store.machine.get_snapshot_builder().await;
     store.machine.install_snapshot(&newer.meta, newer.snapshot).await.unwrap();
-    // It tells consensus of the one that there is.
+
+    // The builder reports the current snapshot to Raft instead of its own.
     assert_eq!(builder.build_snapshot().await.unwrap().meta, newer.meta);
     assert_eq!(disks.generations().len(), 1);
+
     store.wal.close();
     drop((store, builder));
     let current = Store::in_memory(&disk, &disks).snapshots.current().unwrap().unwrap();
@@ -301,36 +325,41 @@ async fn an_own_snapshot_that_is_finished_late_does_not_replace_a_newer_one() {
 }
 
 #[tokio::test]
-async fn a_received_snapshot_stays_while_an_own_one_is_finished() {
+async fn a_received_snapshot_survives_a_concurrent_local_one() {
     let (tree, meta) = sample().await;
     let disks = MemoryDisks::new();
     let mut store = Store::in_memory(&MemoryDisk::new(), &disks);
     store.apply((0..3).map(|index| creation(index, 10)).collect()).await;
+
     let stored = store.snapshots.write(tree.clone(), &Meta::of(&meta)).unwrap();
     let received = store.snapshots.data(Some(stored), Some(tree.clone()));
     build(&mut store).await;
     store.machine.install_snapshot(&meta, received).await.unwrap();
+
     let reopened = SnapshotStore::in_memory(disks, Some(2)).unwrap();
     assert_eq!(read_back(&reopened, &store.snapshots).digest(), tree.digest());
 }
 
 #[tokio::test]
-async fn a_node_without_room_for_a_snapshot_goes_on_with_the_last_one() {
+async fn a_node_without_disk_space_keeps_its_previous_snapshot() {
     let disks = MemoryDisks::new();
     let mut store = Store::in_memory(&MemoryDisk::new(), &disks);
     fill(&mut store).await;
+
     disks.set_free_bytes(Some(LOG_ROOM_BYTES));
     assert_eq!(build(&mut store).await.meta, SnapshotMeta::default());
     assert!(store.snapshots.current().unwrap().is_none() && disks.generations().is_empty());
+
     disks.set_free_bytes(None);
     let first = build(&mut store).await;
     assert_eq!(
         (first.meta.last_log_id, store.snapshots.stats().failure),
         (Some(log_id(1, 39)), None)
     );
+
     store.apply(vec![creation(ENTRIES, 1)]).await;
     disks.set_free_bytes(Some(0));
     assert_eq!(build(&mut store).await.meta, first.meta);
-    let why = store.snapshots.stats().failure.unwrap();
-    assert!(why.contains("0 MiB are free, and 16 MiB are needed"), "{why}");
+    let failure = store.snapshots.stats().failure.unwrap();
+    assert!(failure.contains("0 MiB are free, and 16 MiB are needed"), "{failure}");
 }

@@ -1,4 +1,4 @@
-//! A node that starts again.
+//! Tests of a Raft node's startup and its first messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ fn member() -> Member {
 }
 
 #[tokio::test]
-async fn a_node_that_has_started_tells_the_members_that_it_knew_before() {
+async fn a_restarted_node_reports_its_members_immediately() {
     let (disk, disks) = (MemoryDisk::new(), MemoryDisks::new());
     let store = Store::in_memory(&disk, &disks);
     let wal = store.wal.clone();
@@ -49,31 +49,33 @@ async fn a_node_that_has_started_tells_the_members_that_it_knew_before() {
     first.initialize(BTreeMap::from([(1, member())])).await.unwrap();
     first.shutdown().await;
     drop(wal);
-    // On this one thread its own task has not run since unless `start` has waited for it.
+
+    // On this single thread, Raft's core task has only run by now if `start` waited for it.
     let second = start(Store::in_memory(&disk, &disks)).await;
     assert_eq!(second.status().members.len(), 1);
     second.shutdown().await;
 }
 
 #[tokio::test]
-async fn messages_of_a_leader_are_taken_up_in_the_order_in_which_they_came() {
+async fn appends_are_processed_in_arrival_order() {
     let follower = start(Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new())).await;
     let leader = Vote { committed: true, ..vote(1) };
     let message = |index: u64| {
         let rpc = AppendEntriesRequest::<TypeConfig> {
             vote: leader,
-            prev_log_id: index.checked_sub(1).map(|before| log_id(1, before)),
+            prev_log_id: index.checked_sub(1).map(|prev| log_id(1, prev)),
             entries: vec![entry(1, index, 9)],
             leader_commit: None,
         };
         Bytes::from(codec::encode(&(None::<u64>, rpc)))
     };
-    let answers: Vec<_> = (0..20).map(|index| follower.serve_append(&message(index))).collect();
-    // Whichever of them gets to run first: the last, here.
-    for answer in answers.into_iter().rev() {
-        let answer = answer.await.unwrap();
-        let answer: AppendEntriesResponse<TypeConfig> = codec::decode(&answer, 1_000).unwrap();
-        assert!(answer.is_success(), "{answer}");
+
+    let responses: Vec<_> = (0..20).map(|index| follower.serve_append(&message(index))).collect();
+    // The order of polling must not matter, so poll the last one first.
+    for response in responses.into_iter().rev() {
+        let response = response.await.unwrap();
+        let response: AppendEntriesResponse<TypeConfig> = codec::decode(&response, 1_000).unwrap();
+        assert!(response.is_success(), "{response}");
     }
     follower.shutdown().await;
 }
@@ -81,7 +83,7 @@ async fn messages_of_a_leader_are_taken_up_in_the_order_in_which_they_came() {
 #[tokio::test]
 async fn a_follower_is_current_once_its_leader_has_committed_an_entry_itself() {
     let follower = start(Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new())).await;
-    let applied_and_aged = async |entry: Entry| {
+    let apply_and_get_age = async |entry: Entry| {
         let (id, index) = (entry.log_id, entry.log_id.index);
         let rpc = AppendEntriesRequest::<TypeConfig> {
             vote: Vote::new_committed(2, 3),
@@ -93,9 +95,10 @@ async fn a_follower_is_current_once_its_leader_has_committed_an_entry_itself() {
         follower.raft.wait(None).applied_index(Some(index), "the entry").await.unwrap();
         follower.age_ms()
     };
-    assert_eq!(applied_and_aged(creation(0, 1)).await, None, "others may have committed more");
+
+    assert_eq!(apply_and_get_age(creation(0, 1)).await, None, "others may have committed more");
     let own = Entry { log_id: log_id(2, 1), ..creation(1, 1) };
-    assert!(applied_and_aged(own).await.is_some());
+    assert!(apply_and_get_age(own).await.is_some());
     follower.shutdown().await;
 }
 
@@ -109,40 +112,43 @@ fn a_leader_is_current_once_it_has_applied_an_entry_of_its_term() {
         metrics.last_applied = applied;
         assert_eq!(leads_with_all(&metrics), is_current, "{applied:?}");
     }
+
     metrics.state = ServerState::Follower;
     assert!(!leads_with_all(&metrics));
 }
 
-/// Waits until consensus has stopped by itself, and returns why.
+/// Waits until Raft stops with a fatal error, and returns that error.
 async fn ended(consensus: &Consensus) -> String {
-    let looking = async {
+    let polling = async {
         loop {
-            if let Some(why) = consensus.fatal() {
-                return why;
+            if let Some(reason) = consensus.fatal() {
+                return reason;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), looking).await.expect("it stops")
+    tokio::time::timeout(Duration::from_secs(60), polling).await.expect("it stops")
 }
 
-/// What a version of the program wrote that has more ops, or another format of batches.
+/// Returns batches from a future version of roost: one in a newer batch format, and one with an
+/// unknown op.
 fn from_the_future() -> [Bytes; 2] {
     let creation = creation(0, 1);
     let EntryPayload::Normal(EncodedBatch(known)) = creation.payload else { unreachable!() };
     let mut format = known.to_vec();
     format[0] += 1;
+
     let (time, txns) = batch::decode(&known).unwrap();
     let mut txn = txns[0].to_vec();
-    // The number of the op follows the origin, the session, and three empty fields.
-    let at = 24 + 8 + 1 + 8 + 1;
-    assert_eq!(txn[at..at + 4], [0; 4], "the place of the op in a transaction");
-    txn[at..at + 4].copy_from_slice(&[250; 4]);
+    // The op's discriminant follows the origin, the session and three empty fields.
+    let offset = 24 + 8 + 1 + 8 + 1;
+    assert_eq!(txn[offset..offset + 4], [0; 4], "the place of the op in a transaction");
+    txn[offset..offset + 4].copy_from_slice(&[250; 4]);
     [format.into(), batch::encode(time, &[txns[0].clone(), txn.into()])]
 }
 
 #[tokio::test]
-async fn what_a_newer_version_wrote_stops_the_node_with_a_line_and_changes_nothing() {
+async fn an_entry_from_a_newer_version_stops_the_node_and_changes_nothing() {
     for unknown in from_the_future() {
         let (disk, disks) = (MemoryDisk::new(), MemoryDisks::new());
         let store = Store::in_memory(&disk, &disks);
@@ -151,33 +157,38 @@ async fn what_a_newer_version_wrote_stops_the_node_with_a_line_and_changes_nothi
         consensus.initialize(BTreeMap::from([(1, member())])).await.unwrap();
         let mut leadership = consensus.leadership();
         leadership.wait_for(|now| now.leader == Some(1)).await.unwrap();
+
         let before = seen.tree.lock().digest();
-        let outcome = consensus.propose(unknown).await.await;
-        assert_eq!(outcome, Err(Error::Stopping));
-        let line = "written by a newer version of roost: upgrade this node";
-        let why = consensus.fatal().expect("it has stopped");
-        assert!(why.contains(line), "{why}");
+        let result = consensus.propose(unknown).await.await;
+        assert_eq!(result, Err(Error::Stopping));
+        let expected = "written by a newer version of roost: upgrade this node";
+        let reason = consensus.fatal().expect("it has stopped");
+        assert!(reason.contains(expected), "{reason}");
         assert_eq!(seen.tree.lock().digest(), before);
         consensus.shutdown().await;
-        // It does not continue after a restart either, until it is upgraded.
-        let why = match try_start(Store::in_memory(&disk, &disks)).await {
+
+        // A restart does not help either, until the node is upgraded.
+        let reason = match try_start(Store::in_memory(&disk, &disks)).await {
             Err(error) => error.to_string(),
-            Ok(again) => ended(&again).await,
+            Ok(restarted) => ended(&restarted).await,
         };
-        assert!(why.contains(line), "{why}");
+        assert!(reason.contains(expected), "{reason}");
     }
 }
 
 #[tokio::test]
-async fn a_node_that_may_have_voted_in_a_term_does_not_vote_again_but_follows_its_leader() {
+async fn an_abstaining_node_does_not_vote_but_follows_the_leader() {
     let follower = start(Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new())).await;
     follower.abstain(5).await.unwrap();
-    let ask = async |term| {
+
+    let request_vote = async |term| {
         let request = VoteRequest::<TypeConfig>::new(Vote::new(term, 2), None);
-        let answer = follower.serve(CallKind::Vote, codec::encode(&request).into()).await.unwrap();
-        codec::decode::<VoteResponse<TypeConfig>>(&answer, 1_000).unwrap().vote_granted
+        let response =
+            follower.serve(CallKind::Vote, codec::encode(&request).into()).await.unwrap();
+        codec::decode::<VoteResponse<TypeConfig>>(&response, 1_000).unwrap().vote_granted
     };
-    assert_eq!([ask(4).await, ask(5).await], [false; 2]);
+    assert_eq!([request_vote(4).await, request_vote(5).await], [false; 2]);
+
     let rpc = AppendEntriesRequest::<TypeConfig> {
         vote: Vote::new_committed(5, 3),
         prev_log_id: None,
@@ -192,13 +203,14 @@ async fn a_node_that_may_have_voted_in_a_term_does_not_vote_again_but_follows_it
 }
 
 #[tokio::test]
-async fn a_node_that_may_not_stand_for_election_does_not_when_its_leader_is_down_either() {
+async fn a_node_that_may_not_campaign_does_not_even_if_the_leader_is_down() {
     let consensus = start(Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new())).await;
     consensus.initialize(BTreeMap::from([(1, member())])).await.unwrap();
     let mut leadership = consensus.leadership();
     leadership.wait_for(|now| now.leader == Some(1)).await.unwrap();
     consensus.let_stand(false);
-    // Another node leads, and is never heard from again.
+
+    // Another node becomes the leader and then goes silent.
     let rpc = AppendEntriesRequest::<TypeConfig> {
         vote: Vote::new_committed(9, 2),
         prev_log_id: None,
@@ -208,8 +220,10 @@ async fn a_node_that_may_not_stand_for_election_does_not_when_its_leader_is_down
     let heartbeat = Bytes::from(codec::encode(&(None::<u64>, rpc)));
     consensus.serve_append(&heartbeat).await.unwrap();
     leadership.wait_for(|now| now.leader == Some(2)).await.unwrap();
+
     consensus.stand(0).await;
     assert_eq!(consensus.present_leadership().term, 9);
+
     consensus.let_stand(true);
     leadership.wait_for(|now| now.leader == Some(1)).await.unwrap();
     consensus.shutdown().await;
