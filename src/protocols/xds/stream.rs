@@ -1,4 +1,5 @@
-//! A client that follows services: it names them on a stream, and gets their lists whenever they change.
+//! An xDS gRPC stream: the client subscribes to resources by name, and is sent them whenever they
+//! change.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,82 +32,102 @@ use crate::node::ClientStream;
 use crate::services::{Caller, Follower, ServiceError, ServiceIndex};
 use crate::types::{AclId, Code as Refusal, Zxid, hash};
 
-/// The time between two responses with changes. A client gets changes in quick succession together.
+/// The minimum interval between updates to a client. Changes in quick succession are batched.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often a node looks whether a client may now have the lists that it was refused.
+/// How often the node checks whether a client may now read the services that it was denied.
 const RETRY: Duration = Duration::from_secs(10);
-/// How long a node waits for changes at once.
+/// The longest single wait for changes.
 const FOLLOWING: Duration = Duration::from_secs(3_600);
-/// The time between two responses with all clusters. They can have megabytes.
+/// The minimum interval between responses that contain all clusters, which can be megabytes in
+/// size.
 const CLUSTERS_PAUSE: Duration = Duration::from_secs(1);
 
-/// The version of listeners and clusters, which never change.
+/// The version of every listener and cluster, since they never change.
 const VERSION: &str = "1";
 
-/// What Envoy calls itself.
+/// Envoy's `user_agent_name`.
 const ENVOY: &str = "envoy";
 
-/// Memory for a service that a client follows, and how often its name is stored: with many others, alone, and for a listener or a cluster.
-const FOLLOWED_WITH_MANY: (usize, usize) = (96, 1);
-const FOLLOWED_ALONE: (usize, usize) = (700, 5);
-const CONSTANT: (usize, usize) = (416, 4);
+/// The estimated memory of one subscribed resource.
+struct MemoryCost {
+    /// The fixed overhead in bytes.
+    bytes: usize,
+    /// How many copies of the resource's name are stored.
+    copies: usize,
+}
 
-/// Answers a call with a stream of lists.
+/// The cost of endpoints on a stream that uses the shared change log.
+const SHARED_ENDPOINTS_COST: MemoryCost = MemoryCost { bytes: 96, copies: 1 };
+/// The cost of endpoints that have their own subscription.
+const INDIVIDUAL_ENDPOINTS_COST: MemoryCost = MemoryCost { bytes: 700, copies: 5 };
+/// The cost of a listener or a cluster.
+const RESOURCE_COST: MemoryCost = MemoryCost { bytes: 416, copies: 4 };
+
+/// Handles a state-of-the-world stream.
 pub(super) async fn whole(State(server): State<XdsServer>, request: Request) -> Response {
     serve(server, Variant::Whole, request)
 }
 
-/// Answers a call with a stream of what differs.
+/// Handles an incremental (delta) stream.
 pub(super) async fn incremental(State(server): State<XdsServer>, request: Request) -> Response {
     serve(server, Variant::Incremental, request)
 }
 
 fn serve(server: XdsServer, variant: Variant, request: Request) -> Response {
-    match ResourceStream::new(server, variant, request) {
-        Ok(talk) => grpc::stream(stream::unfold(Some(Box::new(talk)), async |talk| {
-            let mut talk = talk?;
-            match talk.next().await {
-                Ok(response) => Some((Ok(response), Some(talk))),
-                Err(status) => {
-                    if status.code == Code::Unavailable {
-                        talk.connection.iter().for_each(|connection| connection.leaving.cancel());
-                    }
-                    Some((Err(status), None))
+    let resources = match ResourceStream::new(server, variant, request) {
+        Ok(resources) => resources,
+        Err(status) => return grpc::unary(Err(status)),
+    };
+
+    // The state becomes `None` after an error, which closes the stream.
+    grpc::stream(stream::unfold(Some(Box::new(resources)), async |state| {
+        let mut resources = state?;
+        match resources.next().await {
+            Ok(response) => Some((Ok(response), Some(resources))),
+            Err(status) => {
+                // Also close the connection, so that the client can move to another node.
+                if status.code == Code::Unavailable
+                    && let Some(connection) = &resources.connection
+                {
+                    connection.leaving.cancel();
                 }
+                Some((Err(status), None))
             }
-        })),
-        Err(status) => grpc::unary(Err(status)),
-    }
+        }
+    }))
 }
 
-/// A stream.
+/// The state of one xDS stream.
 struct ResourceStream {
     server: XdsServer,
     variant: Variant,
     connection: Option<Connection>,
     authority: Vec<AclId>,
-    /// Whether the client is an Envoy.
+    /// Whether the client is Envoy, as opposed to a gRPC application.
     is_envoy: bool,
     messages: Messages,
-    /// What it follows: services by their names, or `None` for all of them if it wants many.
+    /// The subscriptions to changes: by service name, or `None` for all services if the client
+    /// wants many.
     follower: Follower<Option<Arc<str>>>,
     follows_all: bool,
-    /// The services whose lists it was refused, and when the node looks again.
+    /// The services that the client was denied. They are checked again at `retry_at`.
     refused: BTreeSet<Arc<str>>,
     retry_at: Instant,
     listeners: Subscribed,
     clusters: Subscribed,
     endpoints: Subscribed,
-    /// The listeners and clusters that the client has named, if each response has all of them.
+    /// The listeners and clusters that the client has named, pre-encoded for state-of-the-world
+    /// responses.
     named: HashMap<ResourceKind, Constants>,
-    /// If it follows all services: a hash of what decides which it sees, and the state whose changes it knows.
+    /// When watching all services: a hash of the client's visibility, and the zxid up to which
+    /// changes have been read from the change logs.
     position: Option<(u64, Zxid)>,
-    /// What it sees of them, so that the catalogue keeps it.
+    /// Keeps the client's view of all services from being evicted from the catalog.
     _seen: Weak<Mutex<ServiceIndex<Endpoints>>>,
-    /// When it can get all clusters again.
+    /// The earliest time for the next response with all clusters.
     rests_until: Instant,
     nonce: u64,
-    /// The memory for what it follows.
+    /// The memory reserved for the client's subscriptions.
     memory: Permit,
     _place: Permit,
     _reading: ClientStream,
@@ -120,11 +141,12 @@ impl ResourceStream {
     ) -> Result<ResourceStream, Status> {
         let authority = server.identify(request.extensions()).map_err(status)?;
         let site = Peer::site_of(request.extensions().get());
-        let place = server.0.streams.take(site, 1).ok_or_else(|| {
-            let why = "this node, or your address, has the maximum number of streams";
-            Status::new(Code::ResourceExhausted, why)
+        let permit = server.0.streams.take(site, 1).ok_or_else(|| {
+            let message = "this node, or your address, has the maximum number of streams";
+            Status::new(Code::ResourceExhausted, message)
         })?;
-        let reading = server.node().access().note_stream(&authority);
+        let stream_guard = server.node().access().note_stream(&authority);
+
         Ok(ResourceStream {
             follower: Follower::new(server.node(), Caller::of(authority.clone()), PAUSE),
             follows_all: false,
@@ -145,27 +167,30 @@ impl ResourceStream {
             _seen: Weak::new(),
             rests_until: Instant::now(),
             nonce: 0,
-            _place: place,
-            _reading: reading,
+            _place: permit,
+            _reading: stream_guard,
         })
     }
 
-    /// Returns the next response. Error: how the stream ends.
+    /// Returns the next response. An error is the status that closes the stream.
     async fn next(&mut self) -> Result<Parts, Status> {
         loop {
-            let has_rested = self.variant == Variant::Incremental
+            let may_send_clusters = self.variant == Variant::Incremental
                 || !self.clusters.wants_all
                 || self.rests_until <= Instant::now();
+
             if std::mem::take(&mut self.listeners.is_due) {
                 return Ok(self.constants(ResourceKind::Listener).await);
             }
-            if has_rested && std::mem::take(&mut self.clusters.is_due) {
+            if may_send_clusters && std::mem::take(&mut self.clusters.is_due) {
                 return Ok(self.constants(ResourceKind::Cluster).await);
             }
             if let Some(response) = self.lists().await? {
                 return Ok(response);
             }
-            let ResourceStream { server, messages, follower, .. } = self;
+
+            // Nothing is due, so wait for a request, a change or a timer.
+            let ResourceStream { server, messages, follower: subscriber, .. } = self;
             tokio::select! {
                 biased;
                 () = server.ends() => {
@@ -178,10 +203,10 @@ impl ResourceStream {
                 () = sleep_until(self.retry_at), if !self.refused.is_empty() => {
                     self.endpoints.note_changed(std::mem::take(&mut self.refused));
                 }
-                news = follower.next(FOLLOWING) => match news {
-                    Some(Ok(news)) if news.topics.contains(&None) => self.look().await?,
-                    Some(Ok(news)) => self.endpoints.note_changed(news.topics.into_iter().flatten()),
-                    Some(Err(failed)) => return Err(status(failed)),
+                update = subscriber.next(FOLLOWING) => match update {
+                    Some(Ok(update)) if update.topics.contains(&None) => self.look().await?,
+                    Some(Ok(update)) => self.endpoints.note_changed(update.topics.into_iter().flatten()),
+                    Some(Err(err)) => return Err(status(err)),
                     None => return Err(Status::new(Code::Unavailable, "this node stops")),
                 },
                 () = sleep_until(self.rests_until), if self.clusters.is_due => {}
@@ -189,11 +214,12 @@ impl ResourceStream {
         }
     }
 
-    /// Reads a request.
+    /// Handles a discovery request: updates the subscriptions, and starts watching new ones.
     async fn read(&mut self, request: Bytes) -> Result<(), Status> {
-        let invalid = |why: DecodeError| Status::new(Code::InvalidArgument, why.to_string());
-        let had_all = self.clusters.wants_all;
-        let (kind, gone) = match self.variant {
+        let invalid = |err: DecodeError| Status::new(Code::InvalidArgument, err.to_string());
+        let had_wildcard = self.clusters.wants_all;
+
+        let (kind, removed) = match self.variant {
             Variant::Whole => {
                 let request = DiscoveryRequest::decode(request).map_err(invalid)?;
                 let DiscoveryRequest { type_url, node, error_detail, .. } = request;
@@ -205,48 +231,57 @@ impl ResourceStream {
                 let request = DeltaDiscoveryRequest::decode(request).map_err(invalid)?;
                 let DeltaDiscoveryRequest { type_url, node, error_detail, .. } = request;
                 let Some(kind) = self.kind(&type_url, node, error_detail) else { return Ok(()) };
-                let more = texts(&request.resource_names_subscribe)?;
-                let less = texts(&request.resource_names_unsubscribe)?;
-                let known = request.initial_resource_versions;
-                (kind, self.subscribed(kind).change(&more, &less, known))
+                let subscribe = texts(&request.resource_names_subscribe)?;
+                let unsubscribe = texts(&request.resource_names_unsubscribe)?;
+                let initial_versions = request.initial_resource_versions;
+                (kind, self.subscribed(kind).change(&subscribe, &unsubscribe, initial_versions))
             }
         };
+
         self.reserve(kind)?;
         if kind == ResourceKind::Endpoints {
-            gone.into_iter().for_each(|name| self.follower.forget(&Some(name)));
-            // Envoy waits for the list of each cluster that is new or has changed. If it does not have its clusters from here, they can be any.
-            let has_others = self.endpoints.is_unasked && !self.clusters.wants_all;
-            if self.is_envoy && has_others && !self.endpoints.due.is_empty() {
+            for name in removed {
+                self.follower.forget(&Some(name));
+            }
+
+            // Envoy waits for the endpoints of every cluster that is new or has changed. If it gets
+            // its clusters from elsewhere, that can be any of them, so resend all.
+            let has_external_clusters = self.endpoints.is_unasked && !self.clusters.wants_all;
+            if self.is_envoy && has_external_clusters && !self.endpoints.due.is_empty() {
                 self.endpoints.repeat_all();
             }
-        } else if let Some(known) = self.named.get_mut(&kind) {
-            gone.iter().for_each(|name| known.remove(name));
+        } else if let Some(resources) = self.named.get_mut(&kind) {
+            for name in &removed {
+                resources.remove(name);
+            }
         }
-        let is_new = match kind {
+
+        let has_new = match kind {
             ResourceKind::Listener => false,
-            ResourceKind::Cluster => self.clusters.wants_all && !had_all,
+            ResourceKind::Cluster => self.clusters.wants_all && !had_wildcard,
             ResourceKind::Endpoints => !self.endpoints.due.is_empty(),
         };
-        if is_new {
-            // An earlier state may lack services and instances, and the client would believe it.
+        if has_new {
+            // A stale state may lack services or instances, and the client would trust it.
             self.server.catch_up().await.map_err(status)?;
             self.follow(kind).await?;
         }
         Ok(())
     }
 
-    /// Notes what a request says about the client. Returns the kind of its resources. `None` if this node has none of it.
+    /// Records what a request says about the client, including a NACK. Returns the requested
+    /// resource type, or `None` if it is not supported.
     fn kind(
         &mut self,
         type_url: &str,
         node: Option<ClientNode>,
-        refusal: Option<RpcStatus>,
+        error_detail: Option<RpcStatus>,
     ) -> Option<ResourceKind> {
         self.is_envoy |= node.is_some_and(|node| node.user_agent_name == ENVOY);
-        // Envoy may also ask for routes and secrets. It goes on without an answer.
+        // Envoy may also request routes and secrets. It continues without a response.
         let kind = ResourceKind::of(type_url)?;
-        if let Some(why) = refusal {
-            self.server.note_refusal(&self.authority, kind, &why.message);
+        if let Some(nack) = error_detail {
+            self.server.note_refusal(&self.authority, kind, &nack.message);
         }
         Some(kind)
     }
@@ -259,45 +294,52 @@ impl ResourceStream {
         }
     }
 
-    /// Reserves the memory for everything that the client follows. Error: it follows too much.
+    /// Adjusts the memory reserved for the client's subscriptions. Fails if it has too many.
     fn reserve(&mut self, kind: ResourceKind) -> Result<(), Status> {
         let names = self.subscribed(kind).len();
         if names > XDS_NAMES_MAX {
-            let why = format!("the client follows {names} services: at most {XDS_NAMES_MAX}");
-            return Err(Status::new(Code::ResourceExhausted, why));
+            let message = format!("the client follows {names} services: at most {XDS_NAMES_MAX}");
+            return Err(Status::new(Code::ResourceExhausted, message));
         }
-        let is_wide = self.follows_all || self.endpoints.len() > XDS_FOLLOWED_ALONE_MAX;
-        let (bytes, copies) = if is_wide { FOLLOWED_WITH_MANY } else { FOLLOWED_ALONE };
-        let endpoints = self.endpoints.memory(bytes, copies);
-        let constants =
-            [&self.listeners, &self.clusters].map(|all| all.memory(CONSTANT.0, CONSTANT.1));
-        // They are kept until the client gets its clusters, which may have to wait for a leader.
-        let known = self.clusters.known.iter();
-        let known: usize = known.map(|(name, _)| CONSTANT.0 + name.len()).sum();
-        let bytes = endpoints + constants.iter().sum::<usize>() + known;
-        let taken = self.memory.places();
-        if bytes <= taken {
-            self.memory.shrink(taken - bytes);
-        } else if !self.memory.grow(bytes - taken) {
-            let all = self.server.0.names.max();
-            let why = format!(
-                "the names of the services that this client follows need {bytes} bytes, and this node has {all} for all clients, of \
+
+        let uses_change_log = self.follows_all || self.endpoints.len() > XDS_FOLLOWED_ALONE_MAX;
+        let cost = if uses_change_log { SHARED_ENDPOINTS_COST } else { INDIVIDUAL_ENDPOINTS_COST };
+        let endpoints = self.endpoints.memory(cost.bytes, cost.copies);
+        let listeners = self.listeners.memory(RESOURCE_COST.bytes, RESOURCE_COST.copies);
+        let clusters = self.clusters.memory(RESOURCE_COST.bytes, RESOURCE_COST.copies);
+        // The initial versions are kept until the client gets its clusters, which may have to wait
+        // for a leader.
+        let initial_versions: usize =
+            self.clusters.known.keys().map(|name| RESOURCE_COST.bytes + name.len()).sum();
+        let bytes = endpoints + listeners + clusters + initial_versions;
+
+        let reserved = self.memory.places();
+        if bytes <= reserved {
+            self.memory.shrink(reserved - bytes);
+        } else if !self.memory.grow(bytes - reserved) {
+            let capacity = self.server.0.names.max();
+            let message = format!(
+                "the names of the services that this client follows need {bytes} bytes, and this node has {capacity} for all clients, of \
                  which one address gets a part: follow fewer, or use another node"
             );
-            return Err(Status::new(Code::ResourceExhausted, why));
+            return Err(Status::new(Code::ResourceExhausted, message));
         }
         Ok(())
     }
 
-    /// Follows what the client has just subscribed to.
+    /// Starts watching what the client has just subscribed to. A client with a wildcard or with
+    /// many services is switched to the shared change logs.
     async fn follow(&mut self, kind: ResourceKind) -> Result<(), Status> {
-        let wants_all = self.clusters.wants_all;
-        let is_wide = wants_all || self.endpoints.len() > XDS_FOLLOWED_ALONE_MAX;
-        if is_wide && !self.follows_all {
+        let is_wildcard = self.clusters.wants_all;
+        let uses_change_log = is_wildcard || self.endpoints.len() > XDS_FOLLOWED_ALONE_MAX;
+        if uses_change_log && !self.follows_all {
             self.follower.follow(None, "", None).map_err(status)?;
-            self.endpoints.names().for_each(|name| self.follower.forget(&Some(name.clone())));
+            for name in self.endpoints.names() {
+                self.follower.forget(&Some(name.clone()));
+            }
             self.follows_all = true;
         }
+
         if kind != ResourceKind::Endpoints {
             self.position = None;
         } else if !self.follows_all {
@@ -306,71 +348,85 @@ impl ResourceStream {
                 self.follower.follow(Some(name.clone()), "", Some(name)).map_err(status)?;
             }
         }
+
         if self.follows_all && self.position.is_none() {
             self.look().await?;
         }
         Ok(())
     }
 
-    /// Finds out which of all services have changed since the client has looked last.
+    /// Reads the change logs since the stream's last position, and marks the affected resources as
+    /// due.
     async fn look(&mut self) -> Result<(), Status> {
         let ResourceStream { clusters, endpoints, .. } = self;
-        let seen = self.server.0.catalogue.all(&self.authority, "").await;
-        self._seen = Arc::downgrade(OwnedMutexGuard::mutex(&seen));
-        let all = &seen.projection;
-        let now = (hash(&seen.visibility), all.zxid);
-        let before = self.position.replace(now);
-        let since = before.filter(|(visibility, _)| *visibility == now.0).map(|(_, zxid)| zxid);
+        let view = self.server.0.catalogue.all(&self.authority, "").await;
+        self._seen = Arc::downgrade(OwnedMutexGuard::mutex(&view));
+        let projection = &view.projection;
+
+        let current = (hash(&view.visibility), projection.zxid);
+        let previous = self.position.replace(current);
+        let since =
+            previous.filter(|(visibility, _)| *visibility == current.0).map(|(_, zxid)| zxid);
         let changed = |log: &ChangeLog| since.and_then(|zxid| log.since(zxid));
-        match changed(&all.changed_lists) {
+
+        match changed(&projection.changed_lists) {
             Some(changed) => endpoints.note_changed(changed),
             None => endpoints.note_all_changed(),
         }
+
         if !clusters.wants_all {
             return Ok(());
         }
-        match changed(&all.changed_clusters) {
+        match changed(&projection.changed_clusters) {
             Some(changed) => {
                 clusters.is_due |= !changed.is_empty();
                 clusters.due.extend(changed);
             }
-            None if before.is_some() && self.variant == Variant::Incremental => {
-                let why =
+            None if previous.is_some() && self.variant == Variant::Incremental => {
+                let message =
                     "the client has missed changes, or its permissions have changed: connect again";
-                return Err(Status::new(Code::Unavailable, why));
+                return Err(Status::new(Code::Unavailable, message));
             }
             None => {
+                // Without a log, compare all clusters with those that the client already has.
                 let mut known = std::mem::take(&mut clusters.known);
                 known.retain(|_, version| version == VERSION);
-                let lacking = all.clusters.names().filter(|name| !known.contains_key(&***name));
-                clusters.due.extend(lacking.cloned());
-                let gone = known.keys().filter(|name| !all.clusters.contains(name));
-                clusters.due.extend(gone.map(|name| name.as_str().into()));
+                let missing =
+                    projection.clusters.names().filter(|name| !known.contains_key(&***name));
+                clusters.due.extend(missing.cloned());
+                let removed = known.keys().filter(|name| !projection.clusters.contains(name));
+                clusters.due.extend(removed.map(|name| name.as_str().into()));
                 clusters.is_due = true;
             }
         }
         Ok(())
     }
 
-    /// Returns a response with the listeners or clusters that the client lacks.
+    /// Builds a response with the listeners or clusters that are due.
     async fn constants(&mut self, kind: ResourceKind) -> Parts {
         let due = std::mem::take(&mut self.subscribed(kind).due);
-        let wants_all = kind == ResourceKind::Cluster && self.clusters.wants_all;
-        let mut seen = None;
-        if wants_all {
-            seen = Some(self.server.0.catalogue.all(&self.authority, "").await);
+        let is_wildcard = kind == ResourceKind::Cluster && self.clusters.wants_all;
+
+        let mut view = None;
+        if is_wildcard {
+            view = Some(self.server.0.catalogue.all(&self.authority, "").await);
         }
-        let mut all = seen.as_mut().map(|seen| &mut seen.projection.clusters);
+        let mut all_clusters = view.as_mut().map(|view| &mut view.projection.clusters);
+
         let mut parts: Vec<Bytes> = Vec::new();
         let mut removed = Vec::new();
-        let named = match kind {
+        let subscription = match kind {
             ResourceKind::Listener => &self.listeners,
             _ => &self.clusters,
         };
-        match (self.variant, &mut all) {
-            (Variant::Incremental, all) => {
+        match (self.variant, &mut all_clusters) {
+            (Variant::Incremental, all_clusters) => {
                 for name in &due {
-                    if named.contains(name) || all.as_ref().is_some_and(|all| all.contains(name)) {
+                    if subscription.contains(name)
+                        || all_clusters
+                            .as_ref()
+                            .is_some_and(|all_clusters| all_clusters.contains(name))
+                    {
                         let resource = constant(kind, name);
                         parts.push(head(self.variant, name, VERSION, resource.len()).into());
                         parts.push(resource.into());
@@ -379,25 +435,30 @@ impl ResourceStream {
                     }
                 }
             }
-            // A missing one would be deleted.
-            (Variant::Whole, Some(all)) => {
-                parts = all.parts();
-                let others = named.names().filter(|name| !all.contains(name));
+            // Send every resource, because the client deletes those that are missing.
+            (Variant::Whole, Some(all_clusters)) => {
+                parts = all_clusters.parts();
+                let others = subscription.names().filter(|name| !all_clusters.contains(name));
                 parts.extend(others.map(|name| Bytes::from(part(kind, name))));
                 self.rests_until = Instant::now() + CLUSTERS_PAUSE;
-                // They would lack what was due now.
+                // Drop the encoded set, which would lack the names that were just due.
                 self.named.remove(&kind);
             }
             (Variant::Whole, None) => {
-                let known = self.named.entry(kind);
-                let known = known.or_insert_with(|| Constants::of(kind, named.names()));
-                due.iter().for_each(|name| known.insert(name));
-                parts = known.parts();
+                let resources = self.named.entry(kind);
+                let resources =
+                    resources.or_insert_with(|| Constants::of(kind, subscription.names()));
+                for name in &due {
+                    resources.insert(name);
+                }
+                parts = resources.parts();
             }
         }
-        drop(seen);
+        drop(view);
+
         if kind == ResourceKind::Cluster {
-            // Envoy waits for the endpoints of each new cluster, and does not ask again if another cluster has the same ones.
+            // Envoy waits for the endpoints of every new cluster, but does not request them again
+            // if another cluster already uses them.
             for name in &due {
                 self.endpoints.repeat(name);
             }
@@ -405,37 +466,41 @@ impl ResourceStream {
         self.response(kind, VERSION.to_owned(), parts, removed)
     }
 
-    /// Returns a response with lists that are due, if the client does not have them.
+    /// Builds a response with the due assignments that the client does not have yet, if there are
+    /// any.
     async fn lists(&mut self) -> Result<Option<Parts>, Status> {
         let mut parts: Vec<Bytes> = Vec::new();
         let mut bytes = 0;
         let mut latest = Zxid(0);
+
         while bytes < XDS_RESPONSE_BYTES_MAX
             && let Some(name) = self.endpoints.due.pop_first()
         {
-            let found = self.server.list(&self.authority, &name, self.is_envoy).await;
-            let (list, revision) = found.map_err(status)?;
-            if list.is_refusal {
+            let result = self.server.list(&self.authority, &name, self.is_envoy).await;
+            let (assignment, revision) = result.map_err(status)?;
+            if assignment.is_refusal {
                 if self.refused.is_empty() {
                     self.retry_at = Instant::now() + RETRY;
                 }
                 self.refused.insert(name.clone());
             }
-            if self.endpoints.update(&name, list.version) {
-                let version = format!("{:x}", list.version);
-                bytes += list.resource.len();
-                parts.push(head(self.variant, &name, &version, list.resource.len()).into());
-                parts.push(list.resource);
+
+            if self.endpoints.update(&name, assignment.version) {
+                let version = format!("{:x}", assignment.version);
+                bytes += assignment.resource.len();
+                parts.push(head(self.variant, &name, &version, assignment.resource.len()).into());
+                parts.push(assignment.resource);
                 latest = latest.max(revision);
             }
         }
+
         if parts.is_empty() {
             return Ok(None);
         }
         Ok(Some(self.response(ResourceKind::Endpoints, latest.to_string(), parts, Vec::new())))
     }
 
-    /// Returns a response with these resources.
+    /// Completes a response from the encoded resources in `parts`, and assigns its nonce.
     fn response(
         &mut self,
         kind: ResourceKind,
@@ -447,30 +512,35 @@ impl ResourceStream {
         let nonce = self.nonce;
         self.subscribed(kind).note_sent(nonce);
         self.server.0.sent.fetch_add(1, Relaxed);
-        let mut rest = vec![field(4, kind.type_url()), field(5, nonce.to_string())];
+
+        // The fields are `type_url` (4), `nonce` (5), `version_info` (1) and `removed_resources`
+        // (6).
+        let mut trailer = vec![field(4, kind.type_url()), field(5, nonce.to_string())];
         match self.variant {
-            Variant::Whole => rest.push(field(1, version_info)),
-            Variant::Incremental => rest.extend(removed.iter().map(|name| field(6, &**name))),
+            Variant::Whole => trailer.push(field(1, version_info)),
+            Variant::Incremental => trailer.extend(removed.iter().map(|name| field(6, &**name))),
         }
-        parts.push(rest.concat().into());
+        parts.push(trailer.concat().into());
         Parts(parts)
     }
 }
 
-/// Returns these names as texts.
+/// Decodes resource names as UTF-8.
 fn texts(names: &[Bytes]) -> Result<Vec<&str>, Status> {
     let names = names.iter().map(|name| std::str::from_utf8(name));
     names
         .collect::<Result<_, _>>()
-        .map_err(|why| Status::new(Code::InvalidArgument, format!("a name is no text: {why}")))
+        .map_err(|err| Status::new(Code::InvalidArgument, format!("a name is no text: {err}")))
 }
 
-/// Returns how a call ends because of this failure.
-fn status(failed: ServiceError) -> Status {
-    let code = match failed.is_temporary() {
-        true => Code::Unavailable,
-        false if failed.is(Refusal::NoAuth) => Code::PermissionDenied,
-        false => Code::InvalidArgument,
+/// Converts a service error to a gRPC status.
+fn status(err: ServiceError) -> Status {
+    let code = if err.is_temporary() {
+        Code::Unavailable
+    } else if err.is(Refusal::NoAuth) {
+        Code::PermissionDenied
+    } else {
+        Code::InvalidArgument
     };
-    Status::new(code, failed.into_message())
+    Status::new(code, err.into_message())
 }

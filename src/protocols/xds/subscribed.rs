@@ -1,35 +1,38 @@
-//! What a client has subscribed to, of one kind of resource, and what it lacks of that.
+//! A client's subscription to one resource type, and the resources that it still has to be sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::types::hash;
 
-/// The subscription of a stream to one kind.
+/// A stream's subscription to one resource type.
 #[derive(Debug, Default)]
 pub(super) struct Subscribed {
-    /// What the client has named, with the versions that it has. 0 if it has none.
+    /// The subscribed names, each with the version that the client has, or 0 if it has none.
     names: BTreeMap<Arc<str>, u64>,
-    /// The bytes of these names.
+    /// The total length of `names`.
     name_bytes: usize,
-    /// Whether the client wants all resources of the kind.
+    /// Whether the client has a wildcard subscription.
     pub(super) wants_all: bool,
-    /// Whether the client has ever named one. Before, no name means all.
+    /// Whether the client has ever named a resource. Until then, an empty list means a wildcard.
     has_named: bool,
-    /// The resources that it has to be sent.
+    /// The resources that must be sent.
     pub(super) due: BTreeSet<Arc<str>>,
-    /// Whether it waits for a response, even if there is no resource.
+    /// Whether the client expects a response, even if it would contain no resources.
     pub(super) is_due: bool,
-    /// What the client has of all resources from an earlier stream, with the versions.
+    /// For a wildcard subscription, the resources that the client has from an earlier stream, with
+    /// their versions.
     pub(super) known: BTreeMap<String, String>,
-    /// The nonce of the latest response, and whether the client has answered it.
+    /// The nonce of the latest response.
     sent: u64,
+
+    /// Whether the client has acknowledged the latest response.
     is_answered: bool,
-    /// Whether the latest request came although the client had answered.
+    /// Whether the latest request repeated a nonce that the client had already acknowledged.
     pub(super) is_unasked: bool,
     /// A hash of the names in the latest request.
     latest: Option<u64>,
-    /// Whether there was a request of the incremental variant.
+    /// Whether an incremental request has been received.
     has_begun: bool,
 }
 
@@ -42,7 +45,8 @@ impl Subscribed {
         self.names.len()
     }
 
-    /// Returns the memory for its names if each takes so many bytes, and is stored so often.
+    /// Estimates the subscription's memory, if each name has an overhead of `bytes` and is stored
+    /// `copies` times.
     pub(super) fn memory(&self, bytes: usize, copies: usize) -> usize {
         self.names.len() * bytes + self.name_bytes * copies
     }
@@ -51,110 +55,129 @@ impl Subscribed {
         self.names.contains_key(name)
     }
 
-    /// Notes that a response with this nonce is on its way.
+    /// Records that a response with `nonce` has been sent.
     pub(super) fn note_sent(&mut self, nonce: u64) {
         self.sent = nonce;
         self.is_answered = false;
     }
 
-    /// Notes the version of a resource that the client gets. Returns false if it has this version.
+    /// Records that the client is being sent `version` of a resource. Returns `false` if it already
+    /// has that version or is not subscribed.
     pub(super) fn update(&mut self, name: &str, version: u64) -> bool {
         let known = self.names.get_mut(name);
         known.is_some_and(|known| std::mem::replace(known, version) != version)
     }
 
-    /// Sends the resources that may have changed, if the client has named them.
+    /// Marks those of `names` that the client has subscribed to as due.
     pub(super) fn note_changed(&mut self, names: impl IntoIterator<Item = Arc<str>>) {
-        let known = &self.names;
-        self.due.extend(names.into_iter().filter(|name| known.contains_key(name)));
+        let subscribed = &self.names;
+        self.due.extend(names.into_iter().filter(|name| subscribed.contains_key(name)));
     }
 
-    /// Sends all resources that have changed.
+    /// Marks all subscribed resources as due. Only those with a new version will be sent.
     pub(super) fn note_all_changed(&mut self) {
         self.due.extend(self.names.keys().cloned());
     }
 
-    /// Sends a resource again that the client has named, also if it has not changed.
+    /// Forces a subscribed resource to be sent again, even if it has not changed.
     pub(super) fn repeat(&mut self, name: &Arc<str>) {
-        if let Some(known) = self.names.get_mut(name) {
-            *known = 0;
+        if let Some(version) = self.names.get_mut(name) {
+            *version = 0;
             self.due.insert(name.clone());
         }
     }
 
-    /// Sends everything again.
+    /// Forces all subscribed resources to be sent again.
     pub(super) fn repeat_all(&mut self) {
-        self.names.values_mut().for_each(|known| *known = 0);
+        for version in self.names.values_mut() {
+            *version = 0;
+        }
         self.note_all_changed();
         self.is_due = true;
     }
 
-    /// Reads a request with all that the client wants from now on, also if it answers an older response. Returns what it no longer wants.
+    /// Applies a state-of-the-world request, whose `names` replace the subscription even if its
+    /// `nonce` is stale. Returns the names that were dropped.
     pub(super) fn read(&mut self, names: &[&str], nonce: &str) -> Vec<Arc<str>> {
-        let is_answer = nonce.parse() == Ok(self.sent);
-        // A client answers each response once. If it says the same again, it has lost what it had: Envoy does so when a cluster changes.
-        self.is_unasked = is_answer && self.is_answered;
-        self.is_answered |= is_answer;
-        let latest = Some(hash(&names));
-        if self.latest == latest {
+        let is_ack = nonce.parse() == Ok(self.sent);
+        // A client acknowledges each response once. A repeated acknowledgement means that it has
+        // lost its resources, as Envoy does when a cluster changes.
+        self.is_unasked = is_ack && self.is_answered;
+        self.is_answered |= is_ack;
+
+        let names_hash = Some(hash(&names));
+        if self.latest == names_hash {
             if self.is_unasked {
                 self.repeat_all();
             }
             return Vec::new();
         }
-        self.latest = latest;
+        self.latest = names_hash;
+
         self.has_named |= !names.is_empty();
-        let had_all =
+        let had_wildcard =
             std::mem::replace(&mut self.wants_all, !self.has_named || names.contains(&"*"));
-        let wanted: BTreeSet<&str> = names.iter().copied().filter(|name| *name != "*").collect();
-        let gone = self.names.keys().filter(|name| !wanted.contains(&***name)).cloned();
-        let gone: Vec<Arc<str>> = gone.collect();
-        let new: Vec<&str> = wanted.into_iter().filter(|name| !self.contains(name)).collect();
-        let is_same = gone.is_empty() && new.is_empty() && had_all == self.wants_all;
-        new.iter().for_each(|name| self.add(name, 0));
-        gone.iter().for_each(|name| self.remove(name));
-        if self.is_unasked && is_same || self.wants_all && !had_all {
+
+        let requested: BTreeSet<&str> = names.iter().copied().filter(|name| *name != "*").collect();
+        let removed = self.names.keys().filter(|name| !requested.contains(&***name)).cloned();
+        let removed: Vec<Arc<str>> = removed.collect();
+        let added: Vec<&str> = requested.into_iter().filter(|name| !self.contains(name)).collect();
+        let is_unchanged = removed.is_empty() && added.is_empty() && had_wildcard == self.wants_all;
+        for name in &added {
+            self.add(name, 0);
+        }
+        for name in &removed {
+            self.remove(name);
+        }
+
+        if self.is_unasked && is_unchanged || self.wants_all && !had_wildcard {
             self.repeat_all();
         }
-        gone
+        removed
     }
 
-    /// Reads a request of the incremental variant: what the client wants `more` and `less`, and what is `known` from an earlier stream.
+    /// Applies an incremental request. `initial_versions` are the resources that the client has
+    /// from an earlier stream. Returns the names that were dropped.
     pub(super) fn change(
         &mut self,
-        more: &[&str],
-        less: &[&str],
-        known: BTreeMap<String, String>,
+        subscribe: &[&str],
+        unsubscribe: &[&str],
+        initial_versions: BTreeMap<String, String>,
     ) -> Vec<Arc<str>> {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
-        if more.contains(&"*") || is_first && more.is_empty() {
+        if subscribe.contains(&"*") || is_first && subscribe.is_empty() {
             self.is_due |= !self.wants_all;
             self.wants_all = true;
         }
-        for name in more.iter().filter(|name| **name != "*") {
-            let version = known.get(*name).and_then(|known| u64::from_str_radix(known, 16).ok());
+
+        for name in subscribe.iter().filter(|name| **name != "*") {
+            let version =
+                initial_versions.get(*name).and_then(|hex| u64::from_str_radix(hex, 16).ok());
             self.add(name, version.unwrap_or(0));
         }
         if self.wants_all && is_first {
-            self.known = known;
+            self.known = initial_versions;
         }
-        let mut gone = Vec::new();
-        for name in less {
+
+        let mut removed = Vec::new();
+        for name in unsubscribe {
             if *name == "*" {
                 self.wants_all = false;
             } else if let Some((name, _)) = self.names.get_key_value(*name) {
-                gone.push(name.clone());
+                removed.push(name.clone());
             }
         }
-        for name in &gone {
+
+        for name in &removed {
             self.remove(name);
-            // The client does not know whether it still gets the resource as one of all.
+            // With a wildcard, the client cannot know whether it is still subscribed to the
+            // resource, so send it or its removal.
             if self.wants_all {
                 self.due.insert(name.clone());
                 self.is_due = true;
             }
         }
-        gone
+        removed
     }
 
     fn add(&mut self, name: &str, version: u64) {
@@ -177,68 +200,79 @@ impl Subscribed {
 mod tests {
     use super::*;
 
-    /// Returns what the client lacks after a request.
-    fn read(it: &mut Subscribed, names: &[&str], nonce: &str) -> Vec<String> {
-        it.read(names, nonce);
-        taken(it)
+    /// Applies a state-of-the-world request, and returns the resources that became due.
+    fn read(subscription: &mut Subscribed, names: &[&str], nonce: &str) -> Vec<String> {
+        subscription.read(names, nonce);
+        taken(subscription)
     }
 
-    fn taken(it: &mut Subscribed) -> Vec<String> {
-        std::mem::take(&mut it.due).iter().map(|name| name.to_string()).collect()
+    fn taken(subscription: &mut Subscribed) -> Vec<String> {
+        std::mem::take(&mut subscription.due).iter().map(|name| name.to_string()).collect()
     }
 
     #[test]
-    fn a_client_gets_what_it_lacks() {
-        let mut it = Subscribed::default();
+    fn only_missing_resources_are_sent() {
+        let mut sub = Subscribed::default();
         let nothing: [&str; 0] = [];
-        assert_eq!(read(&mut it, &["a", "b"], ""), ["a", "b"]);
-        it.note_sent(1);
-        assert_eq!(read(&mut it, &["a", "b"], "1"), nothing, "it has the response");
-        it.note_sent(2);
-        assert_eq!(read(&mut it, &["a", "b", "c"], "1"), ["c"], "it answers an older one");
-        it.note_sent(3);
-        assert_eq!(read(&mut it, &["a", "c"], "3"), nothing);
-        assert_eq!(read(&mut it, &["c", "b", "a"], "3"), ["b"], "it had given it up");
-        it.note_sent(4);
-        assert_eq!(read(&mut it, &["a", "b", "c"], "4"), nothing);
-        assert_eq!(read(&mut it, &["a", "b", "c"], "4"), ["a", "b", "c"], "it has lost them");
-        assert_eq!(read(&mut it, &["b", "a", "c"], "4"), ["a", "b", "c"], "in any order");
-        assert_eq!(it.read(&[], "4").len(), 3, "it wants nothing any more");
-        assert!(it.memory(1, 1) == 0 && !it.wants_all && it.due.is_empty());
+
+        assert_eq!(read(&mut sub, &["a", "b"], ""), ["a", "b"]);
+        sub.note_sent(1);
+        assert_eq!(read(&mut sub, &["a", "b"], "1"), nothing, "it has the response");
+
+        sub.note_sent(2);
+        assert_eq!(read(&mut sub, &["a", "b", "c"], "1"), ["c"], "it answers an older one");
+
+        sub.note_sent(3);
+        assert_eq!(read(&mut sub, &["a", "c"], "3"), nothing);
+        assert_eq!(read(&mut sub, &["c", "b", "a"], "3"), ["b"], "it had given it up");
+
+        sub.note_sent(4);
+        assert_eq!(read(&mut sub, &["a", "b", "c"], "4"), nothing);
+        assert_eq!(read(&mut sub, &["a", "b", "c"], "4"), ["a", "b", "c"], "it has lost them");
+        assert_eq!(read(&mut sub, &["b", "a", "c"], "4"), ["a", "b", "c"], "in any order");
+
+        assert_eq!(sub.read(&[], "4").len(), 3, "it wants nothing any more");
+        assert!(sub.memory(1, 1) == 0 && !sub.wants_all && sub.due.is_empty());
     }
 
     #[test]
-    fn no_name_means_all_until_the_client_names_one() {
-        let mut it = Subscribed::default();
-        it.read(&[], "");
-        assert!(it.wants_all && std::mem::take(&mut it.is_due));
-        it.note_sent(1);
-        it.read(&[], "1");
-        assert!(it.wants_all && !it.is_due);
-        assert_eq!(read(&mut it, &["a"], "1"), ["a"]);
-        assert!(!it.wants_all);
-        assert_eq!(read(&mut it, &["a", "*"], "1"), ["a"]);
-        assert!(it.wants_all);
+    fn empty_request_is_a_wildcard_until_a_name_is_given() {
+        let mut sub = Subscribed::default();
+        sub.read(&[], "");
+        assert!(sub.wants_all && std::mem::take(&mut sub.is_due));
+
+        sub.note_sent(1);
+        sub.read(&[], "1");
+        assert!(sub.wants_all && !sub.is_due);
+
+        assert_eq!(read(&mut sub, &["a"], "1"), ["a"]);
+        assert!(!sub.wants_all);
+        assert_eq!(read(&mut sub, &["a", "*"], "1"), ["a"]);
+        assert!(sub.wants_all);
     }
 
     #[test]
-    fn an_incremental_client_names_only_what_differs() {
-        let (mut it, none) = (Subscribed::default(), BTreeMap::new);
+    fn incremental_requests_name_only_the_differences() {
+        let (mut sub, none) = (Subscribed::default(), BTreeMap::new);
         let known = BTreeMap::from([("a".to_owned(), "1f".to_owned())]);
-        it.change(&["a", "b"], &[], known);
-        assert_eq!(taken(&mut it), ["a", "b"]);
-        assert!(!it.update("a", 0x1f) && it.update("a", 2) && it.update("b", 0x1f));
-        it.change(&[], &[], none());
-        assert!(taken(&mut it).is_empty() && !it.wants_all, "it has answered");
-        it.change(&["a"], &["b"], none());
-        assert_eq!(taken(&mut it), ["a"], "it may have dropped its copy");
-        assert!(it.update("a", 2) && !it.contains("b"));
-        it.change(&["*"], &[], none());
-        it.is_due = false;
-        it.change(&[], &["a"], none());
-        let is_due = it.is_due && taken(&mut it) == ["a"];
-        assert!(it.wants_all && is_due, "it may still get it as one of all");
-        it.change(&[], &["*"], none());
-        assert!(!it.wants_all && it.memory(1, 1) == 0);
+        sub.change(&["a", "b"], &[], known);
+        assert_eq!(taken(&mut sub), ["a", "b"]);
+        assert!(!sub.update("a", 0x1f) && sub.update("a", 2) && sub.update("b", 0x1f));
+
+        sub.change(&[], &[], none());
+        assert!(taken(&mut sub).is_empty() && !sub.wants_all, "it has answered");
+
+        sub.change(&["a"], &["b"], none());
+        assert_eq!(taken(&mut sub), ["a"], "it may have dropped its copy");
+        assert!(sub.update("a", 2) && !sub.contains("b"));
+
+        sub.change(&["*"], &[], none());
+        sub.is_due = false;
+        sub.change(&[], &["a"], none());
+        let is_due = sub.is_due && taken(&mut sub) == ["a"];
+        assert!(sub.wants_all && is_due, "it may still get it as one of all");
+
+        sub.change(&[], &["*"], none());
+        assert!(!sub.wants_all && sub.memory(1, 1) == 0);
     }
 }

@@ -1,6 +1,7 @@
-//! The commands of ZooKeeper's AdminServer: the answers of the four-letter words as JSON, with ZooKeeper's field names.
+//! The commands of ZooKeeper's AdminServer: the output of the four-letter words as JSON, with
+//! ZooKeeper's field names.
 //!
-//! As in ZooKeeper, the whitelist of four-letter words (`zk.words`) does not apply here.
+//! As in ZooKeeper, the allowlist of four-letter words (`zk.words`) does not apply here.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,10 +15,10 @@ use super::meters::Tally;
 use super::report;
 use crate::types::{AclId, MemberStatus, SessionId, map_of};
 
-/// What a command returns for a client with this authority.
+/// Produces a command's output for a client with the given identities.
 type CommandHandler<T> = fn(&ZkServer, &[AclId]) -> T;
 
-/// A command: its names, its answer as text if it is a four-letter word too, and the fields of its answer in JSON.
+/// A command's names, its text handler if it is also a four-letter word, and its JSON handler.
 type Command = (&'static [&'static str], Option<CommandHandler<String>>, CommandHandler<Value>);
 
 pub(super) static COMMANDS: [Command; 23] = [
@@ -27,16 +28,16 @@ pub(super) static COMMANDS: [Command; 23] = [
         json!({})
     }),
     (&["connections", "cons"], Some(report::cons), |server, _| {
-        let tallies = server.meters.tallies();
-        let all: Vec<Value> = tallies.iter().map(|tally| connection(server, tally)).collect();
-        json!({ "connections": all, "secure_connections": [] })
+        let stats = server.meters.tallies();
+        let connections: Vec<Value> = stats.iter().map(|stats| connection(server, stats)).collect();
+        json!({ "connections": connections, "secure_connections": [] })
     }),
     (&["dirs"], Some(report::dirs), |server, _| {
         let (snapshots, log) = report::dir_bytes(server);
         json!({ "datadir_size": snapshots, "logdir_size": log })
     }),
     (&["dump"], Some(report::dump), dump),
-    // A Java program has more properties.
+    // In ZooKeeper, `system_properties` lists more than this. Here both commands are the same.
     (&["environment", "env", "envi"], Some(report::envi), environment),
     (&["hash"], Some(report::hash), |server, _| {
         let tree = server.node.local();
@@ -60,7 +61,7 @@ pub(super) static COMMANDS: [Command; 23] = [
     }),
     (&["stats", "stat"], Some(report::stat), |server, authority| {
         let mut stats = server_stats(server, authority);
-        stats["connections"] = server.meters.tallies().iter().map(|tally| short(tally)).collect();
+        stats["connections"] = server.meters.tallies().iter().map(|conn| short(conn)).collect();
         stats["secure_connections"] = json!([]);
         stats
     }),
@@ -82,28 +83,31 @@ pub(super) static COMMANDS: [Command; 23] = [
     (&["zabstate"], None, zabstate),
 ];
 
-/// The commands that change something, by all their names.
+/// All names of the commands that modify state.
 pub(super) const CHANGES: [&str; 4] = ["connection_stat_reset", "crst", "stat_reset", "srst"];
 
-/// Returns the answer to a command, by any of its names, for a client with this authority. For the empty name, returns all names. An unknown
-/// command also gets an answer, as in ZooKeeper.
+/// Runs the command called `name`, which may be an alias, for a client with `authority`. An empty
+/// `name` lists all names. As in ZooKeeper, an unknown command gets a normal response with an
+/// `error` field.
 pub(super) fn answer(server: &ZkServer, name: &str, authority: &[AclId]) -> Value {
     if name.is_empty() {
         let names = COMMANDS.iter().flat_map(|(names, ..)| names.iter());
         return json!({ "commands": names.collect::<Vec<_>>() });
     }
+
     let command = COMMANDS.iter().find(|(names, ..)| names.contains(&name));
-    let mut answer = command.map_or_else(|| json!({}), |(.., fields)| fields(server, authority));
-    answer["command"] = json!(command.map_or(name, |(names, ..)| names[0]));
-    answer["error"] = json!(command.is_none().then(|| format!("Unknown command: {name}")));
-    answer
+    let mut response =
+        command.map_or_else(|| json!({}), |(.., handler)| handler(server, authority));
+    response["command"] = json!(command.map_or(name, |(names, ..)| names[0]));
+    response["error"] = json!(command.is_none().then(|| format!("Unknown command: {name}")));
+    response
 }
 
 fn by_session(paths: impl Iterator<Item = (SessionId, Vec<String>)>) -> Value {
     Value::Object(map_of(paths.map(|(session, paths)| (session.0.to_string(), paths.into()))))
 }
 
-/// Returns a measure, as an integer if it is one.
+/// Converts a metric value to JSON, as an integer if it has no fractional part.
 fn number(value: f64) -> Value {
     if value.fract() == 0.0 { json!(value as i64) } else { json!(value) }
 }
@@ -129,38 +133,38 @@ fn configuration(server: &ZkServer, _: &[AclId]) -> Value {
     })
 }
 
-/// Returns the short form of a connection's figures.
-fn short(tally: &Tally) -> Value {
-    let (received, sent) = tally.packets();
+/// Returns the brief form of a connection's statistics.
+fn short(stats: &Tally) -> Value {
+    let (received, sent) = stats.packets();
     json!({
-        "remote_socket_address": tally.peer.to_string(),
+        "remote_socket_address": stats.peer.to_string(),
         "interest_ops": 1,
-        "outstanding_requests": tally.queued(),
+        "outstanding_requests": stats.queued(),
         "packets_received": received,
         "packets_sent": sent,
     })
 }
 
-fn connection(server: &ZkServer, tally: &Tally) -> Value {
-    let mut all = short(tally);
-    if !tally.session().is_none() {
-        let (min, avg, max) = tally.latency.lock().ms();
-        all["session_id"] = json!(tally.session().0);
-        all["last_operation"] = json!(report::op(tally.last_op.load(Relaxed)));
-        all["established"] = json!(tally.since_ms.load(Relaxed));
-        all["session_timeout"] = json!(tally.timeout_ms.load(Relaxed));
-        all["last_cxid"] = json!(tally.last_xid.load(Relaxed));
-        all["last_zxid"] = json!(tally.last_zxid.load(Relaxed));
-        all["last_response_time"] = json!(report::last_reply_ms(server, tally));
-        all["last_latency"] = json!(tally.last_latency_us.load(Relaxed) / 1_000);
-        all["min_latency"] = json!(min);
-        all["avg_latency"] = json!(avg.round() as u64);
-        all["max_latency"] = json!(max);
+fn connection(server: &ZkServer, stats: &Tally) -> Value {
+    let mut fields = short(stats);
+    if !stats.session().is_none() {
+        let (min, avg, max) = stats.latency.lock().ms();
+        fields["session_id"] = json!(stats.session().0);
+        fields["last_operation"] = json!(report::op(stats.last_op.load(Relaxed)));
+        fields["established"] = json!(stats.since_ms.load(Relaxed));
+        fields["session_timeout"] = json!(stats.timeout_ms.load(Relaxed));
+        fields["last_cxid"] = json!(stats.last_xid.load(Relaxed));
+        fields["last_zxid"] = json!(stats.last_zxid.load(Relaxed));
+        fields["last_response_time"] = json!(report::last_reply_ms(server, stats));
+        fields["last_latency"] = json!(stats.last_latency_us.load(Relaxed) / 1_000);
+        fields["min_latency"] = json!(min);
+        fields["avg_latency"] = json!(avg.round() as u64);
+        fields["max_latency"] = json!(max);
     }
-    all
+    fields
 }
 
-/// Returns sizes with ZooKeeper's names, -1 for missing ones.
+/// Renders the last, minimum and maximum size under ZooKeeper's names, or -1 if there are none.
 fn sizes<T: Serialize>(sizes: Option<(T, T, T)>) -> Value {
     let [last, min, max] = match sizes {
         Some((last, min, max)) => [json!(last), json!(min), json!(max)],
@@ -174,8 +178,9 @@ fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
     let (received, sent) = server.meters.packets();
     let (min, avg, max) = server.meters.latency.lock().ms();
     let (snapshot_bytes, log_bytes) = report::dir_bytes(server);
-    let (from_here, from_elsewhere) = server.connections_by_origin();
+    let (local, remote) = server.connections_by_origin();
     let responses = sizes(*server.meters.responses.lock());
+
     let mut stats = json!({
         "version": report::VERSION,
         "read_only": false,
@@ -189,18 +194,19 @@ fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
             "data_dir_size": snapshot_bytes,
             "log_dir_size": log_bytes,
             "provider_null": false,
-            "num_alive_client_connections": from_here + from_elsewhere,
+            "num_alive_client_connections": local + remote,
             "outstanding_requests": server.node.monitoring().writes_waiting(),
             "server_state": report::mode(server),
             "last_processed_zxid": tree.zxid().0,
             "auth_failed_count": server.meters.auth_failed.load(Relaxed),
-            "non_mtlsremote_conn_count": from_elsewhere,
-            "non_mtlslocal_conn_count": from_here,
+            "non_mtlsremote_conn_count": remote,
+            "non_mtlslocal_conn_count": local,
             "uptime": server.uptime_ms(),
         },
         "client_response": responses,
         "node_count": tree.znode_count(),
     });
+
     if let Some(proposals) = server.node.monitoring().measures().leading_proposal_bytes() {
         stats["proposal_stats"] = sizes(Some(proposals));
     }
@@ -209,11 +215,12 @@ fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
 
 fn dump(server: &ZkServer, authority: &[AclId]) -> Value {
     let tree = server.node.local();
-    let shown = tree.sessions().map(|(id, session)| {
+    let ephemerals = tree.sessions().map(|(id, session)| {
         let paths = session.ephemerals().filter(|path| report::is_shown(&tree, path, authority));
         (id, paths.map(ToString::to_string).collect::<Vec<String>>())
     });
-    let paths = by_session(shown.filter(|(_, paths)| !paths.is_empty()));
+    let paths = by_session(ephemerals.filter(|(_, paths)| !paths.is_empty()));
+
     let mut deadlines: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for (due_ms, session) in server.node.sessions().deadlines() {
         deadlines.entry(due_ms.to_string()).or_default().push(session.0);
@@ -231,8 +238,8 @@ fn last_snapshot(server: &ZkServer, _: &[AclId]) -> Value {
 fn leader(server: &ZkServer, _: &[AclId]) -> Value {
     let status = server.node.cluster().local_status();
     let members = status.members.iter();
-    let leader = members.map(|one| &one.member).find(|one| Some(one.node) == status.leader);
-    let host = leader.and_then(|one| one.peer_addr.rsplit_once(':'));
+    let leader = members.map(|entry| &entry.member).find(|entry| Some(entry.node) == status.leader);
+    let host = leader.and_then(|entry| entry.peer_addr.rsplit_once(':'));
     json!({
         "is_leader": status.leader == Some(status.node),
         "leader_id": status.leader,
@@ -242,30 +249,30 @@ fn leader(server: &ZkServer, _: &[AclId]) -> Value {
 
 fn monitor(server: &ZkServer, _: &[AclId]) -> Value {
     let gauges = measures::for_mntr(server).into_iter();
-    let mut all = Value::Object(map_of(gauges.map(|(name, value)| (name, number(value)))));
-    all["version"] = json!(report::VERSION);
-    all["server_state"] = json!(report::mode(server));
-    all
+    let mut fields = Value::Object(map_of(gauges.map(|(name, value)| (name, number(value)))));
+    fields["version"] = json!(report::VERSION);
+    fields["server_state"] = json!(report::mode(server));
+    fields
 }
 
-/// Returns the members without a vote. Only the leader knows them.
+/// Lists the non-voting members. As in ZooKeeper, only the leader reports them.
 fn observers(server: &ZkServer, _: &[AclId]) -> Value {
     let status = server.node.cluster().local_status();
     let is_leader = status.leader == Some(status.node);
     let learners: Vec<Value> = status
         .members
         .iter()
-        .filter(|one| is_leader && !one.voter)
-        .map(|one| json!({ "sid": one.member.node, "remote_socket_address": one.member.peer_addr }))
+        .filter(|entry| is_leader && !entry.voter)
+        .map(|entry| json!({ "sid": entry.member.node, "remote_socket_address": entry.member.peer_addr }))
         .collect();
     json!({ "synced_observers": learners.len(), "observers": learners })
 }
 
-/// Returns the voters. The second address of a member is its HTTP address. In ZooKeeper, it is the address for elections.
+/// Lists the voters. A member's HTTP address stands in for ZooKeeper's election address.
 fn voting_view(server: &ZkServer, _: &[AclId]) -> Value {
     let status = server.node.cluster().local_status();
-    let one = |one: &MemberStatus| {
-        let member = &one.member;
+    let render = |entry: &MemberStatus| {
+        let member = &entry.member;
         let view = json!({
             "server_addresses": [member.peer_addr],
             "election_addresses": [member.http_addr],
@@ -274,25 +281,27 @@ fn voting_view(server: &ZkServer, _: &[AclId]) -> Value {
         });
         (member.node.to_string(), view)
     };
-    let voters = status.members.iter().filter(|one| one.voter).map(one);
+
+    let voters = status.members.iter().filter(|entry| entry.voter).map(render);
     json!({ "current_config": map_of::<_, _, Map<_, _>>(voters) })
 }
 
 fn zabstate(server: &ZkServer, _: &[AclId]) -> Value {
     let (status, zxid) = (server.node.cluster().local_status(), server.node.local().zxid().0);
-    let own = status.members.iter().find(|one| one.member.node == status.node);
+    let this_node = status.members.iter().find(|entry| entry.member.node == status.node);
     let addresses = |address: &str| json!({ "all_addresses": [address], "one": address });
     let state = match status.leader {
         Some(_) if server.node.readiness().is_ok() => "broadcast",
         _ => "election",
     };
+
     json!({
         "myid": status.node,
         "is_leader": status.leader == Some(status.node),
-        "quorum_address": own.map(|one| addresses(&one.member.peer_addr)),
-        "election_address": own.map(|one| addresses(&one.member.http_addr)),
-        "client_address": own.and_then(|one| one.member.zk_addr.clone()).unwrap_or_default(),
-        "voting": own.is_some_and(|one| one.voter),
+        "quorum_address": this_node.map(|entry| addresses(&entry.member.peer_addr)),
+        "election_address": this_node.map(|entry| addresses(&entry.member.http_addr)),
+        "client_address": this_node.and_then(|entry| entry.member.zk_addr.clone()).unwrap_or_default(),
+        "voting": this_node.is_some_and(|entry| entry.voter),
         "last_zxid": format!("0x{zxid:x}"),
         "zab_epoch": zxid >> 32,
         "zab_counter": zxid & 0xffff_ffff,

@@ -1,4 +1,5 @@
-//! Work that a conversation needs and cannot do itself, because it has no I/O.
+//! Asynchronous work that the connection's state machine needs, but cannot do itself because it has
+//! no I/O.
 
 use std::time::Duration;
 
@@ -12,33 +13,39 @@ use crate::jute::Reconfig;
 use crate::node::{Consistency, Node};
 use crate::types::{AclId, Error, Zxid};
 
-/// Pause before the node asks for a leader again.
+/// The delay before a failed linearizable read is retried.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// What has to be done before a conversation can continue. It then takes the result. Error: why the connection has to be closed.
+/// Work that must finish before the connection can continue. An error is the reason to close the
+/// connection.
 pub(super) type Errand = BoxFuture<'static, Result<ErrandResult, &'static str>>;
+
+/// Applies the result of a background task to the connection's state.
 pub(super) type ErrandResult = Box<dyn FnOnce(&mut Conversation) + Send>;
 
-pub(super) fn log_in(node: Node, peer: String, login: ClaimedIdentity) -> Errand {
+/// Verifies a password, or applies the throttling for credentials that have already been verified.
+pub(super) fn log_in(node: Node, peer: String, identity: ClaimedIdentity) -> Errand {
     Box::pin(async move {
-        let checked = match login {
+        let result = match identity {
             ClaimedIdentity::Password(name, password) => {
                 node.access().log_in(&peer, &name, &password).await
             }
             ClaimedIdentity::Checked { name, proved } => {
-                let is_right = proved.is_some();
-                node.access().slow_down(&peer, &name, is_right).await.map(|()| is_right)
+                let is_valid = proved.is_some();
+                node.access().slow_down(&peer, &name, is_valid).await.map(|()| is_valid)
             }
         };
-        let is_right = checked.map_err(|err| match err {
+
+        let is_valid = result.map_err(|err| match err {
             Error::Busy { .. } => "too many clients log in",
             _ => NOT_SERVING,
         })?;
-        Ok(Box::new(move |it: &mut Conversation| it.logged_in(is_right)) as ErrandResult)
+        Ok(Box::new(move |state: &mut Conversation| state.logged_in(is_valid)) as ErrandResult)
     })
 }
 
-/// Waits for so many syncs until this node has applied everything that was committed before, also if there is no leader for a long time.
+/// Completes `count` sync requests once this node has applied everything committed before them.
+/// Keeps retrying, however long there is no leader.
 pub(super) fn sync(node: Node, count: usize) -> Errand {
     Box::pin(async move {
         while let Err(error) = node.read(Consistency::Linearizable, Zxid(0)).await {
@@ -47,13 +54,14 @@ pub(super) fn sync(node: Node, count: usize) -> Errand {
             }
             tokio::time::sleep(RETRY).await;
         }
-        Ok(Box::new(move |it: &mut Conversation| it.pass_syncs(count)) as ErrandResult)
+        Ok(Box::new(move |state: &mut Conversation| state.pass_syncs(count)) as ErrandResult)
     })
 }
 
-pub(super) fn reconfigure(node: Node, authority: Vec<AclId>, wanted: Reconfig) -> Errand {
+/// Executes a `reconfig` request.
+pub(super) fn reconfigure(node: Node, authority: Vec<AclId>, request: Reconfig) -> Errand {
     Box::pin(async move {
-        let done = reconfig::carry_out(node, authority, wanted).await;
-        Ok(Box::new(move |it: &mut Conversation| it.reconfigured(done)) as ErrandResult)
+        let result = reconfig::carry_out(node, authority, request).await;
+        Ok(Box::new(move |state: &mut Conversation| state.reconfigured(result)) as ErrandResult)
     })
 }

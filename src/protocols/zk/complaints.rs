@@ -1,4 +1,4 @@
-//! Log messages about refused clients, at a limited rate for each kind.
+//! Warnings about rejected clients, each kind logged at a limited rate.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use super::limits::ZK_CONNECTIONS_MAX;
 use crate::log_throttle::LogThrottle;
 use crate::process::descriptors_max;
 
-/// When each kind was logged last.
+/// One log throttle per kind of warning.
 #[derive(Default)]
 pub(super) struct Complaints {
     descriptors: LogThrottle,
@@ -17,7 +17,8 @@ pub(super) struct Complaints {
 }
 
 impl Complaints {
-    /// Notes a client that was refused because too few file descriptors are left for its address.
+    /// Reports a client that was rejected because too few file descriptors are left for its
+    /// address.
     pub(super) fn of_descriptors(&self, server: &ZkServer) {
         if let Some(clients) = self.descriptors.note(now_ms(server)) {
             let limit = descriptors_max().unwrap_or(0);
@@ -29,7 +30,7 @@ impl Complaints {
         }
     }
 
-    /// Notes a client that was refused because there are too many connections.
+    /// Reports a client that was rejected because there are too many connections.
     pub(super) fn of_connections(&self, server: &ZkServer, peer: SocketAddr) {
         if let Some(clients) = self.connections.note(now_ms(server)) {
             let per_address = server.section.connections_per_address_max;
@@ -42,10 +43,10 @@ impl Complaints {
         }
     }
 
-    /// Notes a client whose first bytes are not a request for a session.
-    pub(super) fn of_protocol(&self, server: &ZkServer, peer: SocketAddr, begins: &[u8]) {
+    /// Reports a client whose `first_bytes` are not a connect request.
+    pub(super) fn of_protocol(&self, server: &ZkServer, peer: SocketAddr, first_bytes: &[u8]) {
         if let Some(clients) = self.protocols.note(now_ms(server)) {
-            let protocol = protocol_of(begins);
+            let protocol = protocol_of(first_bytes);
             tracing::warn!(
                 clients,
                 %peer,
@@ -55,10 +56,10 @@ impl Complaints {
         }
     }
 
-    /// Notes a client that sent a request of an invalid length.
-    pub(super) fn of_length(&self, server: &ZkServer, peer: SocketAddr, begins: &[u8]) {
+    /// Reports a client that sent a frame with an invalid length.
+    pub(super) fn of_length(&self, server: &ZkServer, peer: SocketAddr, first_bytes: &[u8]) {
         if let Some(clients) = self.lengths.note(now_ms(server)) {
-            let bytes = begins.first_chunk().map_or(0, |length| i32::from_be_bytes(*length));
+            let bytes = first_bytes.first_chunk().map_or(0, |length| i32::from_be_bytes(*length));
             let bytes_max = server.section.frame_bytes_max;
             tracing::warn!(
                 clients,
@@ -74,9 +75,9 @@ fn now_ms(server: &ZkServer) -> u64 {
     server.node.now_micros() / 1_000
 }
 
-/// Returns the protocol that a connection seems to speak.
-fn protocol_of(begins: &[u8]) -> &'static str {
-    match begins {
+/// Guesses a connection's protocol from its first bytes.
+fn protocol_of(first_bytes: &[u8]) -> &'static str {
+    match first_bytes {
         [b'G', b'E', b'T', b' ', ..]
         | [b'P', b'O', b'S', b'T', ..]
         | [b'P', b'U', b'T', b' ', ..]

@@ -1,4 +1,5 @@
-//! The protocol of one connection without I/O: takes frames, returns bytes. Holds the unanswered requests and their order.
+//! The protocol state machine of one connection. It does no I/O: it consumes frames and produces
+//! bytes, and keeps the outstanding requests in order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,29 +27,32 @@ use crate::node::{Channel, CloseReason, Inbox, TxnResult as WriteAnswer};
 use crate::tree::Tree;
 use crate::types::{AclId, Code, Error, Failure, Zxid};
 
-/// One connection's requests, replies and events.
+/// One connection's outstanding requests, and its buffered replies and events.
 pub(super) struct Conversation {
     server: Arc<ZkServer>,
     line: Channel,
-    /// In the order of the requests. The first one cannot be answered yet, unless there is too much output.
+    /// The outstanding requests, oldest first. The first one is still blocked, unless the output
+    /// buffer is full.
     pending: VecDeque<Pending>,
-    /// Their memory, bytes.
+    /// The estimated memory of `pending`, in bytes.
     pending_bytes: usize,
-    /// The number of requests before the first write that was not submitted yet.
+    /// The number of pending requests before the first write that has not been submitted yet.
     submitted: usize,
     inbox: Inbox,
-    /// The latest zxid that the client has seen. Replies have no greater zxid, and later events no smaller one.
+    /// The latest zxid that the client has been shown. No reply so far has a greater zxid, and no
+    /// later event has a smaller one.
     told: Zxid,
-    /// The bytes to send.
+    /// The encoded replies and events that have yet to be sent.
     output: Vec<u8>,
-    /// The memory for the client's requests and replies, unless they are few.
+    /// The memory reserved for the client's requests and replies. Small amounts need no
+    /// reservation.
     memory: Permit,
-    /// Whether the last look found no room in the output.
+    /// Whether the output buffer was full during the last step.
     was_full: bool,
-    /// Whether the conversation takes no more requests.
+    /// Whether the connection is about to close, and accepts no more requests.
     is_closing: bool,
     sasl: Exchange,
-    /// The users with which the client has logged in, and the transactions that created them.
+    /// The users that the client has authenticated as, each with the zxid of its creation.
     users: Vec<(String, Zxid)>,
     pub(super) tally: Arc<Tally>,
 }
@@ -56,26 +60,26 @@ pub(super) struct Conversation {
 impl Conversation {
     pub(super) fn new(
         server: Arc<ZkServer>,
-        line: Channel,
-        tally: Arc<Tally>,
-        told: Zxid,
+        channel: Channel,
+        stats: Arc<Tally>,
+        last_zxid: Zxid,
     ) -> Conversation {
-        let memory = server.memory.none(ClientNetwork::of(tally.peer.ip()));
+        let memory = server.memory.none(ClientNetwork::of(stats.peer.ip()));
         Conversation {
             server,
             memory,
-            line,
+            line: channel,
             pending: VecDeque::new(),
             pending_bytes: 0,
             submitted: 0,
             inbox: Inbox::default(),
-            told,
+            told: last_zxid,
             output: Vec::new(),
             was_full: false,
             is_closing: false,
             sasl: Exchange::default(),
             users: Vec::new(),
-            tally,
+            tally: stats,
         }
     }
 
@@ -83,6 +87,7 @@ impl Conversation {
         &self.line
     }
 
+    /// Returns whether another request may be read. This is the connection's backpressure.
     pub(super) fn takes_requests(&self) -> bool {
         !self.is_closing
             && self.pending.len() < ZK_PENDING_MAX
@@ -96,35 +101,37 @@ impl Conversation {
         self.pending.len()
     }
 
-    /// Returns whether it may be able to continue without a signal from the node.
+    /// Returns whether progress may be possible without a notification from the node.
     pub(super) fn has_work(&self) -> bool {
         !self.pending.is_empty() || self.was_full
     }
 
-    /// Returns whether writes wait for a place in the node's queue.
+    /// Returns whether a write is waiting for capacity in the node's queue.
     pub(super) fn is_held_up(&self) -> bool {
-        self.pending.get(self.submitted).is_some_and(|one| one.task.is_held())
+        self.pending.get(self.submitted).is_some_and(|request| request.task.is_held())
     }
 
     pub(super) fn has_room(&self) -> bool {
         self.output.len() < ZK_OUTPUT_BYTES_MAX
     }
 
-    /// Returns whether requests had to wait for room in the output, and there is room now. Nothing else wakes the connection then.
+    /// Returns whether the output buffer was full and has drained since. Nothing else wakes the
+    /// connection in that case.
     pub(super) fn has_room_again(&self) -> bool {
         self.was_full && self.has_room()
     }
 
-    /// Returns whether the clients at this address have their share of the memory, or all have too much. Then small requests and replies go
-    /// on, and others wait.
+    /// Returns whether the clients at this address have used up their share of the memory, or all
+    /// clients together have reached the limit. Small requests and replies then proceed, and large
+    /// ones wait.
     pub(super) fn is_memory_short(&self) -> bool {
         !self.memory.has_room()
     }
 
-    /// Takes the memory for what has arrived of further requests, for waiting requests, and for what the client has not read: so many bytes
-    /// of the output are sent.
-    pub(super) fn note_memory(&mut self, arrived: usize, sent: usize) {
-        let bytes = arrived + self.pending_bytes + self.output.len() - sent;
+    /// Updates the memory reservation to cover the `buffered` input, the pending requests and the
+    /// unsent output. `sent` is how much of the output buffer has been sent.
+    pub(super) fn note_memory(&mut self, buffered: usize, sent: usize) {
+        let bytes = buffered + self.pending_bytes + self.output.len() - sent;
         self.memory.set(if bytes > ZK_BYTES_FREE { bytes } else { 0 });
     }
 
@@ -132,70 +139,87 @@ impl Conversation {
         &mut self.output
     }
 
-    /// Returns the errand that has to be done before it can continue, if there is one.
+    /// Returns the background task that must finish before the connection can continue, if any.
     pub(super) fn errand(&self) -> Option<Errand> {
         let node = || self.server.node.clone();
-        match self.pending.front().map(|one| &one.task) {
-            Some(PendingWork::Reconfig { wanted, outcome: None }) => {
+        match self.pending.front().map(|request| &request.task) {
+            Some(PendingWork::Reconfig { wanted: reconfig_request, outcome: None }) => {
                 let authority = self.line.authority().to_vec();
-                return Some(background::reconfigure(node(), authority, (**wanted).clone()));
+                return Some(background::reconfigure(
+                    node(),
+                    authority,
+                    (**reconfig_request).clone(),
+                ));
             }
-            Some(PendingWork::Login(login)) => {
+            Some(PendingWork::Login(identity)) => {
                 let peer = address_of(&self.line).to_owned();
-                return Some(background::log_in(node(), peer, (**login).clone()));
+                return Some(background::log_in(node(), peer, (**identity).clone()));
             }
             _ => {}
         }
-        let waits = |one: &&Pending| matches!(one.task, PendingWork::Sync { is_passed: false, .. });
-        let count = self.pending.iter().filter(waits).count();
+
+        let is_waiting_sync =
+            |request: &&Pending| matches!(request.task, PendingWork::Sync { is_passed: false, .. });
+        let count = self.pending.iter().filter(is_waiting_sync).count();
         (count > 0).then(|| background::sync(node(), count))
     }
 
+    /// Stores the result of the `reconfig` request at the head of the queue.
     pub(super) fn reconfigured(&mut self, result: Result<(), i32>) {
         if let Some(PendingWork::Reconfig { outcome, .. }) =
-            self.pending.front_mut().map(|one| &mut one.task)
+            self.pending.front_mut().map(|request| &mut request.task)
         {
             *outcome = Some(result);
         }
     }
 
-    pub(super) fn logged_in(&mut self, is_right: bool) {
-        let Some(one) = self.pending.front_mut() else { return };
-        if let PendingWork::Login(login) = &one.task {
-            one.task = intake::logged_in(&self.server, &mut self.line, (**login).clone(), is_right);
-            self.is_closing = matches!(one.task, PendingWork::Last(..));
-            let root = self.server.node.local();
-            for AclId { scheme, id } in self.line.authority() {
-                if scheme == USER_SCHEME && !self.users.iter().any(|(name, _)| name == id) {
-                    let created = root.access().user(id).map_or(Zxid(0), |user| user.created);
-                    self.users.push((id.clone(), created));
-                }
+    /// Applies the result of the credential check at the head of the queue.
+    pub(super) fn logged_in(&mut self, is_valid: bool) {
+        let Some(request) = self.pending.front_mut() else { return };
+        let PendingWork::Login(identity) = &request.task else { return };
+
+        let identity = (**identity).clone();
+        request.task = intake::logged_in(&self.server, &mut self.line, identity, is_valid);
+        self.is_closing = matches!(request.task, PendingWork::Last(..));
+
+        // Remember the users, so that the connection can be closed if one is deleted.
+        let root = self.server.node.local();
+        for AclId { scheme, id } in self.line.authority() {
+            if scheme == USER_SCHEME && !self.users.iter().any(|(name, _)| name == id) {
+                let created = root.access().user(id).map_or(Zxid(0), |user| user.created);
+                self.users.push((id.clone(), created));
             }
         }
     }
 
-    /// Returns whether a user with which the client has logged in was removed. A later user can have the same name.
+    /// Returns whether a user that the client authenticated as has been deleted, even if the name
+    /// has been reused since.
     pub(super) fn has_lost_its_user(&self) -> bool {
         if self.users.is_empty() {
             return false;
         }
+
         let root = self.server.node.local();
-        let is_gone = |(name, created): &(String, Zxid)| {
+        let is_deleted = |(name, created): &(String, Zxid)| {
             root.access().user(name).is_none_or(|user| user.created != *created)
         };
-        self.users.iter().any(is_gone)
+        self.users.iter().any(is_deleted)
     }
 
-    /// Notes for the first `count` syncs that this node has applied everything committed before their barrier.
+    /// Marks the first `count` waiting syncs as complete, because this node has applied everything
+    /// that was committed before their barrier.
     pub(super) fn pass_syncs(&mut self, count: usize) {
-        let waiting = self.pending.iter_mut().filter_map(|one| match &mut one.task {
+        let waiting = self.pending.iter_mut().filter_map(|request| match &mut request.task {
             PendingWork::Sync { is_passed, .. } if !*is_passed => Some(is_passed),
             _ => None,
         });
-        waiting.take(count).for_each(|is_passed| *is_passed = true);
+        for is_passed in waiting.take(count) {
+            *is_passed = true;
+        }
     }
 
-    /// Takes the body of a frame that arrived at this time, µs. Error: why the connection has to be closed.
+    /// Decodes the body of a frame that arrived at `now_us`, and queues the request. An error is
+    /// the reason to close the connection.
     pub(super) fn take(&mut self, frame: &[u8], now_us: u64) -> Result<(), &'static str> {
         let mut reader = Reader::new(frame);
         let RequestHeader { xid, opcode } =
@@ -203,6 +227,8 @@ impl Conversation {
         let request = Request::decode(opcode, reader.rest());
         self.tally.received(xid, opcode);
         self.server.meters.received_bytes.fetch_add(frame.len() as u64, Relaxed);
+
+        // A ping is answered immediately, ahead of any pending requests.
         if let Ok(Request::Ping) = request {
             let zxid = self.told.0 as i64;
             self.append(xid, zxid, errors::OK, None);
@@ -210,7 +236,9 @@ impl Conversation {
             self.tally.replied(zxid, now_us, 0);
             return Ok(());
         }
-        let bytes = request.as_ref().map_or(size_of::<Pending>(), |one| bytes_of(one, frame.len()));
+
+        let bytes =
+            request.as_ref().map_or(size_of::<Pending>(), |decoded| bytes_of(decoded, frame.len()));
         let task = match request {
             Ok(Request::Sasl(token)) => {
                 self.sasl.step(&self.server, token.as_deref().unwrap_or_default())
@@ -223,6 +251,7 @@ impl Conversation {
                 code => known(&self.server, Err(code.number())),
             },
         };
+
         self.is_closing =
             matches!(task, PendingWork::Last(..) | PendingWork::Write { shape: Shape::Close, .. });
         self.pending_bytes += bytes;
@@ -230,38 +259,41 @@ impl Conversation {
         Ok(())
     }
 
-    /// Submits the writes before the first read.
+    /// Submits the pending writes that precede the first read.
     fn submit(&mut self) -> Result<(), &'static str> {
-        while let Some(one) = self.pending.get_mut(self.submitted) {
-            if one.task.is_read() {
+        while let Some(request) = self.pending.get_mut(self.submitted) {
+            if request.task.is_read() {
                 break;
             }
-            if let PendingWork::Write { op, shape } = &mut one.task
-                && let Some(wanted) = op.take()
-                && let Err((error, wanted)) = self.line.submit(wanted)
+
+            if let PendingWork::Write { op, shape } = &mut request.task
+                && let Some(taken) = op.take()
+                && let Err((error, returned)) = self.line.submit(taken)
             {
-                let refusal =
+                let reject =
                     |code, multi_index| writes::reply(shape, Err(Failure { code, multi_index }));
-                let refusal = match error {
-                    Error::Invalid { multi_index, .. } => refusal(Code::BadArguments, multi_index),
+                let outcome = match error {
+                    Error::Invalid { multi_index, .. } => reject(Code::BadArguments, multi_index),
                     Error::Forbidden { multi_index, .. }
-                    | Error::NotPermitted { multi_index, .. } => refusal(Code::NoAuth, multi_index),
+                    | Error::NotPermitted { multi_index, .. } => reject(Code::NoAuth, multi_index),
                     Error::TooLarge { .. } => Err(Code::BadArguments.number()),
                     Error::Stopping | Error::NotInitialized => return Err(NOT_SERVING),
-                    // There is no leader, or the queue is full: it is submitted later.
+                    // There is no leader, or the queue is full. Submit the write again later.
                     _ => {
-                        *op = Some(wanted);
+                        *op = Some(returned);
                         break;
                     }
                 };
-                one.task = known(&self.server, refusal);
+                request.task = known(&self.server, outcome);
             }
+
             self.submitted += 1;
         }
         Ok(())
     }
 
-    /// Does everything that is possible without waiting, and writes the replies to the output. Error: why the connection has to be closed.
+    /// Makes all the progress that is possible without waiting, and appends the replies to the
+    /// output. An error is the reason to close the connection.
     pub(super) fn advance(&mut self, now_us: u64) -> Result<(), &'static str> {
         loop {
             self.submit()?;
@@ -271,52 +303,61 @@ impl Conversation {
         }
     }
 
-    /// Answers the requests that the present state allows. Returns whether there were any. Error: why the connection has to be closed.
+    /// Replies to the requests that the current state allows. Returns whether any progress was
+    /// made. An error is the reason to close the connection.
     fn step(&mut self, now_us: u64) -> Result<bool, &'static str> {
-        let (wants_notices, is_short) = (self.has_room(), self.is_memory_short());
-        self.was_full = !wants_notices;
-        let room = ZK_OUTPUT_BYTES_MAX.saturating_sub(self.output.len());
-        let Conversation { line, pending, inbox, .. } = self;
-        let ((root, plan), has_all) =
-            line.look(inbox, wants_notices, |root, inbox, mut watches| {
-                let asker = Asker::of(line);
-                // Some notices are missing. No reply may make the client believe that it has all of them.
-                let is_broken =
+        let (wants_notifications, low_memory) = (self.has_room(), self.is_memory_short());
+        self.was_full = !wants_notifications;
+        let capacity = ZK_OUTPUT_BYTES_MAX.saturating_sub(self.output.len());
+
+        // Plan under the lock that apply holds while it publishes.
+        let Conversation { line: channel, pending, inbox, .. } = self;
+        let ((root, plan), is_complete) =
+            channel.look(inbox, wants_notifications, |root, inbox, mut watches| {
+                let requester = Asker::of(channel);
+                // If notifications were lost, no reply may suggest to the client that it has all of
+                // them.
+                let has_gap =
                     matches!(inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));
-                let plan = match wants_notices && !is_broken {
-                    true => plan(pending, inbox, root, asker, &mut watches, (room, is_short)),
+                let plan = match wants_notifications && !has_gap {
+                    true => {
+                        plan(pending, inbox, root, requester, &mut watches, (capacity, low_memory))
+                    }
                     false => Plan::default(),
                 };
-                let has_moved = plan.has_moved;
-                ((root.clone(), plan), has_moved)
+                let made_progress = plan.has_moved;
+                ((root.clone(), plan), made_progress)
             });
-        let mut took = [Latency::default(); 2];
+
+        // Write the replies, and record the latencies of reads and of updates.
+        let mut latencies = [Latency::default(); 2];
         for _ in 0..plan.ready {
-            let Some(one) = self.pending.pop_front() else { break };
+            let Some(request) = self.pending.pop_front() else { break };
             self.submitted = self.submitted.saturating_sub(1);
-            self.pending_bytes = self.pending_bytes.saturating_sub(one.bytes);
-            let took_us = now_us.saturating_sub(one.began_us);
+            self.pending_bytes = self.pending_bytes.saturating_sub(request.bytes);
+            let latency_us = now_us.saturating_sub(request.began_us);
             let is_update =
-                matches!(one.task, PendingWork::Write { .. } | PendingWork::Reconfig { .. });
-            took[usize::from(is_update)].note(took_us);
+                matches!(request.task, PendingWork::Write { .. } | PendingWork::Reconfig { .. });
+            latencies[usize::from(is_update)].note(latency_us);
             let before = self.output.len();
-            let replied = self.reply(one, &root);
+            let result = self.reply(request, &root);
             if self.output.len() > before {
-                self.tally.replied(self.told.0 as i64, now_us, took_us);
+                self.tally.replied(self.told.0 as i64, now_us, latency_us);
             }
-            replied?;
+            result?;
         }
-        self.server.meters.took(&self.tally, took);
-        // Until the notices are sent, no reply may show a later state.
-        let is_broken =
-            matches!(self.inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));
-        if has_all && !is_broken {
+        self.server.meters.took(&self.tally, latencies);
+
+        // No reply may reveal a later state until its notifications have been sent.
+        let has_gap = matches!(self.inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));
+        if is_complete && !has_gap {
             self.send_notices(root.zxid());
             self.tally.sent(plan.missed.len());
             for (event, path) in plan.missed {
                 append_event(&mut self.output, -1, event, &path);
             }
         }
+
         match self.inbox.ended {
             Some(CloseReason::Closed) => Err("its session has ended"),
             Some(CloseReason::Moved) => Err("its session has moved"),
@@ -328,33 +369,43 @@ impl Conversation {
         }
     }
 
+    /// Appends the queued watch events up to the zxid `upto` to the output.
     fn send_notices(&mut self, upto: Zxid) {
-        while self.inbox.notices.front().is_some_and(|notice| notice.zxid <= upto) {
-            let Some(notice) = self.inbox.notices.pop_front() else { break };
-            let event = notice.kind;
+        while self.inbox.notices.front().is_some_and(|notification| notification.zxid <= upto) {
+            let Some(notification) = self.inbox.notices.pop_front() else { break };
+            let event = notification.kind;
             self.server.meters.fired(event);
-            append_event(&mut self.output, notice.zxid.0 as i64, event, notice.path.as_str());
+            append_event(
+                &mut self.output,
+                notification.zxid.0 as i64,
+                event,
+                notification.path.as_str(),
+            );
             self.tally.sent(1);
         }
         self.told = self.told.max(upto);
     }
 
-    /// Writes a reply after the notices that have to precede it. Reads see the state `root`. Error: why the connection has to be closed.
-    fn reply(&mut self, one: Pending, root: &Tree) -> Result<(), &'static str> {
-        let Pending { xid, task, .. } = one;
+    /// Appends the reply to `pending`, after the events that must precede it. Reads see the state
+    /// `root`. An error is the reason to close the connection.
+    fn reply(&mut self, pending: Pending, root: &Tree) -> Result<(), &'static str> {
+        let Pending { xid, task, .. } = pending;
         self.tally.sent(1);
-        // Transactions do not need credentials.
-        let is_login = xid == xids::AUTH;
+
+        // Replies to auth packets carry no zxid.
+        let is_auth = xid == xids::AUTH;
         if let PendingWork::Last(err, response) = task {
-            self.append(xid, if is_login { 0 } else { -1 }, err, Some(response.into()));
+            self.append(xid, if is_auth { 0 } else { -1 }, err, Some(response.into()));
             return Err("it asked for what there is not");
         }
+
         let at = match &task {
             PendingWork::Write { shape, .. } => return self.reply_to_write(xid, shape),
             PendingWork::Known { at, .. } => *at,
             _ => root.zxid(),
         };
         self.send_notices(at);
+
         let outcome = match task {
             PendingWork::Read(request) => reads::answer(root, Asker::of(&self.line), &request),
             PendingWork::Rearm(_) => Ok(Response::Empty.into()),
@@ -364,10 +415,11 @@ impl Conversation {
                 reads::answer(root, Asker::of(&self.line), &read)
             }),
             PendingWork::Known { outcome, .. } => outcome.map(ReadResult::from),
-            // `plan` never returns them.
+            // `plan` never marks any other work as ready.
             _ => Err(errors::SYSTEM_ERROR),
         };
-        let zxid = if is_login { 0 } else { self.told.0 as i64 };
+
+        let zxid = if is_auth { 0 } else { self.told.0 as i64 };
         self.append_outcome(xid, zxid, outcome);
         Ok(())
     }
@@ -381,6 +433,7 @@ impl Conversation {
         {
             return Err("its session has moved or ended");
         }
+
         self.send_notices(zxid);
         self.append_outcome(xid, zxid.0 as i64, writes::reply(shape, result).map(ReadResult::from));
         match shape {
@@ -389,10 +442,10 @@ impl Conversation {
         }
     }
 
-    /// Appends a reply. Clients expect no body after the number of an error.
+    /// Appends a reply. Clients expect no body after an error code.
     fn append_outcome(&mut self, xid: i32, zxid: i64, outcome: Result<ReadResult<'_>, i32>) {
         match outcome {
-            Ok(answer) => self.append(xid, zxid, errors::OK, Some(answer)),
+            Ok(body) => self.append(xid, zxid, errors::OK, Some(body)),
             Err(err) => self.append(xid, zxid, err, None),
         }
     }
@@ -400,8 +453,11 @@ impl Conversation {
     fn append(&mut self, xid: i32, zxid: i64, err: i32, body: Option<ReadResult<'_>>) {
         let before = self.output.len();
         append_message(&mut self.output, &ReplyHeader { xid, zxid, err }, |writer| {
-            body.iter().for_each(|body| body.encode(writer));
+            if let Some(body) = &body {
+                body.encode(writer);
+            }
         });
+
         let bytes = self.output.len() - before;
         self.server.meters.response((bytes - size_of::<i32>()) as u64);
         if body.is_some_and(|body| body.is_list()) {
@@ -410,7 +466,8 @@ impl Conversation {
     }
 }
 
-/// Appends an event. The zxid is -1 if the event stands for all changes while the client was away.
+/// Appends a watch event. `zxid` is -1 if the event summarizes the changes while the client was
+/// disconnected.
 fn append_event(output: &mut Vec<u8>, zxid: i64, event: EventType, path: &str) {
     let header = ReplyHeader { xid: xids::EVENT, zxid, err: errors::OK };
     append_message(output, &header, |writer| {

@@ -1,4 +1,4 @@
-//! Finds connections whose clients have left before they were accepted.
+//! Detects clients that disconnected before their connection was accepted.
 
 use std::os::fd::AsRawFd;
 
@@ -8,13 +8,18 @@ use tokio::net::TcpStream;
 use super::words::Word;
 use crate::overload;
 
-/// Returns whether a client has left while its connection waited to be accepted. Who asks a four-letter word may close one direction and
-/// wait for the answer.
+/// Returns whether the client disconnected while its connection was waiting to be accepted. A
+/// client that sends a four-letter word may half-close the connection and still wait for the
+/// response, so it does not count.
 pub(super) fn has_left(stream: &TcpStream) -> bool {
+    if !overload::has_left(stream) {
+        return false;
+    }
+
     let mut first = [0; 4];
-    overload::has_left(stream)
-        && !(recv(stream.as_raw_fd(), &mut first, MsgFlags::MSG_PEEK) == Ok(first.len())
-            && Word::parse(&first).is_some())
+    let is_word = recv(stream.as_raw_fd(), &mut first, MsgFlags::MSG_PEEK) == Ok(first.len())
+        && Word::parse(&first).is_some();
+    !is_word
 }
 
 #[cfg(test)]
@@ -27,9 +32,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_has_closed_its_connection_has_left_unless_it_waits_for_a_word() {
+    async fn closed_connection_counts_as_disconnected_unless_it_sent_a_word() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        for (sent, closes, left) in [
+        for (sent, closes, expected) in [
             (&b"\0\0\0\x2c\0\0"[..], true, true),
             (b"", true, true),
             (b"ruok", true, false),
@@ -41,8 +46,9 @@ mod tests {
             if closes {
                 client.shutdown(Shutdown::Write).unwrap();
             }
+
             let (stream, _) = listener.accept().await.unwrap();
-            assert_eq!(has_left(&stream), left, "{sent:?}");
+            assert_eq!(has_left(&stream), expected, "{sent:?}");
         }
     }
 }

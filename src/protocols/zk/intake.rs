@@ -1,4 +1,4 @@
-//! Turns a request into a task, without the state.
+//! Classifies each incoming request as pending work, without consulting the tree's contents.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -14,48 +14,50 @@ use crate::jute::{Auth, Ops, ReadOp, Request, Response, SetWatches2, WriteOp, er
 use crate::node::Channel;
 use crate::types::{AclId, Code, Op};
 
-pub(super) fn task(server: &ZkServer, line: &mut Channel, request: Request) -> PendingWork {
-    let write = |made: Result<(Op, Shape), Code>| match made {
+/// Converts `request` to the work that is needed before it can be answered.
+pub(super) fn task(server: &ZkServer, channel: &mut Channel, request: Request) -> PendingWork {
+    let write = |parsed: Result<(Op, Shape), Code>| match parsed {
         Ok((op, shape)) => PendingWork::Write { op: Some(Box::new(op)), shape },
         Err(code) => known(server, Err(code.number())),
     };
+
     match request {
-        // It neither reads nor changes the state.
+        // ZooKeeper does not accept these as standalone requests from clients.
         Request::Write(WriteOp::Check(_)) | Request::DeleteContainer(_) => {
             PendingWork::Last(Code::Unimplemented.number(), Response::Empty)
         }
-        Request::Write(wanted) => write(writes::op(wanted)),
-        Request::SetAcl(wanted) => write(writes::set_acl(wanted).map(|op| (op, Shape::Stat))),
-        Request::Multi(Ops(wanted)) => {
-            let count = wanted.len();
-            match writes::multi(wanted) {
+        Request::Write(body) => write(writes::op(body)),
+        Request::SetAcl(body) => write(writes::set_acl(body).map(|op| (op, Shape::Stat))),
+        Request::Multi(Ops(body)) => {
+            let count = body.len();
+            match writes::multi(body) {
                 Ok((op, shape)) => PendingWork::Write { op: Some(Box::new(op)), shape },
                 Err((index, code)) => known(server, Ok(Response::failed_multi(count, index, code))),
             }
         }
         Request::CloseSession => {
-            let op = Op::CloseSession { session: line.session(), unless_moved_from: None };
+            let op = Op::CloseSession { session: channel.session(), unless_moved_from: None };
             PendingWork::Write { op: Some(Box::new(op)), shape: Shape::Close }
         }
         Request::Sync(path) => PendingWork::Sync { path, is_passed: false },
         Request::SetWatches(one_shot) => {
             let (persistent, persistent_recursive) = Default::default();
-            let wanted = SetWatches2 { one_shot, persistent, persistent_recursive };
-            task(server, line, Request::SetWatches2(wanted))
+            let body = SetWatches2 { one_shot, persistent, persistent_recursive };
+            task(server, channel, Request::SetWatches2(body))
         }
-        Request::SetWatches2(wanted) => {
-            // Permissions and policies can keep the client from setting a watch again.
-            let is_admitted = |path: &str, mode| line.admit_watch_again(path, mode);
-            PendingWork::Rearm(Box::new(Rearm::new(wanted, is_admitted)))
+        Request::SetWatches2(body) => {
+            // Permissions and policies may prevent the client from restoring a watch.
+            let is_admitted = |path: &str, mode| channel.admit_watch_again(path, mode);
+            PendingWork::Rearm(Box::new(Rearm::new(body, is_admitted)))
         }
-        Request::Auth(auth) => authenticate(server, line, &auth),
-        Request::Reconfig(wanted) if server.section.reconfig => {
-            PendingWork::Reconfig { wanted: Box::new(wanted), outcome: None }
+        Request::Auth(auth) => authenticate(server, channel, &auth),
+        Request::Reconfig(body) if server.section.reconfig => {
+            PendingWork::Reconfig { wanted: Box::new(body), outcome: None }
         }
         Request::Reconfig(_) => known(server, Err(errors::RECONFIG_DISABLED)),
         request => {
-            server.node.monitoring().note_request(address_of(line), || name_of(&request));
-            match watched(&request).map(|(path, mode)| line.admit_watch(path, mode)) {
+            server.node.monitoring().note_request(address_of(channel), || name_of(&request));
+            match watched(&request).map(|(path, mode)| channel.admit_watch(path, mode)) {
                 Some(Err(_)) => known(server, Err(Code::NoAuth.number())),
                 _ => PendingWork::Read(Box::new(request)),
             }
@@ -63,100 +65,109 @@ pub(super) fn task(server: &ZkServer, line: &mut Channel, request: Request) -> P
     }
 }
 
-/// Returns a read request as text for the log.
+/// Describes a read request for the log.
 fn name_of(request: &Request) -> String {
     match request {
-        Request::Exists(wanted) => format!("exists {}", wanted.path),
-        Request::GetChildren2(wanted) | Request::Read(ReadOp::GetChildren(wanted)) => {
-            format!("getChildren {}", wanted.path)
+        Request::Exists(body) => format!("exists {}", body.path),
+        Request::GetChildren2(body) | Request::Read(ReadOp::GetChildren(body)) => {
+            format!("getChildren {}", body.path)
         }
-        Request::Read(ReadOp::GetData(wanted)) => format!("getData {}", wanted.path),
+        Request::Read(ReadOp::GetData(body)) => format!("getData {}", body.path),
         other => format!("ZooKeeper's request {}", other.opcode()),
     }
 }
 
-/// Returns the task for a request whose reply is already known.
+/// Returns the work for a request whose reply is already known.
 pub(super) fn known(server: &ZkServer, outcome: Result<Response, i32>) -> PendingWork {
     PendingWork::Known { outcome, at: server.node.local().zxid() }
 }
 
-/// Takes credentials. The proved identity applies to all later replies, also for pending requests.
-fn authenticate(server: &ZkServer, line: &mut Channel, auth: &Auth) -> PendingWork {
+/// Handles an auth packet. The identities that it proves apply to all later replies, including
+/// those to requests that are already pending.
+fn authenticate(server: &ZkServer, channel: &mut Channel, auth: &Auth) -> PendingWork {
     let super_digest = server.node.access().super_digest();
     let proved = prove(&auth.scheme, auth.auth.as_deref().unwrap_or_default(), super_digest);
-    let is_one_too_many = |proved: &[AclId]| {
-        let new = proved.iter().filter(|who| !line.authority().contains(who)).count();
-        line.authority().len() + new > ZK_IDENTITIES_MAX
+    let identities = match proved {
+        Ok(identities) => identities,
+        Err(code) => return refused(server, code),
     };
-    let proved = match proved {
-        Ok(proved) if is_one_too_many(&proved) => Err(Code::AuthFailed),
-        proved => proved,
-    };
-    match proved {
-        Ok(proved) => {
-            let login = password_to_verify(server, auth);
-            if let Some((name, _)) = &login
-                && is_super(&proved)
-            {
-                let (name, proved) = (name.clone(), Some((proved, Response::Empty)));
-                return PendingWork::Login(Box::new(ClaimedIdentity::Checked { name, proved }));
-            }
-            proved.into_iter().for_each(|who| line.prove(who));
-            match login {
-                Some((name, password)) => {
-                    PendingWork::Login(Box::new(ClaimedIdentity::Password(name, password)))
-                }
-                None => known(server, Ok(Response::Empty)),
-            }
+
+    let new = identities.iter().filter(|id| !channel.authority().contains(id)).count();
+    if channel.authority().len() + new > ZK_IDENTITIES_MAX {
+        return refused(server, Code::AuthFailed);
+    }
+
+    // The superuser's identity is granted only after the throttling of password guesses.
+    let credentials = password_to_verify(server, auth);
+    if let Some((name, _)) = &credentials
+        && is_super(&identities)
+    {
+        let name = name.clone();
+        let proved = Some((identities, Response::Empty));
+        return PendingWork::Login(Box::new(ClaimedIdentity::Checked { name, proved }));
+    }
+
+    for id in identities {
+        channel.prove(id);
+    }
+    match credentials {
+        Some((name, password)) => {
+            PendingWork::Login(Box::new(ClaimedIdentity::Password(name, password)))
         }
-        Err(code) => refused(server, code),
+        None => known(server, Ok(Response::Empty)),
     }
 }
 
-/// Returns the name and the password if they may belong to a user or to the superuser. Then guesses have to be slow. Other credentials are
-/// only an identity in access control lists.
+/// Returns the name and password if they may belong to a user or to the superuser, in which case
+/// guesses must be throttled. Other digest credentials merely yield an identity for ACLs.
 fn password_to_verify(server: &ZkServer, auth: &Auth) -> Option<(String, String)> {
     let text = credentials_text(auth.auth.as_deref().filter(|_| auth.scheme == "digest")?);
     let (name, password) = text.split_once(':').unwrap_or((&text, ""));
+
     let root = server.node.local();
     let access = root.access();
     let is_super = server.node.access().super_digest().is_some_and(|digest| digest.is_of(name));
-    let may_be_one = is_super || access.are_logins_required() || access.user(name).is_some();
-    may_be_one.then(|| (name.to_owned(), password.to_owned()))
+    let may_be_user = is_super || access.are_logins_required() || access.user(name).is_some();
+    may_be_user.then(|| (name.to_owned(), password.to_owned()))
 }
 
-/// Returns the task after a check of credentials. A wrong password is an error if logins are required.
+/// Returns the work that follows a credential check. A wrong password is an error only if
+/// authentication is required.
 pub(super) fn logged_in(
     server: &ZkServer,
-    line: &mut Channel,
-    login: ClaimedIdentity,
-    is_right: bool,
+    channel: &mut Channel,
+    identity: ClaimedIdentity,
+    is_valid: bool,
 ) -> PendingWork {
-    match login {
-        ClaimedIdentity::Password(name, _) if is_right => {
-            line.prove(AclId { scheme: USER_SCHEME.to_owned(), id: name });
+    match identity {
+        ClaimedIdentity::Password(name, _) if is_valid => {
+            channel.prove(AclId { scheme: USER_SCHEME.to_owned(), id: name });
         }
         ClaimedIdentity::Password(..) if server.node.local().access().are_logins_required() => {
             return refused(server, Code::AuthFailed);
         }
         ClaimedIdentity::Password(..) => {}
         ClaimedIdentity::Checked { proved: Some((proved, reply)), .. } => {
-            proved.into_iter().for_each(|who| line.prove(who));
+            for id in proved {
+                channel.prove(id);
+            }
             return known(server, Ok(reply));
         }
         ClaimedIdentity::Checked { proved: None, .. } => {
-            let why = "SASL: the password is wrong, or the user may not use SASL";
-            server.node.access().login_failed(address_of(line), why);
+            let reason = "SASL: the password is wrong, or the user may not use SASL";
+            server.node.access().login_failed(address_of(channel), reason);
             server.meters.auth_failed.fetch_add(1, Relaxed);
-            // Without a token, ZooKeeper's Java client could not read the refusal, and would retry endlessly.
+            // Without a token in the body, ZooKeeper's Java client cannot parse the error and
+            // retries forever.
             return PendingWork::Last(Code::AuthFailed.number(), Response::Token(None));
         }
     }
     known(server, Ok(Response::Empty))
 }
 
-pub(super) fn address_of(line: &Channel) -> &str {
-    line.authority().iter().find(|id| id.scheme == "ip").map_or("", |address| &address.id)
+/// Returns the client's IP address, from its `ip` identity.
+pub(super) fn address_of(channel: &Channel) -> &str {
+    channel.authority().iter().find(|id| id.scheme == "ip").map_or("", |address| &address.id)
 }
 
 fn refused(server: &ZkServer, code: Code) -> PendingWork {

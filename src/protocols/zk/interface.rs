@@ -1,4 +1,4 @@
-//! What the program knows about this interface, and its section of the configuration.
+//! The ZooKeeper protocol's static description and configuration section.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use crate::limits::{ZK_FRAME_BYTES_DEFAULT, ZK_FRAME_BYTES_MAX};
 use crate::tls::TlsMode;
 use crate::values;
 
-/// What never changes about it.
+/// Static information about the ZooKeeper protocol.
 pub const ABOUT: About = About {
     name: "zk",
     title: "ZooKeeper",
@@ -26,49 +26,56 @@ pub const ABOUT: About = About {
 section! {
     /// `[zk]`
     pub struct Section {
-        /// Address and port to listen on. ZooKeeper's port is 2181. ZooKeeper clients cannot connect if it is empty.
+        /// The address and port to listen on. ZooKeeper's default port is 2181. Leave empty to
+        /// disable the ZooKeeper protocol.
         #[serde(deserialize_with = "values::optional_address")]
         pub listen: Option<SocketAddr> = None,
-        /// Whether clients use TLS. Has no effect without a certificate.
+        /// Whether clients connect with TLS. Has no effect without a certificate.
         pub tls: TlsMode = TlsMode::default(),
-        /// Bytes of one request. Beyond: the connection is closed. Source: ZooKeeper `jute.maxbuffer`.
+        /// The maximum size of a request, in bytes. A larger one closes the connection. Corresponds
+        /// to ZooKeeper's `jute.maxbuffer`.
         #[serde(deserialize_with = "values::bytes")]
         pub frame_bytes_max: usize = ZK_FRAME_BYTES_DEFAULT,
-        /// Connections from one address, 0 for any number. Beyond: closed at accept. Source: ZooKeeper `maxClientCnxns`.
+        /// The maximum number of connections from one IP address, or 0 for no limit. Further
+        /// connections are closed immediately. Corresponds to ZooKeeper's `maxClientCnxns`.
         pub connections_per_address_max: usize = ZK_CONNECTIONS_PER_ADDRESS_DEFAULT,
-        /// Four-letter words that are answered; `*` for all. Source: ZooKeeper `4lw.commands.whitelist`.
+        /// The four-letter words that are enabled, or `*` for all. Corresponds to ZooKeeper's
+        /// `4lw.commands.whitelist`.
         #[serde(deserialize_with = "words")]
         pub words: Vec<Word> = WORDS_DEFAULT.to_vec(),
-        /// Whether clients may change the members by `reconfig`. Source: ZooKeeper `reconfigEnabled`.
+        /// Whether clients may change the cluster's membership with `reconfig`. Corresponds to
+        /// ZooKeeper's `reconfigEnabled`.
         pub reconfig: bool = false,
     }
 }
 
-fn words<'de, D: Deserializer<'de>>(texts: D) -> Result<Vec<Word>, D::Error> {
-    parse_words(&Vec::<String>::deserialize(texts)?).map_err(serde::de::Error::custom)
+fn words<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Word>, D::Error> {
+    parse_words(&Vec::<String>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
 
 impl Interface for Section {
     fn check(&self) -> Result<(), String> {
-        match (1_024..=ZK_FRAME_BYTES_MAX).contains(&self.frame_bytes_max) {
-            true => Ok(()),
-            false => Err(format!(
+        if !(1_024..=ZK_FRAME_BYTES_MAX).contains(&self.frame_bytes_max) {
+            return Err(format!(
                 "frame_bytes_max: {} is not between 1024 and {ZK_FRAME_BYTES_MAX}",
                 self.frame_bytes_max
-            )),
+            ));
         }
+        Ok(())
     }
 
     fn settings(&self) -> Vec<(&'static str, String)> {
         vec![("frame_bytes_max", self.frame_bytes_max.to_string())]
     }
 
-    fn open(&self, mut opening: Opening) -> OpenInterface {
-        let listener = opening.sockets.next_tcp();
+    fn open(&self, mut context: Opening) -> OpenInterface {
+        let listener = context.sockets.next_tcp();
         let address = listener.socket.local_addr().expect("the socket has an address");
-        let server = ZkServer::new(opening.node, self.clone(), opening.common, address);
-        let (measured, serving) = (server.clone(), serve(listener, server.clone(), opening.stop));
-        let open = OpenInterface::new(move || measured.gauges(), serving);
+        let server = ZkServer::new(context.node, self.clone(), context.common, address);
+
+        let (metrics_server, serving) =
+            (server.clone(), serve(listener, server.clone(), context.stop));
+        let open = OpenInterface::new(move || metrics_server.gauges(), serving);
         OpenInterface { commands: Some(Box::new(server)), ..open }
     }
 }

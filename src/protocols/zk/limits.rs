@@ -1,41 +1,51 @@
-//! The limits of this interface. The manual lists the public ones.
+//! Limits of the ZooKeeper protocol. The public ones are listed in the manual.
 
 crate::limits! { LIMITS
-    /// Most ZooKeeper connections of one node. Further ones are closed immediately.
+    /// Maximum number of ZooKeeper connections per node. Further connections are closed
+    /// immediately.
     pub const ZK_CONNECTIONS_MAX: usize = 131_072;
-    /// Most ZooKeeper connections from one address, unless `zk.connections_per_address_max` says otherwise. Further ones
-    /// are closed immediately.
+    /// Default for `zk.connections_per_address_max`, the maximum number of ZooKeeper connections
+    /// from one IP address. Further connections are closed immediately.
     pub const ZK_CONNECTIONS_PER_ADDRESS_DEFAULT: usize = 16_384;
-    /// Unanswered requests of one ZooKeeper connection. The node reads no more until it has answered some.
+    /// Maximum number of outstanding requests on one ZooKeeper connection. The node stops reading
+    /// until it has replied to some.
     pub const ZK_PENDING_MAX: usize = 4_096;
-    /// Memory for these requests in bytes. The node reads no more until it has answered some; a larger request is processed
-    /// alone.
+    /// Maximum memory for the outstanding requests of one ZooKeeper connection, in bytes. The node
+    /// stops reading until it has replied to some. A larger request is processed on its own.
     pub const ZK_PENDING_BYTES_MAX: usize = 4 << 20;
-    /// Most identities on one ZooKeeper connection. If a client adds more, it gets an authentication error and the
-    /// connection is closed.
+    /// Maximum number of identities on one ZooKeeper connection. A client that adds more gets an
+    /// authentication error, and its connection is closed.
     pub const ZK_IDENTITIES_MAX: usize = 64;
-    /// Unsent replies and events of one ZooKeeper connection, in bytes. The node reads no more requests until the client
-    /// has received some; a larger reply is sent alone.
+    /// Maximum size of the unsent replies and events of one ZooKeeper connection, in bytes. The
+    /// node stops reading requests until the client has received some. A larger reply is sent on
+    /// its own.
     pub const ZK_OUTPUT_BYTES_MAX: usize = 1 << 20;
-    /// Memory for the large requests of all ZooKeeper clients of one node, and for what the clients have not read, in bytes. Beyond that,
-    /// large requests and large replies wait.
+    /// Total memory for large ZooKeeper requests and unsent replies per node, in bytes. Beyond
+    /// that, large requests and replies wait.
     pub const ZK_MEMORY_BYTES_MAX: usize = 128 << 20;
-    /// Time in which a ZooKeeper client has to read a part of its replies and events, or to send a part of a request that it has begun, in
-    /// milliseconds. After that the connection is closed, and the session continues until its timeout.
+    /// How long a ZooKeeper client may go without reading any of its pending replies and events, or
+    /// without sending more of an incomplete request, in milliseconds. The connection is then
+    /// closed, and the session lives on until it times out.
     pub const ZK_PART_MS_MAX: u64 = 30_000;
-    /// Reads of one ZooKeeper connection that are answered from the same state. The rest follow immediately.
+    /// Maximum number of reads on one ZooKeeper connection that are served from the same state. The
+    /// rest follow immediately.
     pub const ZK_READS_AT_ONCE: usize = 512;
-    /// Most data and names that one multiRead can return, in bytes. More are refused with error -8.
+    /// Maximum size of the data and names that one `multiRead` can return, in bytes. A larger
+    /// result is rejected with error -8.
     pub const ZK_MULTI_READ_BYTES_MAX: usize = 16 << 20;
 }
 
-/// Largest first request of a ZooKeeper client in bytes. The connection is closed if a larger one arrives.
+/// Maximum size of a connect request, in bytes. A larger one closes the connection.
 pub(super) const ZK_HANDSHAKE_BYTES_MAX: usize = 1024;
-/// Timeout for this first request in milliseconds. After that the connection is closed.
+/// How long a client has to send its connect request before the connection is closed, in
+/// milliseconds.
 pub(super) const ZK_HANDSHAKE_MS_MAX: u64 = 10_000;
-/// Bytes that are read from one ZooKeeper connection before requests are answered. The rest follow afterwards.
+/// Maximum number of bytes read from one connection before its requests are processed. The rest is
+/// read afterwards.
 pub(super) const ZK_INPUT_BYTES_AT_ONCE: usize = 256 << 10;
-/// Bytes of requests and replies that each ZooKeeper connection can have without a share of this memory. Larger ones need a share.
+/// How many bytes of requests and replies a connection may hold without counting against
+/// `ZK_MEMORY_BYTES_MAX`. Beyond that, it needs a reservation.
 pub(super) const ZK_BYTES_FREE: usize = 16 << 10;
-/// Watches of a reconnecting ZooKeeper client that are set in one step. The next step continues.
+/// Maximum number of a reconnecting client's watches that are restored in one step. The next step
+/// continues with the rest.
 pub(super) const ZK_REARMED_AT_ONCE: usize = 1_024;

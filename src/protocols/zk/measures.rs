@@ -1,7 +1,7 @@
-//! The metrics of the interface, under ZooKeeper's names.
+//! Metrics under ZooKeeper's names, for Prometheus and `mntr`.
 //!
-//! Metrics without a counterpart in roost are missing, so that an alert on them reports "no data" instead of "all is well".
-//! docs/ZOOKEEPER.md lists them.
+//! Metrics that have no counterpart in roost are omitted, so that an alert on one reports "no data"
+//! rather than "healthy". `docs/ZOOKEEPER.md` lists them.
 
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,13 +17,13 @@ use crate::node::{Gauge, Tasks};
 use crate::process;
 use crate::types::AclId;
 
-/// A summary of many values.
+/// A summary metric: the sum of many samples, and their count and bounds if known.
 struct MetricSummary {
-    /// The name for Prometheus, which ends with `_sum`, and the sum.
+    /// The Prometheus name, which ends in `_sum`, and the sum.
     sum: Gauge,
-    /// The name for Prometheus, and the number of values. `None` where only the sum is known.
+    /// The Prometheus name and the number of samples, or `None` if only the sum is known.
     count: Option<(&'static str, u64)>,
-    /// The smallest and the largest, where they are known.
+    /// The smallest and the largest sample, if they are known.
     bounds: Option<(u64, u64)>,
 }
 
@@ -37,19 +37,19 @@ impl MetricSummary {
         let name = name.trim_end_matches("_sum");
         let mean = |count: u64| if count == 0 { 0.0 } else { rounded(sum / count as f64) };
         let counted = self.count.map(|(_, count)| [("avg", mean(count)), ("cnt", count as f64)]);
-        let bounds = self.bounds.map(|(least, most)| [("min", least as f64), ("max", most as f64)]);
-        let all = counted.into_iter().chain(bounds).flatten().chain([("sum", sum.round())]);
-        all.map(move |(of, value)| (format!("{of}_{name}"), value))
+        let bounds = self.bounds.map(|(min, max)| [("min", min as f64), ("max", max as f64)]);
+        let values = counted.into_iter().chain(bounds).flatten().chain([("sum", sum.round())]);
+        values.map(move |(prefix, value)| (format!("{prefix}_{name}"), value))
     }
 }
 
-/// Returns a mean as ZooKeeper rounds it.
+/// Rounds a mean to four decimal places, as ZooKeeper does.
 fn rounded(value: f64) -> f64 {
     (value * 1e4).round() / 1e4
 }
 
 fn summaries(server: &ZkServer) -> Vec<MetricSummary> {
-    let (meters, measures) = (&server.meters, server.node.monitoring().measures());
+    let (metrics, measures) = (&server.meters, server.node.monitoring().measures());
     let latency = |sum, count, latency: &Mutex<Latency>| {
         let latency = *latency.lock();
         let (min, _, max) = latency.ms();
@@ -62,10 +62,11 @@ fn summaries(server: &ZkServer) -> Vec<MetricSummary> {
     };
     let events =
         |sum, events: u64| MetricSummary { sum: (sum, events as f64), count: None, bounds: None };
-    let [created, deleted, changed, children] = meters.all_fired();
+
+    let [created, deleted, changed, children] = metrics.all_fired();
     vec![
-        latency("readlatency_sum", "readlatency_count", &meters.reads),
-        latency("updatelatency_sum", "updatelatency_count", &meters.updates),
+        latency("readlatency_sum", "readlatency_count", &metrics.reads),
+        latency("updatelatency_sum", "updatelatency_count", &metrics.updates),
         tasks("fsynctime_sum", "fsynctime_count", measures.log_commits),
         tasks("snapshottime_sum", "snapshottime_count", measures.snapshots),
         tasks("election_time_sum", "election_time_count", measures.elections),
@@ -78,53 +79,59 @@ fn summaries(server: &ZkServer) -> Vec<MetricSummary> {
     ]
 }
 
-/// Returns all measures of the interface for Prometheus.
+/// Returns all metrics under their Prometheus names.
 pub(super) fn for_prometheus(server: &ZkServer) -> Vec<Gauge> {
-    let mut all = gauges(server);
-    summaries(server).iter().for_each(|summary| all.extend(summary.gauges_for_prometheus()));
+    let mut metrics = gauges(server);
+    for summary in summaries(server) {
+        metrics.extend(summary.gauges_for_prometheus());
+    }
+
     let per_address_max = server.section.connections_per_address_max;
-    // The limits have no names in ZooKeeper.
-    all.extend([
+    // ZooKeeper has no metrics for these limits.
+    metrics.extend([
         ("roost_zk_connections_max", ZK_CONNECTIONS_MAX as f64),
         ("roost_zk_connections_per_address", server.meters.most_from_one_address() as f64),
         ("roost_zk_connections_per_address_max", per_address_max as f64),
         ("roost_zk_watches_max", WATCHES_MAX as f64),
     ]);
-    all
+    metrics
 }
 
-/// Returns all measures of the interface under the names of `mntr`, without its prefix.
+/// Returns all metrics under their `mntr` names, without the `zk_` prefix.
 pub(super) fn for_mntr(server: &ZkServer) -> Vec<(String, f64)> {
-    let mut all: Vec<(String, f64)> =
+    let mut metrics: Vec<(String, f64)> =
         gauges(server).into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-    summaries(server).iter().for_each(|summary| all.extend(summary.gauges_for_mntr()));
-    all
+    for summary in summaries(server) {
+        metrics.extend(summary.gauges_for_mntr());
+    }
+    metrics
 }
 
 fn gauges(server: &ZkServer) -> Vec<Gauge> {
     let tree = server.node.local();
-    let meters = &server.meters;
-    let (min, avg, max) = meters.latency.lock().ms();
-    let (received, sent) = meters.packets();
+    let metrics = &server.meters;
+    let (min, avg, max) = metrics.latency.lock().ms();
+    let (received, sent) = metrics.packets();
     let (_, paths, watches) = server.node.watching().watch_counts();
-    let (from_here, from_elsewhere) = server.connections_by_origin();
-    let responses = *meters.responses.lock();
+    let (local, remote) = server.connections_by_origin();
+    let responses = *metrics.responses.lock();
     let response =
-        |of: fn((u64, u64, u64)) -> u64| responses.map_or(-1.0, |sizes| of(sizes) as f64);
+        |select: fn((u64, u64, u64)) -> u64| responses.map_or(-1.0, |sizes| select(sizes) as f64);
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Relaxed) as f64;
+
     let mut gauges = vec![
         ("avg_latency", rounded(avg)),
         ("min_latency", min as f64),
         ("max_latency", max as f64),
         ("packets_received", received as f64),
         ("packets_sent", sent as f64),
-        ("bytes_received_count", count(&meters.received_bytes)),
+        ("bytes_received_count", count(&metrics.received_bytes)),
         ("last_client_response_size", response(|sizes| sizes.0)),
         ("min_client_response_size", response(|sizes| sizes.1)),
         ("max_client_response_size", response(|sizes| sizes.2)),
-        ("num_alive_connections", (from_here + from_elsewhere) as f64),
-        ("non_mtls_local_conn_count", from_here as f64),
-        ("non_mtls_remote_conn_count", from_elsewhere as f64),
+        ("num_alive_connections", (local + remote) as f64),
+        ("non_mtls_local_conn_count", local as f64),
+        ("non_mtls_remote_conn_count", remote as f64),
         ("outstanding_tls_handshake", 0.0),
         ("outstanding_requests", server.node.monitoring().writes_waiting() as f64),
         ("znode_count", tree.znode_count() as f64),
@@ -134,15 +141,16 @@ fn gauges(server: &ZkServer) -> Vec<Gauge> {
         ("approximate_data_size", tree.data_bytes() as f64),
         ("global_sessions", tree.session_count() as f64),
         ("local_sessions", 0.0),
-        ("connection_rejected", count(&meters.rejected)),
-        ("connection_drop_count", count(&meters.dropped)),
+        ("connection_rejected", count(&metrics.rejected)),
+        ("connection_drop_count", count(&metrics.dropped)),
         ("connection_drop_probability", 0.0),
-        ("sessionless_connections_expired", count(&meters.sessionless)),
-        ("auth_failed_count", count(&meters.auth_failed)),
-        ("max_list_response_size", count(&meters.longest_list)),
+        ("sessionless_connections_expired", count(&metrics.sessionless)),
+        ("auth_failed_count", count(&metrics.auth_failed)),
+        ("max_list_response_size", count(&metrics.longest_list)),
         ("uptime", server.uptime_ms() as f64),
         ("unrecoverable_error_count", f64::from(u8::from(server.node.fatal().is_some()))),
     ];
+
     gauges.extend(of_the_cluster(server));
     if let Some(open) = process::descriptors() {
         gauges.push(("open_file_descriptor_count", open as f64));
@@ -163,6 +171,8 @@ fn of_the_cluster(server: &ZkServer) -> Vec<Gauge> {
         ("stale_sessions_expired", measures.expired as f64),
         ("proposal_count", measures.proposals.count as f64),
     ];
+
+    // The remaining metrics exist only on the leader.
     let Some((last, min, max)) = measures.leading_proposal_bytes() else { return gauges };
     let caught_up = |voter| {
         let members = status.members.iter();
@@ -171,6 +181,7 @@ fn of_the_cluster(server: &ZkServer) -> Vec<Gauge> {
             .filter(|member| member.voter == voter && member.lag.is_some_and(|lag| lag < 1_000))
             .count()
     };
+
     let others = status.members.len().saturating_sub(1);
     gauges.extend([
         ("learners", others as f64),
@@ -186,9 +197,11 @@ fn of_the_cluster(server: &ZkServer) -> Vec<Gauge> {
     gauges
 }
 
+/// Renders the output of `mntr`.
 pub(super) fn mntr(server: &ZkServer, _: &[AclId]) -> String {
     let mode = mode(server);
     let mut text = format!("zk_version\t{VERSION}\nzk_server_state\t{mode}\n");
+
     let peer_state = match mode {
         "leader" => "leading - broadcast",
         "follower" => "following - broadcast",
@@ -198,6 +211,7 @@ pub(super) fn mntr(server: &ZkServer, _: &[AclId]) -> String {
     if !peer_state.is_empty() {
         let _ = writeln!(text, "zk_peer_state\t{peer_state}");
     }
+
     for (name, value) in for_mntr(server) {
         let value = if name.starts_with("avg_") { mean(value) } else { format!("{value}") };
         let _ = writeln!(text, "zk_{name}\t{value}");

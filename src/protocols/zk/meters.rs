@@ -1,4 +1,4 @@
-//! Counters of the interface and of each connection, cheap enough to update for every request.
+//! Server-wide and per-connection counters, cheap enough to update on every request.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -10,28 +10,31 @@ use parking_lot::Mutex;
 use crate::jute::EventType;
 use crate::types::SessionId;
 
-/// Counters of the whole interface.
+/// The server-wide counters, and the registry of open connections.
 #[derive(Default)]
 pub(super) struct Meters {
-    /// Of all answered requests.
+    /// The latency of all requests. `reads` and `updates` split it by kind.
     pub(super) latency: Mutex<Latency>,
     pub(super) reads: Mutex<Latency>,
     pub(super) updates: Mutex<Latency>,
-    /// The last, the smallest and the largest reply in bytes, without the length field.
+    /// The size of the last, the smallest and the largest reply in bytes, without the length
+    /// prefix.
     pub(super) responses: Mutex<Option<(u64, u64, u64)>>,
-    /// The sizes of requests.
+    /// The total size of all requests.
     pub(super) received_bytes: AtomicU64,
+
+    /// The number of watch events sent, by event type.
     fired: [AtomicU64; EventType::ALL.len()],
     pub(super) dropped: AtomicU64,
     pub(super) rejected: AtomicU64,
-    /// Connections that were closed without a session.
+    /// The number of connections that were closed before they had a session.
     pub(super) sessionless: AtomicU64,
     pub(super) auth_failed: AtomicU64,
-    /// Bytes of the longest sent list of names.
+    /// The size of the largest reply with a list of names, in bytes.
     pub(super) longest_list: AtomicU64,
-    /// Packets of closed connections.
+    /// The packets received and sent by connections that have been closed or reset.
     gone: (AtomicU64, AtomicU64),
-    /// The packets before the last reset of the counters.
+    /// The packets received and sent before the last reset.
     before: (AtomicU64, AtomicU64),
     connections: Mutex<Connections>,
 }
@@ -43,7 +46,7 @@ struct Connections {
     per_address: HashMap<IpAddr, usize>,
 }
 
-/// Latencies of replies, µs.
+/// Aggregated reply latencies, in microseconds.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Latency {
     min_us: u64,
@@ -57,36 +60,37 @@ impl Latency {
         self.add(Latency { min_us: us, max_us: us, count: 1, sum_us: us });
     }
 
-    fn add(&mut self, more: Latency) {
-        let least = if self.count == 0 { more.min_us } else { self.min_us };
-        self.min_us = least.min(more.min_us);
-        self.max_us = self.max_us.max(more.max_us);
-        self.count += more.count;
-        self.sum_us += more.sum_us;
+    fn add(&mut self, other: Latency) {
+        let min_us = if self.count == 0 { other.min_us } else { self.min_us };
+        self.min_us = min_us.min(other.min_us);
+        self.max_us = self.max_us.max(other.max_us);
+        self.count += other.count;
+        self.sum_us += other.sum_us;
     }
 
-    /// Returns the shortest, the mean and the longest, ms.
+    /// Returns the minimum, mean and maximum, in milliseconds.
     pub(super) fn ms(self) -> (u64, f64, u64) {
         let mean = self.sum_us as f64 / self.count.max(1) as f64 / 1e3;
         (self.min_us / 1_000, mean, self.max_us / 1_000)
     }
 }
 
+/// The statistics of one connection, as `cons` reports them.
 pub(super) struct Tally {
     pub(super) peer: SocketAddr,
     pub(super) received: AtomicU64,
     pub(super) sent: AtomicU64,
-    /// Received pings, which are answered at once.
+    /// The number of pings received. They are answered immediately, so they have no latency.
     pub(super) pings: AtomicU64,
     pub(super) session: AtomicU64,
     pub(super) timeout_ms: AtomicU64,
-    /// When it got its session, ms of the wall clock.
+    /// When the connection got its session, in milliseconds since the Unix epoch.
     pub(super) since_ms: AtomicU64,
     pub(super) last_op: AtomicI32,
     pub(super) last_xid: AtomicI32,
-    /// The zxid in its last reply; -1 before the first one.
+    /// The zxid in the last reply, or -1 before the first one.
     pub(super) last_zxid: AtomicI64,
-    /// When the last reply was written, and its latency, µs.
+    /// When the last reply was written.
     pub(super) last_reply_us: AtomicU64,
     pub(super) last_latency_us: AtomicU64,
     pub(super) latency: Mutex<Latency>,
@@ -126,14 +130,14 @@ impl Tally {
         self.sent(1);
     }
 
-    /// Notes a reply that was written now, and its latency, µs.
-    pub(super) fn replied(&self, zxid: i64, now_us: u64, took_us: u64) {
+    /// Records a reply that was written at `now_us`.
+    pub(super) fn replied(&self, zxid: i64, now_us: u64, latency_us: u64) {
         self.last_zxid.store(zxid, Relaxed);
         self.last_reply_us.store(now_us, Relaxed);
-        self.last_latency_us.store(took_us, Relaxed);
+        self.last_latency_us.store(latency_us, Relaxed);
     }
 
-    /// Returns how many requests wait for their reply.
+    /// Returns the number of outstanding requests.
     pub(super) fn queued(&self) -> u64 {
         let answered = self.latency.lock().count + self.pings.load(Relaxed);
         self.received.load(Relaxed).saturating_sub(answered)
@@ -149,12 +153,12 @@ impl Tally {
         (self.received.load(Relaxed), self.sent.load(Relaxed))
     }
 
-    /// Returns its session; [`SessionId::NONE`] before there is one.
+    /// Returns the connection's session, or [`SessionId::NONE`] before it has one.
     pub(super) fn session(&self) -> SessionId {
         SessionId(self.session.load(Relaxed))
     }
 
-    /// Resets the counters, and returns the packets received and sent until now.
+    /// Resets the counters, and returns the number of packets received and sent until now.
     fn reset(&self) -> (u64, u64) {
         self.pings.store(0, Relaxed);
         *self.latency.lock() = Latency::default();
@@ -163,7 +167,7 @@ impl Tally {
     }
 }
 
-/// The place of a connection, which is free again when this is dropped.
+/// Counts a connection against the connection limits until it is dropped.
 pub(super) struct ConnectionSlot {
     meters: Arc<Meters>,
     id: u64,
@@ -181,6 +185,7 @@ impl Drop for ConnectionSlot {
                 connections.per_address.remove(&ip);
             }
         }
+
         self.meters.dropped.fetch_add(1, Relaxed);
         self.meters.gone.0.fetch_add(self.tally.received.load(Relaxed), Relaxed);
         self.meters.gone.1.fetch_add(self.tally.sent.load(Relaxed), Relaxed);
@@ -188,8 +193,8 @@ impl Drop for ConnectionSlot {
 }
 
 impl Meters {
-    /// Counts a new connection. `None` if there are already `max`, or `per_address_max` from its address. The latter has no effect if it is
-    /// 0.
+    /// Registers a new connection. Returns `None` if there are already `max` connections, or
+    /// `per_address_max` from its address. A `per_address_max` of 0 means no limit.
     pub(super) fn enter(
         self: &Arc<Self>,
         peer: SocketAddr,
@@ -197,31 +202,32 @@ impl Meters {
         per_address_max: usize,
     ) -> Option<ConnectionSlot> {
         let mut connections = self.connections.lock();
-        let from_there = connections.per_address.get(&peer.ip()).copied().unwrap_or(0);
-        let are_too_many = per_address_max > 0 && from_there >= per_address_max;
-        if connections.tallies.len() >= max || are_too_many {
+        let from_address = connections.per_address.get(&peer.ip()).copied().unwrap_or(0);
+        let is_address_full = per_address_max > 0 && from_address >= per_address_max;
+        if connections.tallies.len() >= max || is_address_full {
             self.rejected.fetch_add(1, Relaxed);
             return None;
         }
-        connections.per_address.insert(peer.ip(), from_there + 1);
+
+        connections.per_address.insert(peer.ip(), from_address + 1);
         connections.latest += 1;
         let id = connections.latest;
-        let tally = Arc::new(Tally::new(peer));
-        connections.tallies.insert(id, tally.clone());
-        Some(ConnectionSlot { meters: self.clone(), id, tally })
+        let stats = Arc::new(Tally::new(peer));
+        connections.tallies.insert(id, stats.clone());
+        Some(ConnectionSlot { meters: self.clone(), id, tally: stats })
     }
 
-    /// Returns the maximum number of connections from one address.
+    /// Returns the largest number of connections that any one address currently has.
     pub(super) fn most_from_one_address(&self) -> usize {
         self.connections.lock().per_address.values().copied().max().unwrap_or(0)
     }
 
-    /// Notes the latencies of a connection's replies: of reads, and of writes.
-    pub(super) fn took(&self, tally: &Tally, took: [Latency; 2]) {
-        for (took, of_kind) in took.into_iter().zip([&self.reads, &self.updates]) {
-            if took.count > 0 {
-                for all in [of_kind, &self.latency, &tally.latency] {
-                    all.lock().add(took);
+    /// Records a batch of one connection's latencies: first those of reads, then those of updates.
+    pub(super) fn took(&self, stats: &Tally, latencies: [Latency; 2]) {
+        for (latency, by_kind) in latencies.into_iter().zip([&self.reads, &self.updates]) {
+            if latency.count > 0 {
+                for total in [by_kind, &self.latency, &stats.latency] {
+                    total.lock().add(latency);
                 }
             }
         }
@@ -241,7 +247,7 @@ impl Meters {
         self.fired.each_ref().map(|count| count.load(Relaxed))
     }
 
-    /// Returns the counters of the present connections, oldest first.
+    /// Returns the statistics of the open connections, oldest first.
     pub(super) fn tallies(&self) -> Vec<Arc<Tally>> {
         self.connections.lock().tallies.values().cloned().collect()
     }
@@ -249,22 +255,22 @@ impl Meters {
     /// Returns the packets received and sent since the start or the last reset.
     pub(super) fn packets(&self) -> (u64, u64) {
         let (received, sent) = self.all_packets();
-        let (before, before_sent) = (&self.before.0, &self.before.1);
+        let (before_received, before_sent) = (&self.before.0, &self.before.1);
         (
-            received.saturating_sub(before.load(Relaxed)),
+            received.saturating_sub(before_received.load(Relaxed)),
             sent.saturating_sub(before_sent.load(Relaxed)),
         )
     }
 
     /// Returns the packets received and sent since the start.
     fn all_packets(&self) -> (u64, u64) {
-        let gone = (self.gone.0.load(Relaxed), self.gone.1.load(Relaxed));
-        let present = self.tallies();
-        let present = present.iter().map(|tally| tally.packets());
-        present.fold(gone, |all, one| (all.0 + one.0, all.1 + one.1))
+        let retired = (self.gone.0.load(Relaxed), self.gone.1.load(Relaxed));
+        let open = self.tallies();
+        let open = open.iter().map(|stats| stats.packets());
+        open.fold(retired, |total, next| (total.0 + next.0, total.1 + next.1))
     }
 
-    /// Resets the counters of the interface, but not the counters of the connections.
+    /// Resets the server-wide counters, but not those of the connections.
     pub(super) fn reset(&self) {
         for latency in [&self.latency, &self.reads, &self.updates] {
             *latency.lock() = Latency::default();
@@ -275,10 +281,10 @@ impl Meters {
         self.before.1.store(sent, Relaxed);
     }
 
-    /// Resets the counters of the connections, but not the counters of the interface.
+    /// Resets the counters of the connections, but not the server-wide ones.
     pub(super) fn reset_connections(&self) {
-        for tally in self.tallies() {
-            let (received, sent) = tally.reset();
+        for stats in self.tallies() {
+            let (received, sent) = stats.reset();
             self.gone.0.fetch_add(received, Relaxed);
             self.gone.1.fetch_add(sent, Relaxed);
         }

@@ -1,6 +1,8 @@
-//! The ZooKeeper interface: serves unmodified ZooKeeper clients. docs/ZOOKEEPER.md is its contract.
+//! The ZooKeeper protocol, for unmodified ZooKeeper clients. `docs/ZOOKEEPER.md` specifies its
+//! behaviour.
 //!
-//! Each connection is a task that owns its socket. The protocol is in `Conversation`, which has no I/O:
+//! Each connection is a task that owns its socket. The protocol logic is in `ConnectionState`,
+//! which does no I/O:
 //!
 //! ```text
 //! bytes ─▶ frame ─▶ jute::Request ─▶ Op ──────▶ Channel::submit ─ ─ ─ ┐  the log, and this node's own apply
@@ -12,27 +14,33 @@
 //!
 //! # Order
 //!
-//! All replies and events of a connection go through one queue of bytes. Five rules decide their order:
+//! All replies and watch events of a connection go through one output buffer. Five rules determine
+//! their order:
 //!
-//! 1. Replies come in the order of the requests. Only the reply to a ping may overtake others, because it shows no state.
-//! 2. Writes are submitted without waiting for each other. A read waits for the writes before it. A write after such a read
-//!    waits for the read, which must not see it.
-//! 3. A connection reads the root, its notices and its answers under one lock. Apply publishes all three under the same lock.
-//!    So the connection has exactly the notices up to that root, or none while notices are delayed.
-//! 4. Before the reply of transaction Z, the connection sends the notices up to Z. Before the answer to a read, it sends all
-//!    notices. Before a reply that needs no transaction, it sends the notices of the state at that time. So an event precedes
-//!    every reply that could show the new state, and no event of a watch follows the reply to its removal. While notices are
-//!    delayed, the zxid in replies to pings does not advance.
-//! 5. A read sets its watch under the same lock that gives it its root. So the event neither precedes the reply to the read nor
-//!    gets lost.
+//! 1. Replies are sent in the order of the requests. Only a ping reply may overtake others, because
+//!    it reveals no state.
+//! 2. Writes are pipelined: they are submitted without waiting for each other. A read waits for the
+//!    writes before it. A write that follows such a read waits for that read, which must not
+//!    observe it.
+//! 3. A connection takes the tree's root, its notifications and its write results under one lock,
+//!    and apply publishes all three under the same lock. The connection therefore has exactly the
+//!    notifications up to that root, or none while notifications are delayed.
+//! 4. Before the reply to transaction Z, the connection sends the notifications up to Z. Before the
+//!    reply to a read, it sends all notifications. Before a reply that needs no transaction, it
+//!    sends the notifications up to the state at that time. An event therefore precedes every reply
+//!    that could reveal the new state, and no event follows the reply to its watch's removal. While
+//!    notifications are delayed, the zxid in ping replies does not advance.
+//! 5. A read sets its watch under the same lock from which it gets its root, so the event can
+//!    neither precede the read's reply nor be lost.
 //!
 //! # Other rules
 //!
-//! - Invalid requests are refused before they reach the log.
-//! - A session lives while its client sends signs of life. A broken connection does not end it, unless the client closed the
-//!   connection and a `disconnect` policy covers the session's znodes.
-//! - While a slow hash of a password is computed, no further requests are taken from the connection.
-//! - There is no read-only mode or local session.
+//! - Invalid requests are rejected before they reach the log.
+//! - A session stays alive while its client sends heartbeats. A broken connection does not end it,
+//!   unless the client closed the connection and a `disconnect` policy covers the session's znodes.
+//! - While a slow password hash is being computed, no further requests are read from the
+//!   connection.
+//! - Read-only mode and local sessions are not supported.
 
 mod admin;
 mod background;
@@ -73,21 +81,21 @@ pub use interface::{ABOUT, Section};
 pub use serve::serve;
 pub use words::{WORDS_DEFAULT, Word, parse_words};
 
-/// What all connections share.
+/// State shared by all ZooKeeper connections.
 pub struct ZkServer {
     node: Node,
     section: Section,
     common: Common,
     meters: Arc<Meters>,
     complaints: Complaints,
-    /// For requests and replies, in bytes.
+    /// Limits the memory used by requests and replies, in bytes.
     memory: FairLimit,
     address: SocketAddr,
     opened_us: u64,
 }
 
 impl ZkServer {
-    /// Returns an interface to this node at this address.
+    /// Creates a server for `node` that listens on `address`.
     pub fn new(node: Node, section: Section, common: Common, address: SocketAddr) -> Arc<ZkServer> {
         let opened_us = node.now_micros();
         let (meters, complaints) = Default::default();
@@ -95,25 +103,25 @@ impl ZkServer {
         Arc::new(ZkServer { node, section, common, meters, complaints, memory, address, opened_us })
     }
 
-    /// Returns the interface to a node of a test.
+    /// Creates a server with default settings for tests.
     #[cfg(test)]
     fn of(node: Node) -> Arc<ZkServer> {
         let section = Section { frame_bytes_max: 1 << 20, ..Section::default() };
         ZkServer::new(node, section, Common::default(), SocketAddr::from(([127, 0, 0, 1], 1)))
     }
 
-    /// Returns what the interface measures, under ZooKeeper's names.
+    /// Returns the current metrics, under ZooKeeper's names.
     pub fn gauges(&self) -> Vec<Gauge> {
         measures::for_prometheus(self)
     }
 
-    /// Returns how many connections come from this machine, and how many from elsewhere.
+    /// Returns the number of local and of remote connections.
     fn connections_by_origin(&self) -> (usize, usize) {
-        let tallies = self.meters.tallies();
-        let here = self.address.ip();
-        let is_local = |ip: std::net::IpAddr| ip.to_canonical().is_loopback() || ip == here;
-        let local = tallies.iter().filter(|tally| is_local(tally.peer.ip())).count();
-        (local, tallies.len() - local)
+        let connections = self.meters.tallies();
+        let own_ip = self.address.ip();
+        let is_local = |ip: std::net::IpAddr| ip.to_canonical().is_loopback() || ip == own_ip;
+        let local = connections.iter().filter(|stats| is_local(stats.peer.ip())).count();
+        (local, connections.len() - local)
     }
 
     fn uptime_ms(&self) -> u64 {

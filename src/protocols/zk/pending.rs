@@ -1,3 +1,5 @@
+//! Outstanding requests, and the work that remains before each can be answered.
+
 use crate::jute::{Reconfig, Request, Response, WriteOp};
 use crate::types::{AclId, Op, Zxid};
 
@@ -7,85 +9,93 @@ use super::writes::Shape;
 /// A request whose reply has not been written yet.
 pub(super) struct Pending {
     pub(super) xid: i32,
-    /// Its approximate memory, bytes.
+    /// The request's estimated memory.
     pub(super) bytes: usize,
-    /// When it was read from the socket, µs.
+    /// When the request was read from the socket.
     pub(super) began_us: u64,
     pub(super) task: PendingWork,
 }
 
-/// The memory of an item of a list, as it was received and as an op. In a frame, such an item can have only a dozen bytes.
+/// The memory of one list element, both decoded and converted to an op. In a frame, it may take as
+/// little as a dozen bytes.
 const ITEM_BYTES: usize = size_of::<WriteOp>() + size_of::<Op>();
 
-/// Estimates the memory of a request from the length of its frame. Lists of watches are stored as they
-/// were received.
+/// Estimates the memory of `request`, whose frame has `frame_bytes` bytes. Lists of watches add
+/// nothing, because they are kept in their wire format.
 pub(super) fn bytes_of(request: &Request, frame_bytes: usize) -> usize {
-    let rules = |op: &WriteOp| match op {
+    let acl_len = |op: &WriteOp| match op {
         WriteOp::Create(create) | WriteOp::Create2(create) | WriteOp::CreateContainer(create) => {
             create.acl.len()
         }
-        WriteOp::CreateTtl(wanted) => wanted.create.acl.len(),
+        WriteOp::CreateTtl(body) => body.create.acl.len(),
         WriteOp::Delete(_) | WriteOp::SetData(_) | WriteOp::Check(_) => 0,
     };
+
     let items = match request {
-        Request::Multi(ops) => ops.0.iter().map(|op| 1 + rules(op)).sum(),
+        Request::Multi(ops) => ops.0.iter().map(|op| 1 + acl_len(op)).sum(),
         Request::MultiRead(ops) => ops.0.len(),
-        Request::Write(op) => rules(op),
-        Request::SetAcl(wanted) => wanted.acl.len(),
+        Request::Write(op) => acl_len(op),
+        Request::SetAcl(body) => body.acl.len(),
         _ => 0,
     };
     size_of::<Pending>() + frame_bytes + items * ITEM_BYTES
 }
 
-/// The identity that a client claims.
+/// The identity that a client claims to have.
 #[derive(Clone, Debug)]
 pub(super) enum ClaimedIdentity {
-    /// The user with this name and password.
+    /// A user name and password that have yet to be verified.
     Password(String, String),
-    /// This name, which was already checked. Only the reply has to wait after wrong guesses.
+    /// A name whose credentials have already been checked. Only the reply may have to be delayed,
+    /// to throttle guesses.
     Checked {
         name: String,
-        /// The proved identity, if the claim is right, and the reply.
+        /// The proven identities and the reply, or `None` if the credentials were wrong.
         proved: Option<(Vec<AclId>, Response)>,
     },
 }
 
-/// The rest of the work for a request.
+/// What remains to be done for a request.
 pub(super) enum PendingWork {
-    /// To wait for the result of a write.
+    /// Submit a write, and wait for its result.
     Write {
         /// The op, until it is submitted.
         op: Option<Box<Op>>,
         shape: Shape,
     },
+
+    /// Serve a read from the tree.
     Read(Box<Request>),
-    /// To set watches again, part by part.
+    /// Restore the client's watches, in batches.
     Rearm(Box<Rearm>),
-    /// To wait until this node has applied everything that was committed when the request arrived.
+    /// Wait until this node has applied everything that was committed when the request arrived.
     Sync {
-        /// The path, which the reply repeats.
+        /// The path, which the reply echoes.
         path: String,
         is_passed: bool,
     },
+
+    /// Change the cluster's membership. `outcome` is set once that has finished.
     Reconfig {
         wanted: Box<Reconfig>,
         outcome: Option<Result<(), i32>>,
     },
-    /// To check who the client is. Later requests wait until then.
+    /// Verify the client's credentials. Later requests wait for this.
     Login(Box<ClaimedIdentity>),
-    /// To send a known reply or error.
+    /// Send a reply or error that is already known.
     Known {
         outcome: Result<Response, i32>,
-        /// The state to which it belongs. Notices up to this state are sent first. It contains no later write of this client, so the next
-        /// reply never shows an older state.
+        /// The zxid of the state that the reply belongs to. Events up to it are sent first. It
+        /// includes no later write of this client, so the next reply never shows an older state.
         at: Zxid,
     },
-    /// To send this error and this reply, and to close the connection.
+    /// Send this error code and body, and then close the connection.
     Last(i32, Response),
 }
 
 impl PendingWork {
-    /// Returns whether the reply shows the state. That state must not contain later writes of the client.
+    /// Returns whether the reply reveals the state, which therefore must not include the client's
+    /// later writes.
     pub(super) fn is_read(&self) -> bool {
         matches!(
             self,
@@ -110,15 +120,17 @@ mod tests {
     use crate::types::{Acl, AclId, Perms};
 
     #[test]
-    fn lists_of_small_items_count_as_what_they_become() {
+    fn small_list_items_count_with_their_decoded_size() {
         let check = WriteOp::Check(PathVersion { path: String::new(), version: 0 });
         let multi = Request::Multi(Ops(vec![check; 1_000]));
         assert!(bytes_of(&multi, 17_000) > 1_000 * ITEM_BYTES);
+
         let rule =
             Acl { perms: Perms::ALL, id: AclId { scheme: String::new(), id: String::new() } };
         let create = Create { path: String::new(), data: None, acl: vec![rule; 100], flags: 0 };
         let multi = Request::Multi(Ops(vec![WriteOp::Create(create); 10]));
         assert!(bytes_of(&multi, 0) > 1_000 * ITEM_BYTES);
+
         assert!(bytes_of(&Request::Ping, 0) < 1_000);
     }
 }

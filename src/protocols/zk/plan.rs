@@ -1,4 +1,5 @@
-//! Decides what a conversation does next in the present state. Pure and fast, because the node applies no transaction meanwhile.
+//! Decides which of a connection's requests can proceed in the current state. This must be fast and
+//! free of I/O, because the node cannot apply transactions while it runs.
 
 use std::collections::VecDeque;
 
@@ -9,64 +10,75 @@ use crate::jute::{EventType, Response, errors};
 use crate::node::{Inbox, OwnWatches};
 use crate::tree::Tree;
 
-/// What a conversation can do in one state.
+/// What a connection can do in one state.
 #[derive(Default)]
 pub(super) struct Plan {
-    /// The number of pending requests that can be answered.
+    /// The number of pending requests, from the front of the queue, that can be answered.
     pub(super) ready: usize,
-    /// The events that restored watches have missed.
+    /// The events that restored watches missed while the client was disconnected.
     pub(super) missed: Vec<(EventType, String)>,
-    /// Whether another look may find more to do. This is so after every reply or event that shows the state.
+    /// Whether another step may find more to do. This is true after every reply or event that
+    /// reveals the state.
     pub(super) has_moved: bool,
 }
 
-/// Finds the requests that can be done now, and sets their watches. The answers to the reads have about `room` bytes: they come from
-/// this root, so they cannot wait until the client has taken earlier ones. If memory `is_short`, large ones wait.
+/// Finds the requests that can be answered now, and sets their watches.
+///
+/// The replies to reads are limited to about `capacity` bytes: they come from `root`, so they
+/// cannot wait for the client to drain earlier output. If `is_memory_short`, large reads wait.
 pub(super) fn plan(
     pending: &mut VecDeque<Pending>,
     inbox: &Inbox,
     root: &Tree,
-    asker: Asker<'_>,
+    requester: Asker<'_>,
     watches: &mut OwnWatches<'_>,
-    (mut room, is_short): (usize, bool),
+    (mut capacity, is_memory_short): (usize, bool),
 ) -> Plan {
     let count = pending.len();
-    let mut answers = inbox.answers.len();
+    let mut results = inbox.answers.len();
     let mut reads = 0;
     let mut ready = 0;
-    for one in pending.iter_mut() {
-        match &mut one.task {
-            PendingWork::Write { op: None, .. } if answers > 0 => answers -= 1,
+
+    for entry in pending.iter_mut() {
+        match &mut entry.task {
+            PendingWork::Write { op: None, .. } if results > 0 => results -= 1,
             PendingWork::Write { .. }
             | PendingWork::Sync { is_passed: false, .. }
             | PendingWork::Reconfig { outcome: None, .. } => break,
-            // A reply that is larger than the room is sent alone.
-            PendingWork::Read(_) if reads >= ZK_READS_AT_ONCE || (reads > 0 && room == 0) => break,
+            // The first read always proceeds, so a reply that exceeds the capacity is sent on its
+            // own.
+            PendingWork::Read(_) if reads >= ZK_READS_AT_ONCE || (reads > 0 && capacity == 0) => {
+                break;
+            }
             PendingWork::Read(request)
-                if is_short && reads::size(root, asker.session, request) > ZK_BYTES_FREE =>
+                if is_memory_short
+                    && reads::size(root, requester.session, request) > ZK_BYTES_FREE =>
             {
                 break;
             }
             PendingWork::Read(request) => {
                 reads += 1;
                 if ready + 1 < count {
-                    room = room.saturating_sub(reads::size(root, asker.session, request));
+                    capacity =
+                        capacity.saturating_sub(reads::size(root, requester.session, request));
                 }
+
                 let changed = reads::change_watches(request, watches);
-                let refused = || reads::set_watch(root, asker, request, watches).err().map(Err);
-                if let Some(outcome) = changed.or_else(refused) {
-                    // The notices of its watches are sent before the result of the change.
-                    one.task = PendingWork::Known { outcome, at: root.zxid() };
+                let set_watch =
+                    || reads::set_watch(root, requester, request, watches).err().map(Err);
+                if let Some(outcome) = changed.or_else(set_watch) {
+                    // Events of the affected watches are sent before this reply.
+                    entry.task = PendingWork::Known { outcome, at: root.zxid() };
                 }
             }
-            // It has to be the first request, so that the missed events come right before its reply.
+            // This must be the first request, so that the missed events directly precede its reply.
             PendingWork::Rearm(rearm) if ready == 0 => {
-                let part = rearm.next(root, asker, watches, ZK_REARMED_AT_ONCE);
-                let (missed, is_all) = part.unwrap_or_else(|_| {
-                    one.task = PendingWork::Last(errors::SYSTEM_ERROR, Response::Empty);
+                let batch = rearm.next(root, requester, watches, ZK_REARMED_AT_ONCE);
+                let (missed, is_done) = batch.unwrap_or_else(|_| {
+                    entry.task = PendingWork::Last(errors::SYSTEM_ERROR, Response::Empty);
                     (Vec::new(), true)
                 });
-                let ready = usize::from(is_all && missed.is_empty());
+                let ready = usize::from(is_done && missed.is_empty());
                 return Plan { ready, missed, has_moved: true };
             }
             PendingWork::Rearm(_) | PendingWork::Login(_) => break,
@@ -77,5 +89,6 @@ pub(super) fn plan(
         }
         ready += 1;
     }
+
     Plan { ready, missed: Vec::new(), has_moved: ready > 0 }
 }
