@@ -1,5 +1,5 @@
-//! The tree against a naive model: the same random transactions must give the same answers, events and
-//! states.
+//! Checks the tree against a naive model. The same random transactions must produce the same
+//! results, events and states in both.
 //!
 //! `ROOST_CASES` sets the number of cases.
 
@@ -30,40 +30,46 @@ use roost::types::{
     Reply, Requirement, SessionId, Silence, Stat, Txn, TxnTime, ZnodePath, Zxid,
 };
 
-/// Everything that can be seen of one znode.
+/// The observable state of one znode.
 type ZnodeDump = (String, Option<Vec<u8>>, Stat, Vec<Acl>, Lifetime, Vec<String>);
-/// Everything that can be seen of one session.
+/// The observable state of one session.
 type SessionDump = (SessionId, u32, Password, Option<Owner>, Vec<String>);
 
 fn dump(tree: &Tree) -> (Vec<ZnodeDump>, Vec<SessionDump>) {
-    let texts = |path: &ZnodePath| path.as_str().to_owned();
+    let to_string = |path: &ZnodePath| path.as_str().to_owned();
     let root = ZnodePath::root();
-    let all = tree.get("/").into_iter().map(|znode| (&root, znode)).chain(tree.descendants("/"));
-    let mut znodes: Vec<ZnodeDump> = all
+
+    let all_znodes =
+        tree.get("/").into_iter().map(|znode| (&root, znode)).chain(tree.descendants("/"));
+    let mut znodes: Vec<ZnodeDump> = all_znodes
         .map(|(path, znode)| {
             let data = znode.data().map(|data| data.to_vec());
-            let children = znode.children().map(texts).collect();
-            (texts(path), data, znode.stat(), znode.acl().to_vec(), znode.lifetime(), children)
+            let children = znode.children().map(to_string).collect();
+            (to_string(path), data, znode.stat(), znode.acl().to_vec(), znode.lifetime(), children)
         })
         .collect();
     znodes.sort_by(|a, b| a.0.cmp(&b.0));
+
     let sessions = tree.sessions().map(|(id, session)| {
-        let ephemerals = session.ephemerals().map(texts).collect();
+        let ephemerals = session.ephemerals().map(to_string).collect();
         (id, session.timeout_ms(), *session.password(), session.owner(), ephemerals)
     });
+
     (znodes, sessions.collect())
 }
 
-/// A transaction before it is known which sessions exist and which seq comes next.
+/// A template for a transaction. Its session and sequence number are resolved against the tree when
+/// the step runs.
 #[derive(Clone, Debug)]
 struct Step {
     passed_ms: u64,
     node: u64,
-    /// Which seq: the next one mostly.
+    /// How the transaction's sequence number relates to the expected one.
     turn: Turn,
-    /// 0 for none, [`LOST`] for one that is perhaps not alive, else one of the live ones.
+    /// 0 for no session, [`STALE_SESSION`] for a session that may have ended, and otherwise an
+    /// index into the live sessions.
     session: u64,
-    /// Instead of the session's own.
+    /// Overrides the session's actual owner, if set.
     owner: Option<Option<Owner>>,
     authority: Vec<AclId>,
     key: Option<String>,
@@ -91,6 +97,7 @@ impl Step {
             n if n == 0 || live.is_empty() => SessionId::NONE,
             n => live[n as usize % live.len()],
         };
+
         let (incarnation, seq) = tree.origin_last(self.node).unwrap_or((1, 0));
         let (incarnation, seq) = match self.turn {
             Turn::Next => (incarnation, seq + 1),
@@ -100,6 +107,7 @@ impl Step {
             Turn::RestartedTooEarly => (incarnation + 1, 2),
             Turn::Outdated => (incarnation.saturating_sub(1), seq + 1),
         };
+
         let op = match self.op {
             Op::AttachSession { session, password, owner, timeout_ms } => {
                 Op::AttachSession { session: resolve(session), password, owner, timeout_ms }
@@ -112,6 +120,7 @@ impl Step {
             }
             op => op,
         };
+
         let session = resolve(SessionId(self.session));
         let owner = tree.session(session).and_then(Session::owner);
         Txn {
@@ -125,7 +134,8 @@ impl Step {
     }
 }
 
-/// The first steps of each random history. Without them, most later steps would fail.
+/// The steps that start every random history. They create the sessions and parents without which
+/// most later steps would fail.
 fn first_steps() -> Vec<Step> {
     let open = |owner| Op::OpenSession { timeout_ms: 5, password: [3; 16], owner };
     let create = |parent: &str, name: &str, mode| Op::Create {
@@ -135,6 +145,7 @@ fn first_steps() -> Vec<Step> {
         acl: Vec::new(),
         mode,
     };
+
     let ops = [
         open(None),
         open(Some(Owner { node: 1, generation: 1 })),
@@ -155,6 +166,7 @@ fn first_steps() -> Vec<Step> {
         create("/", "ns", CreateMode::Persistent),
         create("/ns", "a", CreateMode::Persistent),
     ];
+
     let step = |op| Step {
         passed_ms: 1,
         node: 0,
@@ -198,7 +210,7 @@ fn paths() -> impl Strategy<Value = ZnodePath> {
     vec(name, 0..4).prop_map(|names| ZnodePath::parse(&format!("/{}", names.join("/"))).unwrap())
 }
 
-/// Paths of which some are about quotas, and some are at the places of services.
+/// Generates paths, including some in the quota subtree and some in the service layouts.
 fn any_paths() -> impl Strategy<Value = ZnodePath> {
     let quota = [
         "/zookeeper/quota",
@@ -224,6 +236,7 @@ fn any_paths() -> impl Strategy<Value = ZnodePath> {
         "/ns/a/services",
         "/ns/a/services/a",
     ];
+
     let parse = |path| ZnodePath::parse(path).unwrap();
     let quota = proptest::sample::select(quota.to_vec()).prop_map(parse);
     let services = proptest::sample::select(services.to_vec()).prop_map(parse);
@@ -255,11 +268,13 @@ fn acls() -> impl Strategy<Value = Vec<Acl>> {
         ("auth", ""),
         ("x509", "CN=u"),
     ];
-    let wrong = [("digest", "u"), ("ip", "10.0.0.0/33"), ("super", ""), ("token", "red")];
+    let invalid = [("digest", "u"), ("ip", "10.0.0.0/33"), ("super", ""), ("token", "red")];
+
     let pair = prop_oneof![
         20 => proptest::sample::select(pairs.to_vec()),
-        1 => proptest::sample::select(wrong.to_vec())
+        1 => proptest::sample::select(invalid.to_vec())
     ];
+
     let perms = prop_oneof![20 => Just(31u32), 20 => 0..32u32, 1 => Just(32)];
     let rule = (pair, perms)
         .prop_map(|((scheme, id), perms)| Acl { perms: Perms(perms), id: AclId::new(scheme, id) });
@@ -278,6 +293,7 @@ fn data() -> impl Strategy<Value = Option<Data>> {
         "count=0,bytes=0=;byteHardLimit=0;countHardLimit=0",
         "enforceQuota=false",
     ];
+
     let limits =
         proptest::sample::select(limits.to_vec()).prop_map(|text| Data::new(text.as_bytes()));
     let bytes = vec(any::<u8>(), 0..3).prop_map(|bytes| Data::new(&bytes));
@@ -316,11 +332,13 @@ fn znode_ops() -> BoxedStrategy<Op> {
     .boxed()
 }
 
-/// Boxed, as its parts: as one value it would take most of a test's stack.
+/// Generates any op. The strategy and its parts are boxed, because as a single value it would use
+/// up most of a test thread's stack.
 fn ops() -> BoxedStrategy<Op> {
     let sessions = || sessions().prop_map(SessionId);
     let nested = prop_oneof![20 => znode_ops(), 1 => Just(Op::Multi(Vec::new()))];
     let opening = Op::OpenSession { timeout_ms: 5, password: [3; 16], owner: None };
+
     prop_oneof![
         12 => znode_ops(),
         4 => vec(nested, 0..5).prop_map(Op::Multi),
@@ -362,6 +380,7 @@ fn steps() -> impl Strategy<Value = Step> {
     let key = prop_oneof![6 => Just(None), 2 => (0..3u8).prop_map(|n| Some(n.to_string()))];
     let owner = prop_oneof![9 => Just(None), 1 => owners().prop_map(Some)];
     let identity = prop_oneof![1 => Just(Vec::new()), 1 => vec(identities(), 1..3)];
+
     (0..200u64, 0..3u64, turn, sessions(), owner, identity, key, ops()).prop_map(
         |(passed_ms, node, turn, session, owner, authority, key, op)| Step {
             passed_ms,
@@ -385,28 +404,34 @@ fn reload(tree: &Tree) -> Result<Tree, String> {
     loader.finish()
 }
 
+/// Recomputes the tree's derived state by scanning it, and compares the results with what the tree
+/// maintains.
 fn check_invariants(tree: &Tree) -> Result<(), TestCaseError> {
     prop_assert_eq!(tree.digest(), tree.recomputed_digest());
     prop_assert_eq!(tree.services(), &tree.found_services());
-    let all: BTreeSet<&str> =
+
+    let paths: BTreeSet<&str> =
         tree.descendants("/").map(|(path, _)| path.as_str()).chain(["/"]).collect();
-    prop_assert_eq!(all.len(), tree.znode_count());
+    prop_assert_eq!(paths.len(), tree.znode_count());
+
     let (mut bytes, mut ephemerals, mut due) = (1, 0, Vec::new());
-    // By then each container is due that is empty now.
+    // Every container that is empty now will be due by this time.
     let soon_ms = tree.cluster_ms() + CONTAINER_EMPTY_MS;
     bytes += tree.get("/").unwrap().data().map_or(0, |data| data.len());
     for (path, znode) in tree.descendants("/") {
         bytes += path.as_str().len() + znode.data().map_or(0, |data| data.len());
         let parent = tree.get(path.parent_str().unwrap());
         prop_assert!(parent.is_some_and(|parent| parent.children().any(|child| child == path)));
-        let lists =
+
+        let owners =
             tree.sessions().filter(|(_, session)| session.ephemerals().any(|other| other == path));
-        let lists: Vec<_> = lists.map(|(id, _)| id).collect();
-        prop_assert_eq!(lists, Vec::from_iter(znode.ephemeral_owner()));
+        let owners: Vec<_> = owners.map(|(id, _)| id).collect();
+        prop_assert_eq!(owners, Vec::from_iter(znode.ephemeral_owner()));
         if znode.ephemeral_owner().is_some() {
             ephemerals += 1;
             prop_assert_eq!(znode.num_children(), 0);
         }
+
         let is_due = match znode.lifetime() {
             Lifetime::Container => znode.stat().cversion > 0,
             Lifetime::Ttl { ttl_ms, renewed_ms } => soon_ms - renewed_ms > ttl_ms,
@@ -416,17 +441,20 @@ fn check_invariants(tree: &Tree) -> Result<(), TestCaseError> {
             due.push(path.clone());
         }
     }
+
     let listed: u64 = tree.sessions().map(|(_, session)| session.num_ephemerals() as u64).sum();
     prop_assert_eq!((listed, tree.ephemeral_count()), (ephemerals, ephemerals));
     prop_assert_eq!(tree.data_bytes(), bytes as u64);
+
     due.sort();
     prop_assert_eq!(tree.reapable(soon_ms, CONTAINER_EMPTY_MS, usize::MAX), due);
-    for (top, quota) in tree.quotas() {
-        let counted = tree.descendants("/").filter(|(path, _)| top.contains(path.as_str()));
+
+    for (root, quota) in tree.quotas() {
+        let counted = tree.descendants("/").filter(|(path, _)| root.contains(path.as_str()));
         let sizes = counted.map(|(_, znode)| znode.data().map_or(0, |data| data.len() as u64));
         let sizes: Vec<u64> = sizes.collect();
         prop_assert_eq!((quota.znodes, quota.bytes), (sizes.len() as u64, sizes.iter().sum()));
-        if let Some(shown) = tree.get(&format!("/zookeeper/quota{top}/zookeeper_stats")) {
+        if let Some(shown) = tree.get(&format!("/zookeeper/quota{root}/zookeeper_stats")) {
             let expected = format!("count={},bytes={}", quota.znodes, quota.bytes);
             prop_assert_eq!(&shown.data().unwrap()[..], expected.as_bytes());
         }
@@ -448,17 +476,20 @@ proptest! {
         let (mut tree, mut model) = (Tree::new(), Naive::new());
         let mut opened = Vec::new();
         let mut time = TxnTime::default();
+
         for step in first_steps().into_iter().chain(steps) {
             time.cluster_ms += step.passed_ms;
-            // The leader's wall clock is set back now and then.
+            // Occasionally set the leader's wall clock back.
             let is_set_back = step.passed_ms % 8 == 3;
             time.wall_ms =
                 if is_set_back { time.wall_ms / 2 } else { time.wall_ms + step.passed_ms / 2 };
+
             let passed_ms = step.passed_ms;
             let txn = step.resolve(&tree, &opened);
             let before = tree.clone();
             let outcome = tree.apply(time, &txn);
             prop_assert_eq!(&outcome, &model.apply(time, &txn));
+
             if let Outcome::Applied(applied) = &outcome {
                 prop_assert_eq!(tree.zxid(), before.zxid().next());
                 let is_open = matches!(txn.op, Op::OpenSession { .. });
@@ -471,36 +502,41 @@ proptest! {
             } else {
                 prop_assert_eq!(tree.digest(), before.digest());
             }
+
+            // The state must match the model, both before and after a snapshot.
             prop_assert_eq!(dump(&tree), model.dump());
             check_invariants(&tree)?;
             let loaded = reload(&tree).map_err(TestCaseError::fail)?;
             prop_assert_eq!(loaded.digest(), tree.digest());
             prop_assert_eq!(dump(&loaded), dump(&tree));
             check_invariants(&loaded)?;
+
             tree = if passed_ms % 4 == 0 { loaded } else { tree };
         }
     }
 
     #[test]
-    fn no_transaction_however_absurd_makes_the_tree_panic(txns in vec(absurd(), 1..40)) {
+    fn no_hostile_transaction_makes_the_tree_panic(txns in vec(absurd(), 1..40)) {
         let mut tree = Tree::new();
         for (time, txn, flips) in txns {
             tree.apply(time, &txn);
-            // The same as a damaged log would give it.
+
+            // Also apply a corrupted copy, as it might come from a damaged log.
             let mut bytes = codec::encode(&txn);
             let len = bytes.len();
-            for (at, byte) in flips {
-                bytes[at as usize % len] = byte;
+            for (offset, byte) in flips {
+                bytes[offset as usize % len] = byte;
             }
             if let Ok(txn) = codec::decode::<Txn>(&bytes, len) {
                 tree.apply(time, &txn);
             }
         }
+
         check_invariants_of_absurd(&tree)?;
     }
 
     #[test]
-    fn a_damaged_snapshot_is_refused_and_never_panics(
+    fn a_damaged_snapshot_is_rejected_and_never_panics(
         steps in vec(steps(), 1..30),
         flips in vec((any::<u32>(), any::<u8>()), 1..4),
         cut in option::of(any::<u32>()),
@@ -511,14 +547,17 @@ proptest! {
             let txn = step.resolve(&tree, &[]);
             tree.apply(time, &txn);
         }
+
         let mut writer = SnapshotWriter::new(tree.clone());
         let whole: Vec<u8> = std::iter::from_fn(|| writer.next_chunk()).flatten().collect();
+
         let mut bytes = whole.clone();
-        for (at, byte) in flips {
-            let at = at as usize % bytes.len();
-            bytes[at] = byte;
+for (position, byte) in flips {
+    let offset = position as usize % bytes.len();
+    bytes[offset] = byte;
         }
         bytes.truncate(cut.map_or(whole.len(), |cut| cut as usize % whole.len()));
+
         let mut loader = Loader::default();
         let pushed: Result<(), String> = bytes.chunks(7).try_for_each(|chunk| loader.push(chunk));
         let loaded = pushed.and_then(|()| loader.finish());
@@ -526,6 +565,8 @@ proptest! {
     }
 }
 
+/// Generates a transaction with extreme values, along with its time and some bytes to corrupt in
+/// its encoding.
 fn absurd() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
     let edges = || prop_oneof![Just(0), Just(1), Just(2), Just(u64::MAX), any::<u64>()];
     let text = || prop_oneof![names(), ".{0,9}", Just("x".repeat(5000))];
@@ -539,6 +580,7 @@ fn absurd() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
     let large = || prop_oneof![4 => data(), 1 => Just(Some(Data::new(&[0; 1_048_001])))];
     let version = || option::of(any::<i32>());
     let mode = prop_oneof![modes(), edges().prop_map(CreateMode::TtlSequential)];
+
     let znode = prop_oneof![
         (paths(), text(), large(), acl(), mode).prop_map(|(parent, name, data, acl, mode)| {
             Op::Create { parent, name, data, acl, mode }
@@ -556,6 +598,7 @@ fn absurd() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
         (paths(), version()).prop_map(|(path, version)| Op::Delete { path, version }),
     ]
     .boxed();
+
     let session = || prop_oneof![Just(0u64), Just(1 << 56 | 1), edges()].prop_map(SessionId);
     let op = prop_oneof![
         8 => znode.clone(),
@@ -576,6 +619,7 @@ fn absurd() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
             .prop_map(|(lease, timeout_ms, password)| Op::Grant { lease, timeout_ms, password }),
     ]
     .boxed();
+
     let origin = (edges(), edges(), edges()).prop_map(|(node, incarnation, seq)| Origin {
         node,
         incarnation,
@@ -592,10 +636,12 @@ fn absurd() -> impl Strategy<Value = (TxnTime, Txn, Vec<(u16, u8)>)> {
             op,
         },
     );
+
     (time, txn, vec((any::<u16>(), any::<u8>()), 0..4))
 }
 
-/// As the others, but without the clock's arithmetic, which absurd times overflow in the check itself.
+/// A subset of `check_invariants` without the clock arithmetic, which extreme times would overflow
+/// in the check itself.
 fn check_invariants_of_absurd(tree: &Tree) -> Result<(), TestCaseError> {
     prop_assert_eq!(tree.digest(), tree.recomputed_digest());
     prop_assert_eq!(tree.descendants("/").count() + 1, tree.znode_count());

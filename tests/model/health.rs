@@ -1,6 +1,8 @@
-//! The health of instances compared with a simple table. Instances register, leave, fall silent, are probed, and try to write where only
-//! the tree may write. The notes must be those of the table, disappear with their instances, and change the signs and revisions of their
-//! lists.
+//! Checks the health of instances against a simple table.
+//!
+//! Instances register, deregister, stop sending heartbeats and are probed, and clients try to write
+//! where only the tree may. The health records must match the table, disappear with their
+//! instances, and change the checksums and revisions of their lists.
 
 use std::collections::BTreeMap;
 
@@ -18,51 +20,54 @@ use roost::types::{
 
 use super::{dump, reload};
 
-/// The last is the list of no service.
+/// The lists that instances register in. The last one does not belong to any service.
 const LISTS: [&str; 3] = ["/services/web/providers", "/dubbo/a/providers", "/elsewhere"];
 
 #[derive(Clone, Debug)]
 enum Act {
-    /// A session comes with an instance in this list.
+    /// A new session registers an instance in the given list.
     Come(usize),
-    /// The instance with this number registers an address, or data without one.
+    /// The given instance writes data with or without an address.
     Say(usize, bool),
-    /// A probe has found that it works or not; of this registration, or of another.
+    /// A probe reports whether the instance works. The last flag says whether the result is for the
+    /// current registration.
     Found(usize, bool, bool),
-    /// It goes.
+    /// The instance is deleted.
     Leave(usize),
-    /// It goes and comes back at once, and is found not to work before or not at all.
+    /// The instance is deleted and recreated in one transaction, which discards its earlier health.
     Replace(usize),
+
+    /// The instance's session times out.
     Silent(usize),
-    /// The note of its session's silence is taken back, or overwritten with nothing.
+    /// The session's suspect record is deleted, or overwritten with null data.
     Heard(usize, bool),
     Attach(usize),
     Close(usize),
-    /// Its list is closed to some.
+    /// Access to a list is restricted.
     Acl(usize),
-    /// A client writes to the place of its note.
+    /// A client tries to write to the instance's health record.
     Forge(usize, u8),
 }
 
 fn acts() -> impl Strategy<Value = Act> {
-    let at = || 0..64usize;
+    let index = || 0..64usize;
     prop_oneof![
         6 => (0..LISTS.len()).prop_map(Act::Come),
-        2 => (at(), any::<bool>()).prop_map(|(at, is_place)| Act::Say(at, is_place)),
-        8 => (at(), any::<bool>(), proptest::bool::weighted(0.9))
-            .prop_map(|(at, works, is_this)| Act::Found(at, works, is_this)),
-        1 => at().prop_map(Act::Leave),
-        1 => at().prop_map(Act::Replace),
-        4 => at().prop_map(Act::Silent),
-        3 => (at(), any::<bool>()).prop_map(|(at, is_gone)| Act::Heard(at, is_gone)),
-        1 => at().prop_map(Act::Attach),
-        1 => at().prop_map(Act::Close),
-        1 => at().prop_map(Act::Acl),
-        2 => (at(), any::<u8>()).prop_map(|(at, how)| Act::Forge(at, how)),
+        2 => (index(), any::<bool>()).prop_map(|(index, has_address)| Act::Say(index, has_address)),
+        8 => (index(), any::<bool>(), proptest::bool::weighted(0.9))
+            .prop_map(|(index, works, is_current)| Act::Found(index, works, is_current)),
+        1 => index().prop_map(Act::Leave),
+        1 => index().prop_map(Act::Replace),
+        4 => index().prop_map(Act::Silent),
+        3 => (index(), any::<bool>()).prop_map(|(index, is_deleted)| Act::Heard(index, is_deleted)),
+        1 => index().prop_map(Act::Attach),
+        1 => index().prop_map(Act::Close),
+        1 => index().prop_map(Act::Acl),
+        2 => (index(), any::<u8>()).prop_map(|(index, how)| Act::Forge(index, how)),
     ]
 }
 
-/// What the table has of an instance.
+/// The expected state of one instance.
 #[derive(Clone, Debug)]
 struct Row {
     session: SessionId,
@@ -94,9 +99,10 @@ impl World {
         let mut world = World { tree: Tree::new(), rows: BTreeMap::new(), now_ms: 0 };
         let folders =
             ["/services", "/services/web", LISTS[0], "/dubbo", "/dubbo/a", LISTS[1], LISTS[2]];
+
         for folder in folders {
-            let made = create(&path(folder), b"", CreateMode::Persistent);
-            world.apply(SessionId::NONE, made).result.unwrap();
+            let op = create(&path(folder), b"", CreateMode::Persistent);
+            world.apply(SessionId::NONE, op).result.unwrap();
         }
         world
     }
@@ -108,16 +114,20 @@ impl World {
         let Outcome::Applied(applied) = self.tree.apply(time, &txn) else {
             panic!("it is taken up")
         };
-        // The sessions that became suspect, or no longer are, each with its transaction.
-        let notes = applied.events.iter().filter(|event| event.path.parent_str() == Some(SUSPECTS));
-        let turned: Vec<&str> = notes.map(|event| event.path.name()).collect();
+
+        // Update the rows of the sessions that this transaction made suspect or cleared.
+        let records =
+            applied.events.iter().filter(|event| event.path.parent_str() == Some(SUSPECTS));
+        let changed: Vec<&str> = records.map(|event| event.path.name()).collect();
         for row in self.rows.values_mut() {
             let is_suspect = self.tree.suspect(row.session).is_some();
-            let turns = turned.contains(&row.session.to_string().as_str());
-            if turns && row.suspect != is_suspect && (row.is_place || !is_suspect) {
+            let has_changed = changed.contains(&row.session.to_string().as_str());
+            if has_changed && row.suspect != is_suspect && (row.is_place || !is_suspect) {
                 (row.suspect, row.since) = (is_suspect, applied.zxid);
             }
         }
+
+        // Drop the rows of instances that were deleted or recreated.
         let tree = &self.tree;
         self.rows.retain(|path, row| {
             tree.get(path.as_str()).is_some_and(|znode| znode.stat().czxid == row.czxid)
@@ -125,42 +135,51 @@ impl World {
         applied
     }
 
-    fn enter(&mut self, at: ZnodePath, session: SessionId) {
-        let czxid = self.tree.zxid();
-        let (is_place, unhealthy, suspect, since) = (true, false, false, Zxid(0));
-        self.rows.insert(at, Row { session, czxid, is_place, unhealthy, suspect, since });
+    /// Adds a row for an instance that the latest transaction has created.
+    fn enter(&mut self, path: ZnodePath, session: SessionId) {
+        let row = Row {
+            session,
+            czxid: self.tree.zxid(),
+            is_place: true,
+            unhealthy: false,
+            suspect: false,
+            since: Zxid(0),
+        };
+        self.rows.insert(path, row);
     }
 
-    fn pick(&self, at: usize) -> Option<(ZnodePath, Row)> {
-        let (path, row) = self.rows.iter().nth(at % self.rows.len().max(1))?;
+    fn pick(&self, index: usize) -> Option<(ZnodePath, Row)> {
+        let (path, row) = self.rows.iter().nth(index % self.rows.len().max(1))?;
         Some((path.clone(), row.clone()))
     }
 
     fn act(&mut self, act: Act) -> Result<(), TestCaseError> {
-        let at = match act {
+        let index = match act {
             Act::Come(list) => {
                 let open = Op::OpenSession { timeout_ms: 5, password: [3; 16], owner: None };
                 let opened = self.apply(SessionId::NONE, open).result;
                 let Ok(Reply::Session { session, .. }) = opened else { panic!("it opens") };
-                let at = path(&format!("{}/{session}", LISTS[list]));
-                let made = create(&at, place(), CreateMode::Ephemeral);
-                prop_assert!(self.apply(session, made).result.is_ok());
-                self.enter(at, session);
+
+                let instance = path(&format!("{}/{session}", LISTS[list]));
+                let register = create(&instance, place(), CreateMode::Ephemeral);
+                prop_assert!(self.apply(session, register).result.is_ok());
+                self.enter(instance, session);
                 return Ok(());
             }
-            Act::Say(at, _)
-            | Act::Found(at, ..)
-            | Act::Leave(at)
-            | Act::Replace(at)
-            | Act::Silent(at)
-            | Act::Heard(at, _)
-            | Act::Attach(at)
-            | Act::Close(at)
-            | Act::Acl(at)
-            | Act::Forge(at, _) => at,
+            Act::Say(index, _)
+            | Act::Found(index, ..)
+            | Act::Leave(index)
+            | Act::Replace(index)
+            | Act::Silent(index)
+            | Act::Heard(index, _)
+            | Act::Attach(index)
+            | Act::Close(index)
+            | Act::Acl(index)
+            | Act::Forge(index, _) => index,
         };
-        let Some((at, row)) = self.pick(at) else { return Ok(()) };
-        let note = path(&format!("{SUSPECTS}/{}", row.session));
+        let Some((instance, row)) = self.pick(index) else { return Ok(()) };
+        let record = path(&format!("{SUSPECTS}/{}", row.session));
+
         let op = match act {
             Act::Come(_) => return Ok(()),
             Act::Found(_, works, is_this) => {
@@ -221,7 +240,9 @@ impl World {
                 return Ok(());
             }
         };
-        // A note of silence that does not exist cannot be changed. This does not matter here.
+
+        // The op may fail, for example if there is no suspect record to change. That does not
+        // matter here.
         self.apply(SessionId::NONE, op);
         Ok(())
     }
@@ -229,41 +250,48 @@ impl World {
     fn check(&self, tree: &Tree) -> Result<(), TestCaseError> {
         prop_assert_eq!(tree.digest(), tree.recomputed_digest());
         prop_assert_eq!(tree.services(), &tree.found_services());
-        let mut noted = 0;
+
+        let mut record_count = 0;
         for (path, row) in &self.rows {
             let expected = (row.health(), row.since);
             prop_assert_eq!(tree.health(path, row.czxid), expected, "of {}", path);
             prop_assert_eq!(tree.health(path, Zxid(row.czxid.0 + 1)), Default::default());
-            let note = tree.get(health_note(path).unwrap().as_str());
-            prop_assert_eq!(note.is_some(), row.since > Zxid(0), "the note of {}", path);
-            noted += usize::from(note.is_some());
+            let record = tree.get(health_note(path).unwrap().as_str());
+            prop_assert_eq!(record.is_some(), row.since > Zxid(0), "the note of {}", path);
+            record_count += usize::from(record.is_some());
+
             let list = path.parent_str().and_then(|list| tree.get(list));
             if let Some(folder) =
-                note.and_then(|_| tree.get(health_note(path).unwrap().parent_str()?))
+                record.and_then(|_| tree.get(health_note(path).unwrap().parent_str()?))
             {
                 prop_assert_eq!(folder.acl(), list.unwrap().acl());
             }
         }
-        let notes = tree.descendants(HEALTH).filter(|(path, _)| {
-            noted_at(path.as_str()).is_some_and(|it| self.rows.contains_key(&it))
+
+        // No other health records may exist.
+        let records = tree.descendants(HEALTH).filter(|(path, _)| {
+            noted_at(path.as_str()).is_some_and(|target| self.rows.contains_key(&target))
         });
-        prop_assert_eq!(notes.count(), noted);
+        prop_assert_eq!(records.count(), record_count);
         let leaves = tree
             .descendants(HEALTH)
-            .filter(|(_, znode)| znode.data().is_some_and(|it| !it.is_empty()));
-        prop_assert_eq!(leaves.count(), noted, "a note outlives its instance");
+            .filter(|(_, znode)| znode.data().is_some_and(|target| !target.is_empty()));
+        prop_assert_eq!(leaves.count(), record_count, "a note outlives its instance");
+
         let unhealthy = self.rows.iter().filter(|(_, row)| row.unhealthy);
         let unhealthy: Vec<_> = unhealthy.map(|(path, row)| (path.clone(), row.czxid)).collect();
         let mut found: Vec<_> = tree.unhealthy().collect();
         found.sort();
         prop_assert_eq!(found, unhealthy);
+
+        // Recompute the checksum of each service list.
         for list in &LISTS[..2] {
-            let of_list = self.rows.iter().filter(|(path, _)| path.parent_str() == Some(list));
+            let in_list = self.rows.iter().filter(|(path, _)| path.parent_str() == Some(list));
             let mut sign = 0u64;
-            for (path, row) in of_list {
+            for (path, row) in in_list {
                 let modified = tree.get(path.as_str()).unwrap().stat().mzxid.max(row.since);
-                let one = registry::sign(path.name(), row.czxid.0, modified.0);
-                sign = sign.wrapping_add(one);
+                let entry_sign = registry::sign(path.name(), row.czxid.0, modified.0);
+                sign = sign.wrapping_add(entry_sign);
                 prop_assert!(tree.services().list(list).unwrap().revision >= modified);
             }
             prop_assert_eq!(tree.services().list(list).unwrap().sign, sign, "of {}", list);
@@ -293,7 +321,7 @@ proptest! {
     #![proptest_config(super::config())]
 
     #[test]
-    fn what_is_known_of_instances_is_what_was_found_and_goes_with_them(
+    fn health_records_match_the_model_and_end_with_their_instances(
         steps in vec(acts(), 1..80),
     ) {
         let mut world = World::new();
@@ -302,8 +330,9 @@ proptest! {
             let act_text = format!("{act:?}");
             world.act(act)?;
             world.check(&world.tree)
-                .map_err(|why| TestCaseError::fail(format!("after {act_text} at {before}: {why}")))?;
+                .map_err(|err| TestCaseError::fail(format!("after {act_text} at {before}: {err}")))?;
         }
+
         let loaded = reload(&world.tree).map_err(TestCaseError::fail)?;
         world.check(&loaded)?;
         prop_assert_eq!(loaded.services(), world.tree.services());
@@ -312,29 +341,32 @@ proptest! {
 }
 
 #[test]
-fn what_cannot_be_noted_is_refused_and_hurts_nobody() {
+fn set_health_is_rejected_where_no_record_is_possible() {
     let mut world = World::new();
     let long = path(&format!("/elsewhere/{}", "x".repeat(4_080)));
-    let made = create(&long, place(), CreateMode::Persistent);
-    world.apply(SessionId::NONE, made).result.unwrap();
+    let op = create(&long, place(), CreateMode::Persistent);
+    world.apply(SessionId::NONE, op).result.unwrap();
     let czxid = world.tree.zxid();
+
     let set = |path: &ZnodePath, czxid| Op::SetHealth {
         path: path.clone(),
         czxid,
         works: false,
         term: 1,
     };
-    let refused = world.apply(SessionId::NONE, set(&long, czxid)).result.unwrap_err();
-    assert_eq!(refused.code, Code::BadArguments);
-    // A note is not an instance.
+    let rejected = world.apply(SessionId::NONE, set(&long, czxid)).result.unwrap_err();
+    assert_eq!(rejected.code, Code::BadArguments);
+
+    // A health record is not an instance.
     world.act(Act::Come(0)).unwrap();
-    let (at, row) = world.pick(0).unwrap();
-    world.apply(SessionId::NONE, set(&at, row.czxid)).result.unwrap();
-    let note = health_note(&at).unwrap();
-    let czxid = world.tree.get(note.as_str()).unwrap().stat().czxid;
-    let refused = world.apply(SessionId::NONE, set(&note, czxid)).result.unwrap_err();
-    assert_eq!(refused.code, Code::BadArguments);
+    let (instance, row) = world.pick(0).unwrap();
+    world.apply(SessionId::NONE, set(&instance, row.czxid)).result.unwrap();
+    let record = health_note(&instance).unwrap();
+    let czxid = world.tree.get(record.as_str()).unwrap().stat().czxid;
+    let rejected = world.apply(SessionId::NONE, set(&record, czxid)).result.unwrap_err();
+    assert_eq!(rejected.code, Code::BadArguments);
+
     // A multi cannot contain this op.
-    let refused = world.apply(SessionId::NONE, Op::Multi(vec![set(&at, row.czxid)]));
-    assert_eq!(refused.result.unwrap_err().code, Code::BadArguments);
+    let rejected = world.apply(SessionId::NONE, Op::Multi(vec![set(&instance, row.czxid)]));
+    assert_eq!(rejected.result.unwrap_err().code, Code::BadArguments);
 }

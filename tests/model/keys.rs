@@ -1,5 +1,5 @@
-//! Transactions of etcd's clients, compared with a sorted map. A client that follows the events, and one that catches up after a while,
-//! must know the same keys as the map.
+//! Checks etcd transactions against a sorted map. A client that watches the events, and a client
+//! that catches up later, must both end up with the same keys as the map.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,26 +40,28 @@ fn within<'a>(keys: &'a Table, range: &'a KeyRange) -> impl Iterator<Item = &'a 
 
 fn holds(keys: &Table, condition: &KeyCondition) -> bool {
     let meets = |row: Option<&KeyValue>| {
-        let of = |number: fn(&KeyValue) -> i64| row.map_or(0, number);
-        let (own, than) = match &condition.than {
-            KeyFact::Version(than) => (of(|row| row.version), *than),
-            KeyFact::Created(than) => (of(|row| row.created.0 as i64), *than),
-            KeyFact::Modified(than) => (of(|row| row.modified.0 as i64), *than),
-            KeyFact::Lease(than) => (of(|row| row.lease.0 as i64), *than),
-            KeyFact::Value(than) => match row {
+        let field = |get: fn(&KeyValue) -> i64| row.map_or(0, get);
+        let (actual, operand) = match &condition.than {
+            KeyFact::Version(operand) => (field(|row| row.version), *operand),
+            KeyFact::Created(operand) => (field(|row| row.created.0 as i64), *operand),
+            KeyFact::Modified(operand) => (field(|row| row.modified.0 as i64), *operand),
+            KeyFact::Lease(operand) => (field(|row| row.lease.0 as i64), *operand),
+            KeyFact::Value(operand) => match row {
+                Some(row) => (row.value.cmp(operand) as i64, 0),
                 Some(row) => (row.value.cmp(than) as i64, 0),
                 None => return false,
             },
         };
         match condition.relation {
-            Relation::Equal => own == than,
-            Relation::Greater => own > than,
-            Relation::Less => own < than,
-            Relation::NotEqual => own != than,
+            Relation::Equal => actual == operand,
+            Relation::Greater => actual > operand,
+            Relation::Less => actual < operand,
+            Relation::NotEqual => actual != operand,
         }
     };
-    let mut all = within(keys, &condition.range).peekable();
-    if all.peek().is_none() { meets(None) } else { all.all(|row| meets(Some(row))) }
+
+    let mut rows = within(keys, &condition.range).peekable();
+    if rows.peek().is_none() { meets(None) } else { rows.all(|row| meets(Some(row))) }
 }
 
 fn find(keys: &Table, query: &KeyQuery) -> KeyPage {
@@ -67,17 +69,19 @@ fn find(keys: &Table, query: &KeyQuery) -> KeyPage {
     if query.wanted == Wanted::Count {
         return KeyPage { count, ..KeyPage::default() };
     }
-    let is_between = |zxid: Zxid, (least, most): (i64, i64)| {
-        let most = if most == 0 { i64::MAX } else { most };
-        (least..=most).contains(&(zxid.0 as i64))
+
+    let is_between = |zxid: Zxid, (min, max): (i64, i64)| {
+        let max = if max == 0 { i64::MAX } else { max };
+        (min..=max).contains(&(zxid.0 as i64))
     };
     let mut found: Vec<KeyValue> = within(keys, &query.range).cloned().collect();
     if query.sorts_page && query.limit > 0 {
         found.truncate(query.limit as usize + 1);
     }
-    found.retain(|it| {
-        is_between(it.created, query.created) && is_between(it.modified, query.modified)
+    found.retain(|row| {
+        is_between(row.created, query.created) && is_between(row.modified, query.modified)
     });
+
     if query.descending {
         found.reverse();
     }
@@ -91,12 +95,15 @@ fn find(keys: &Table, query: &KeyQuery) -> KeyPage {
     if query.descending {
         found.reverse();
     }
+
     let more = query.limit > 0 && found.len() as u64 > query.limit;
     if more {
         found.truncate(query.limit as usize);
     }
     if query.wanted == Wanted::Keys {
-        found.iter_mut().for_each(|row| row.value = Data::new(&[]));
+        for row in &mut found {
+            row.value = Data::new(&[]);
+        }
     }
     KeyPage { keys: found, count, more }
 }
@@ -105,37 +112,41 @@ impl Model {
     fn run(&mut self, before: &Table, txn: &KeyTxn, now: Zxid) -> Result<KeysDone, Code> {
         let succeeded = txn.conditions.iter().all(|condition| holds(before, condition));
         let requests = if succeeded { &txn.then } else { &txn.otherwise };
+
         let replies = requests.iter().map(|request| match request {
             KeyRequest::Range(query) => Ok(KeyReply::Range(find(&self.keys, query))),
             KeyRequest::Txn(txn) => self.run(before, txn, now).map(KeyReply::Txn),
             KeyRequest::Delete { range, wants_former } => {
-                let gone: Vec<KeyValue> = within(&self.keys, range).cloned().collect();
+                let deleted: Vec<KeyValue> = within(&self.keys, range).cloned().collect();
                 self.keys.retain(|key, _| !is_in(range, key));
-                let count = gone.len() as u64;
+                let count = deleted.len() as u64;
                 Ok(KeyReply::Deleted {
                     count,
-                    former: if *wants_former { gone } else { Vec::new() },
+                    former: if *wants_former { deleted } else { Vec::new() },
                 })
             }
             KeyRequest::Put { key, value, lease, wants_former } => {
-                if lease.is_some_and(|it| !it.is_none() && !self.leases.contains(&it)) {
+                if lease.is_some_and(|id| !id.is_none() && !self.leases.contains(&id)) {
                     return Err(Code::SessionExpired);
                 }
+
                 let former = self.keys.get(key).cloned();
-                let value = value.clone().or(former.as_ref().map(|it| it.value.clone()));
-                let lease = lease.or(former.as_ref().map(|it| it.lease));
+                let value =
+                    value.clone().or(former.as_ref().map(|previous| previous.value.clone()));
+                let lease = lease.or(former.as_ref().map(|previous| previous.lease));
                 let row = KeyValue {
                     key: key.clone(),
                     value: value.ok_or(Code::NoNode)?,
                     lease: lease.ok_or(Code::NoNode)?,
-                    created: former.as_ref().map_or(now, |it| it.created),
+                    created: former.as_ref().map_or(now, |previous| previous.created),
                     modified: now,
-                    version: former.as_ref().map_or(1, |it| it.version + 1),
+                    version: former.as_ref().map_or(1, |previous| previous.version + 1),
                 };
                 self.keys.insert(key.clone(), row);
                 Ok(KeyReply::Put(former.filter(|_| *wants_former)))
             }
         });
+
         Ok(KeysDone { succeeded, replies: replies.collect::<Result<_, _>>()? })
     }
 
@@ -143,19 +154,20 @@ impl Model {
         match op {
             Op::Keys(txn) => {
                 let mut after = self.clone();
-                let done = after.run(&self.keys, txn, now)?;
+                let result = after.run(&self.keys, txn, now)?;
                 *self = after;
-                Ok(Reply::Keys(done))
+                Ok(Reply::Keys(result))
             }
             Op::Grant { lease, timeout_ms, .. } => {
                 let session = match reply {
                     Ok(Reply::Session { session, .. }) if lease.is_none() => *session,
                     _ => *lease,
                 };
-                let is_new = session.is_lease() && self.leases.insert(session);
-                is_new
-                    .then_some(Reply::Session { session, timeout_ms: *timeout_ms })
-                    .ok_or(Code::NodeExists)
+                if session.is_lease() && self.leases.insert(session) {
+                    Ok(Reply::Session { session, timeout_ms: *timeout_ms })
+                } else {
+                    Err(Code::NodeExists)
+                }
             }
             Op::CloseSession { session, .. } if self.leases.remove(session) => {
                 let before = self.keys.len();
@@ -168,7 +180,7 @@ impl Model {
     }
 }
 
-/// Among them are neighbours in byte order, and keys whose paths need escapes.
+/// The keys to test with. They include neighbours in byte order, and keys whose paths need escapes.
 const KEYS: [&[u8]; 15] = [
     b"a",
     b"a/",
@@ -206,7 +218,7 @@ fn leases() -> impl Strategy<Value = SessionId> {
 }
 
 fn values() -> impl Strategy<Value = Data> {
-    // Some are registrations, so directories of keys become services, and stop to be some.
+    // Some values are registrations, so that directories of keys turn into services and back.
     let addresses = ["10.0.0.1:80", r#"{"Op":0,"Addr":"10.0.0.1:80"}"#];
     let addresses = select(addresses.to_vec()).prop_map(|text| Data::new(text.as_bytes()));
     prop_oneof![3 => vec(0..3u8, 0..2).prop_map(|bytes| Data::new(&bytes)), 1 => addresses]
@@ -221,6 +233,7 @@ fn queries() -> impl Strategy<Value = KeyQuery> {
         [KeyOrder::Key, KeyOrder::Version, KeyOrder::Created, KeyOrder::Modified, KeyOrder::Value];
     let wanted = [Wanted::Values, Wanted::Keys, Wanted::Count];
     let bounds = || (revisions(), revisions());
+
     (
         ranges(),
         0..4u64,
@@ -240,7 +253,7 @@ fn queries() -> impl Strategy<Value = KeyQuery> {
                 modified,
                 by,
                 descending,
-                // As in requests of clients.
+                // Real client requests never combine this with revision filters.
                 sorts_page: sorts_page && (created, modified) == Default::default(),
             }
         })
@@ -262,7 +275,7 @@ fn conditions() -> impl Strategy<Value = KeyCondition> {
     })
 }
 
-/// Transactions with so many levels.
+/// Generates transactions that are nested up to `levels` deep.
 fn txns(levels: u32) -> BoxedStrategy<KeyTxn> {
     let put =
         (keys(), option::weighted(0.9, values()), option::weighted(0.9, leases()), any::<bool>())
@@ -274,12 +287,14 @@ fn txns(levels: u32) -> BoxedStrategy<KeyTxn> {
             });
     let delete = (ranges(), any::<bool>())
         .prop_map(|(range, wants_former)| KeyRequest::Delete { range, wants_former });
+
     let single =
         prop_oneof![5 => put, 1 => delete, 1 => queries().prop_map(KeyRequest::Range)].boxed();
     let request = match levels {
         0 => single,
         _ => prop_oneof![6 => single, 1 => txns(levels - 1).prop_map(KeyRequest::Txn)].boxed(),
     };
+
     (vec(conditions(), 0..2), vec(request.clone(), 0..4), vec(request, 0..3))
         .prop_map(|(conditions, then, otherwise)| KeyTxn { conditions, then, otherwise })
         .boxed()
@@ -294,7 +309,7 @@ pub(super) fn ops() -> BoxedStrategy<Op> {
     .boxed()
 }
 
-/// Follows a watch for all keys.
+/// Applies `events` to `known` like a watcher of all keys, and checks their previous values.
 fn follow(known: &mut Table, now: Zxid, events: &[Event]) {
     for Event { kind, path, data, stat, former, .. } in events {
         let Some(key) = path.key() else { continue };
@@ -306,6 +321,7 @@ fn follow(known: &mut Table, now: Zxid, events: &[Event]) {
             version: i64::from(stat.version) + 1,
             lease: stat.ephemeral_owner,
         };
+
         let before = match kind {
             EventKind::Deleted => known.remove(&key),
             EventKind::Created | EventKind::DataChanged => {
@@ -313,6 +329,7 @@ fn follow(known: &mut Table, now: Zxid, events: &[Event]) {
                 known.insert(key.clone(), row(data, stat))
             }
         };
+
         let former = match kind {
             EventKind::Deleted => Some(row(data, stat)),
             _ => former.as_ref().map(|former| row(&former.0, &former.1)),
@@ -325,11 +342,11 @@ fn everything() -> KeyRange {
     KeyRange { key: Data::new(&[0]), end: Data::new(&[0]) }
 }
 
-/// Returns all keys as they were before these events.
+/// Returns all keys as they were before the events in `undone`.
 fn all_keys<'a>(tree: &Tree, undone: impl Iterator<Item = &'a Event>) -> Table {
     let txn = KeyTxn::of(KeyRequest::Range(KeyQuery::new(everything())));
-    let mut done = tree.read_past_keys(&txn, &[], undone).unwrap();
-    let Some(KeyReply::Range(page)) = done.replies.pop() else { panic!("{done:?}") };
+    let mut reply = tree.read_past_keys(&txn, &[], undone).unwrap();
+    let Some(KeyReply::Range(page)) = reply.replies.pop() else { panic!("{reply:?}") };
     page.keys.into_iter().map(|row| (row.key.clone(), row)).collect()
 }
 
@@ -339,9 +356,10 @@ proptest! {
     #[test]
     fn keys_are_a_sorted_map_with_revisions(ops in vec(ops(), 1..60)) {
         let mut tree = Tree::new().with_all_features();
-        let (mut model, mut followed) = (Model::default(), Table::new());
+        let (mut model, mut watched) = (Model::default(), Table::new());
         let mut history = vec![(Zxid(0), Table::new(), Vec::new())];
-        for (at, op) in ops.into_iter().enumerate() {
+
+        for (index, op) in ops.into_iter().enumerate() {
             let before = tree.clone();
             let txn = Txn::new(SessionId::NONE, Vec::new(), op);
             let Outcome::Applied(applied) = tree.apply(TxnTime::default(), &txn) else { unreachable!() };
@@ -351,15 +369,18 @@ proptest! {
                 prop_assert!(applied.events.is_empty());
                 prop_assert_eq!(dump(&tree), dump(&before));
             }
+
             prop_assert_eq!(&all_keys(&tree, [].iter()), &model.keys);
-            follow(&mut followed, tree.zxid(), &applied.events);
-            prop_assert_eq!(&followed, &model.keys);
+            follow(&mut watched, tree.zxid(), &applied.events);
+            prop_assert_eq!(&watched, &model.keys);
 
             history.push((tree.zxid(), model.keys.clone(), applied.events));
-            let earlier = at * 7 % history.len();
+            let earlier = index * 7 % history.len();
             let (since, mut known, _) = history[earlier].clone();
             let later = history[earlier + 1..].iter().rev().flat_map(|(.., events)| events.iter().rev());
             prop_assert_eq!(&all_keys(&tree, later), &known);
+
+            // Catch up from that earlier revision.
             for change in tree.key_changes(&everything(), since, &[]).unwrap() {
                 prop_assert!(change.zxid > since);
                 match change.now {
@@ -373,7 +394,7 @@ proptest! {
             let loaded = reload(&tree).map_err(proptest::test_runner::TestCaseError::fail)?;
             prop_assert_eq!(loaded.digest(), tree.digest());
             prop_assert_eq!(&all_keys(&loaded, [].iter()), &model.keys);
-            tree = if at % 4 == 0 { loaded } else { tree };
+            tree = if index % 4 == 0 { loaded } else { tree };
         }
     }
 }

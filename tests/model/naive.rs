@@ -1,5 +1,5 @@
-//! The semantics of the tree written as plainly as possible: one map of texts, counts by scanning, copies
-//! instead of undo. Shares nothing with the tree but the vocabulary.
+//! The semantics of the tree, written as plainly as possible: a single map keyed by strings, counts
+//! computed by scanning, and rollback by copying. It shares only its types with the real tree.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +22,14 @@ struct Node {
     mtime: u64,
     version: i32,
     aversion: i32,
-    /// Children ever created and ever deleted, less the built-in ones.
+    /// The number of children ever created and deleted. Built-in children do not count as created,
+    /// so `deletions` starts below zero to match ZooKeeper's `cversion`.
     creations: i32,
     deletions: i32,
     lifetime: Lifetime,
 }
 
+/// The session, idempotency key, zxid and result of an earlier transaction.
 type Kept = (SessionId, String, u64, Result<Reply, Failure>);
 
 #[derive(Clone, Debug)]
@@ -59,6 +61,7 @@ impl Naive {
             deletions: -built_in_children,
             lifetime: Lifetime::Persistent,
         };
+
         let read_only = vec![Acl::everyone(Perms::READ)];
         let nodes = [
             ("/", node(vec![], 1)),
@@ -66,6 +69,7 @@ impl Naive {
             ("/zookeeper/quota", node(vec![], 0)),
             ("/zookeeper/config", node(read_only, 0)),
         ];
+
         Naive {
             nodes: nodes.into_iter().map(|(path, node)| (path.to_owned(), node)).collect(),
             sessions: BTreeMap::new(),
@@ -94,30 +98,36 @@ impl Naive {
             }
             self.origins.insert(origin.node, (origin.incarnation, origin.seq));
         }
+
         self.zxid += 1;
         self.wall = if self.level < 1 { self.wall.max(time.wall_ms) } else { time.wall_ms };
         self.cluster = self.cluster.max(time.cluster_ms);
+
+        // A repeated idempotency key returns the original result.
         let key = txn.idempotency_key.clone();
-        let same = |kept: &&Kept| kept.0 == txn.session && Some(&kept.1) == key.as_ref();
-        if let Some((_, _, zxid, result)) = self.kept.iter().find(same) {
+        let is_same_key =
+            |stored: &&Kept| stored.0 == txn.session && Some(&stored.1) == key.as_ref();
+        if let Some((_, _, zxid, result)) = self.kept.iter().find(is_same_key) {
             return Outcome::Applied(Applied {
                 zxid: Zxid(*zxid),
                 result: result.clone(),
                 events: vec![],
             });
         }
+
         let mut events = Vec::new();
         let moved = |session: &(u32, Password, Option<Owner>)| {
             session.2.is_some() && session.2 != txn.owner
         };
-        let refusal = match self.sessions.get(&txn.session) {
+        let rejection = match self.sessions.get(&txn.session) {
             _ if txn.session == SessionId(0) => None,
             None => Some(Code::SessionExpired),
             Some(session) if moved(session) => Some(Code::SessionMoved),
             Some(_) => None,
         };
+
         let before = self.clone();
-        let result = match refusal {
+        let result = match rejection {
             Some(code) => Err(Failure { code, multi_index: None }),
             None => {
                 let result = self.run(txn, &mut events);
@@ -129,6 +139,7 @@ impl Naive {
                 result
             }
         };
+
         Outcome::Applied(Applied { zxid: Zxid(self.zxid), result, events })
     }
 
@@ -139,10 +150,11 @@ impl Naive {
                 .map_err(|code| Failure { code, multi_index: None });
         };
         let (mut replies, mut txn) = (Vec::new(), txn.clone());
+
         for (index, op) in ops.iter().enumerate() {
             let opens = matches!(op, Op::OpenSession { .. });
             let may_open = index == 0 && txn.session == SessionId(0) && self.level >= 1;
-            let fits = matches!(
+            let is_znode_op = matches!(
                 op,
                 Op::Create { .. }
                     | Op::Delete { .. }
@@ -154,7 +166,8 @@ impl Naive {
                     | Op::CheckDue { .. }
                     | Op::Deregister { .. }
             );
-            let is_allowed = fits || opens && may_open;
+
+            let is_allowed = is_znode_op || opens && may_open;
             let result =
                 if is_allowed { self.op(&txn, op, events) } else { Err(Code::BadArguments) };
             if let (true, Ok(Reply::Session { session, .. })) = (opens, &result) {
@@ -185,6 +198,7 @@ impl Naive {
                 if ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].contains(&path) {
                     return Err(Code::BadArguments);
                 }
+
                 let parent = self.nodes.get(parent_of(path)).ok_or(Code::NoNode)?;
                 may(parent, txn, Perms::DELETE)?;
                 let node = self.nodes.get(path).ok_or(Code::NoNode)?;
@@ -192,6 +206,7 @@ impl Naive {
                 if !self.children(path).is_empty() {
                     return Err(Code::NotEmpty);
                 }
+
                 self.remove(path, events);
                 Ok(Reply::Deleted)
             }
@@ -206,9 +221,11 @@ impl Naive {
                 let (zxid, wall, cluster) = (self.zxid, self.wall, self.cluster);
                 let node = self.nodes.get_mut(path.as_str()).ok_or(Code::NoNode)?;
                 may(node, txn, Perms::WRITE)?;
+
                 let len = |data: &Option<Data>| data.as_ref().map_or(0, |data| data.len());
-                let more = len(data).saturating_sub(len(&node.data));
-                self.has_room(path.as_str(), 0, more)?;
+                let added_bytes = len(data).saturating_sub(len(&node.data));
+                self.has_room(path.as_str(), 0, added_bytes)?;
+
                 let node = self.nodes.get_mut(path.as_str()).unwrap();
                 expect(*version, node.version)?;
                 (node.data, node.mzxid, node.mtime) = (data.clone(), zxid, wall);
@@ -216,6 +233,7 @@ impl Naive {
                 if let Lifetime::Ttl { ttl_ms, .. } = node.lifetime {
                     node.lifetime = Lifetime::Ttl { ttl_ms, renewed_ms: cluster };
                 }
+
                 self.show_usage();
                 events.push(self.event(EventKind::DataChanged, path.as_str()));
                 Ok(Reply::DataSet { stat: self.stat(path.as_str()) })
@@ -248,7 +266,7 @@ impl Naive {
                 if self.is_due(path.as_str()) { Ok(Reply::Checked) } else { Err(Code::BadVersion) }
             }
             Op::Deregister { candidates } => {
-                let mut gone = Vec::new();
+                let mut deleted = Vec::new();
                 for (path, czxid) in candidates {
                     let path = path.as_str();
                     if ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].contains(&path)
@@ -260,12 +278,15 @@ impl Naive {
                         && self.children(path).is_empty()
                     {
                         may(&self.nodes[parent_of(path)], txn, Perms::DELETE)?;
-                        gone.push(ZnodePath::parse(path).unwrap());
+                        deleted.push(ZnodePath::parse(path).unwrap());
                     }
                 }
-                gone.dedup();
-                gone.iter().for_each(|path| self.remove(path.as_str(), events));
-                Ok(Reply::Deregistered { paths: gone })
+
+                deleted.dedup();
+                for path in &deleted {
+                    self.remove(path.as_str(), events);
+                }
+                Ok(Reply::Deregistered { paths: deleted })
             }
             Op::OpenSession { timeout_ms, password, owner } => {
                 self.opened += 1;
@@ -275,8 +296,8 @@ impl Naive {
             }
             Op::AttachSession { session, password, owner, timeout_ms } => {
                 match self.sessions.get_mut(session) {
-                    Some(known) if known.1 == *password => {
-                        *known = (*timeout_ms, *password, *owner)
+                    Some(existing) if existing.1 == *password => {
+                        *existing = (*timeout_ms, *password, *owner)
                     }
                     _ => return Err(Code::SessionExpired),
                 }
@@ -288,11 +309,13 @@ impl Naive {
                     return Err(Code::SessionMoved);
                 }
                 let ephemerals = self.ephemerals(*session);
-                ephemerals.iter().for_each(|path| self.remove(path, events));
+                for path in &ephemerals {
+                    self.remove(path, events);
+                }
                 self.sessions.remove(session);
                 Ok(Reply::Removed { znodes: ephemerals.len() as u32 })
             }
-            // The log settles it before any tree sees it.
+            // The log translates this legacy op before it reaches a tree.
             Op::ExpireSession { .. } => Err(Code::BadArguments),
             Op::RaiseLevel { to, .. } => {
                 if self.level < 5 && to.level() >= 5 {
@@ -301,14 +324,15 @@ impl Naive {
                 self.level = self.level.max(to.level());
                 Ok(Reply::Checked)
             }
-            // These histories do not contain these ops: `health.rs` tests them.
+            // These histories never contain these ops. `health.rs` tests them.
             Op::SetHealth { .. } => Err(Code::NoNode),
             Op::SetDead { .. } | Op::ApplyOverrides { .. } => Ok(Reply::Checked),
-            // These histories do not contain it: the tree's unit tests cover it.
+            // These histories never contain this op. The tree's unit tests cover it.
             Op::RaiseCounter { .. } => Err(Code::BadArguments),
             // `keys.rs` tests these.
             Op::Keys(_) | Op::Grant { .. } => Err(Code::BadArguments),
-            // These histories contain no providers: `protection.rs` tests them.
+            // These histories contain no providers, so no session is ever held. `protection.rs`
+            // tests that.
             Op::Expire { session, unless_moved_from, why, .. } => {
                 let (_, _, owner) = self.sessions.get(session).ok_or(Code::SessionExpired)?;
                 if unless_moved_from != owner {
@@ -317,9 +341,14 @@ impl Naive {
                 if *why == Silence::Confirmed {
                     return Err(Code::NoNode);
                 }
+
                 let ephemerals = self.ephemerals(*session);
-                ephemerals.iter().for_each(|path| self.remove(path, events));
-                events.iter_mut().for_each(|event| event.is_silent = *why != Silence::Refused);
+                for path in &ephemerals {
+                    self.remove(path, events);
+                }
+                for event in events.iter_mut() {
+                    event.is_silent = *why != Silence::Refused;
+                }
                 self.sessions.remove(session);
                 Ok(Reply::Removed { znodes: ephemerals.len() as u32 })
             }
@@ -329,7 +358,10 @@ impl Naive {
                         self.remove(path.as_str(), events);
                     }
                 }
-                events.iter_mut().for_each(|event| event.is_silent = true);
+
+                for event in events.iter_mut() {
+                    event.is_silent = true;
+                }
                 Ok(Reply::Removed { znodes: events.len() as u32 })
             }
             Op::SetMembers { lines } => {
@@ -342,6 +374,7 @@ impl Naive {
                 if node.data == text(node.mzxid) {
                     return Ok(Reply::Checked);
                 }
+
                 (node.data, node.mzxid, node.mtime) = (text(zxid), zxid, wall);
                 node.version += 1;
                 events.push(self.event(EventKind::DataChanged, "/zookeeper/config"));
@@ -373,9 +406,11 @@ impl Naive {
         if mode.ttl_ms().is_some_and(|ms| ms == 0 || ms >= 1 << 40) {
             return Err(Code::BadArguments);
         }
+
         let acl = stored_acl(acl, &txn.authority)?;
         let parent = self.nodes.get(parent_path).ok_or(Code::NoNode)?.clone();
         may(&parent, txn, Perms::CREATE)?;
+
         let suffix =
             if mode.is_sequential() { format!("{:010}", parent.creations) } else { String::new() };
         let text = format!("{}/{name}{suffix}", parent_path.trim_end_matches('/'));
@@ -383,6 +418,7 @@ impl Naive {
         if name.contains('/') {
             return Err(Code::BadArguments);
         }
+
         if self.nodes.contains_key(path.as_str()) {
             return Err(Code::NodeExists);
         }
@@ -390,6 +426,7 @@ impl Naive {
             return Err(Code::NoChildrenForEphemerals);
         }
         self.has_room(path.as_str(), 1, data.as_ref().map_or(0, |data| data.len()))?;
+
         let (czxid, ctime) = (self.zxid, self.wall);
         let node = Node {
             data,
@@ -406,10 +443,12 @@ impl Naive {
             lifetime,
         };
         self.nodes.insert(text, node);
+
         let parent = self.nodes.get_mut(parent_path).unwrap();
         parent.creations += 1;
         parent.pzxid = czxid;
         self.show_usage();
+
         events.push(self.event(EventKind::Created, path.as_str()));
         let stat = self.stat(path.as_str());
         Ok(Reply::Created { path, stat })
@@ -425,13 +464,14 @@ impl Naive {
         self.show_usage();
     }
 
-    /// The path of each quota, and its limits as pairs.
+    /// Returns the root of each quota, and its limits by name.
     fn quotas(&self) -> Vec<(String, BTreeMap<String, i64>)> {
         let quota = |(path, node): (&String, &Node)| {
             let path = path.strip_prefix("/zookeeper/quota")?.strip_suffix("/zookeeper_limits")?;
             if path.is_empty() || path == "/zookeeper" || path.starts_with("/zookeeper/") {
                 return None;
             }
+
             let text = node
                 .data
                 .as_ref()
@@ -444,11 +484,12 @@ impl Naive {
                 text.split([',', ';']).filter(|text| !text.is_empty()).map(pair).collect();
             Some((path.to_owned(), pairs.unwrap_or_default()))
         };
+
         self.nodes.iter().filter_map(quota).collect()
     }
 
-    fn usage(&self, top: &str) -> (i64, i64) {
-        let below = |path: &str| path == top || path.starts_with(&format!("{top}/"));
+    fn usage(&self, root: &str) -> (i64, i64) {
+        let below = |path: &str| path == root || path.starts_with(&format!("{root}/"));
         let counted = self.nodes.iter().filter(|(path, _)| below(path));
         counted.fold((0, 0), |(count, bytes), (_, node)| {
             (count + 1, bytes + node.data.as_ref().map_or(0, |data| data.len()) as i64)
@@ -460,18 +501,20 @@ impl Naive {
         if switch == Some(b"enforceQuota=false") {
             return Ok(());
         }
-        for (top, limits) in self.quotas() {
-            if path != top && !path.starts_with(&format!("{top}/")) {
+
+        for (root, limits) in self.quotas() {
+            if path != root && !path.starts_with(&format!("{root}/")) {
                 continue;
             }
-            let (used_znodes, used_bytes) = self.usage(&top);
+
+            let (used_znodes, used_bytes) = self.usage(&root);
             let wanted = [
                 ("countHardLimit", used_znodes, znodes),
                 ("byteHardLimit", used_bytes, bytes as i64),
             ];
-            for (key, used, more) in wanted {
+            for (key, used, added) in wanted {
                 let max = limits.get(key).copied().unwrap_or(-1);
-                if more > 0 && max >= 0 && used + more > max {
+                if added > 0 && max >= 0 && used + added > max {
                     return Err(Code::QuotaExceeded);
                 }
             }
@@ -480,10 +523,10 @@ impl Naive {
     }
 
     fn show_usage(&mut self) {
-        for (top, _) in self.quotas() {
-            let (count, bytes) = self.usage(&top);
+        for (root, _) in self.quotas() {
+            let (count, bytes) = self.usage(&root);
             if let Some(node) =
-                self.nodes.get_mut(&format!("/zookeeper/quota{top}/zookeeper_stats"))
+                self.nodes.get_mut(&format!("/zookeeper/quota{root}/zookeeper_stats"))
             {
                 node.data = Some(Data::new(format!("count={count},bytes={bytes}").as_bytes()));
             }
@@ -497,6 +540,7 @@ impl Naive {
         let parent_acl = self.nodes[parent].acl.as_slice().into();
         let (data, stat) = (node.data.clone(), self.stat(path));
         let path = ZnodePath::parse(path).unwrap();
+
         Event {
             kind,
             data,
@@ -535,8 +579,8 @@ impl Naive {
     }
 
     fn ephemerals(&self, session: SessionId) -> Vec<String> {
-        let mine = |node: &Node| node.lifetime == Lifetime::Ephemeral(session);
-        self.nodes.iter().filter(|(_, node)| mine(node)).map(|(path, _)| path.clone()).collect()
+        let is_owned = |node: &Node| node.lifetime == Lifetime::Ephemeral(session);
+        self.nodes.iter().filter(|(_, node)| is_owned(node)).map(|(path, _)| path.clone()).collect()
     }
 
     pub(crate) fn dump(&self) -> (Vec<ZnodeDump>, Vec<SessionDump>) {
@@ -561,29 +605,33 @@ impl Naive {
 fn parent_of(path: &str) -> &str {
     match path.rfind('/').unwrap() {
         0 => "/",
-        at => &path[..at],
+        slash => &path[..slash],
     }
 }
 
-fn expect(expected: Option<i32>, present: i32) -> Result<(), Code> {
-    if expected.unwrap_or(present) == present { Ok(()) } else { Err(Code::BadVersion) }
+fn expect(expected: Option<i32>, current: i32) -> Result<(), Code> {
+    if expected.unwrap_or(current) == current { Ok(()) } else { Err(Code::BadVersion) }
 }
 
-/// Knows the networks that the generator uses: one address and one /24.
+/// Checks a permission. Understands only the networks that the generator uses: one address and one
+/// /24.
 fn may(node: &Node, txn: &Txn, wanted: Perms) -> Result<(), Code> {
-    let names = |rule: &AclId, who: &AclId| match (rule.scheme.as_str(), rule.id.as_str()) {
+    let matches = |rule: &AclId, identity: &AclId| match (rule.scheme.as_str(), rule.id.as_str()) {
         ("world", _) => true,
-        ("ip", "10.0.0.0/24") => who.scheme == "ip" && who.id.starts_with("10.0.0."),
-        _ => rule == who,
+        ("ip", "10.0.0.0/24") => identity.scheme == "ip" && identity.id.starts_with("10.0.0."),
+        _ => rule == identity,
     };
+
     let nobody = AclId { scheme: String::new(), id: String::new() };
-    let everyone: Vec<&AclId> = txn.authority.iter().chain([&nobody]).collect();
-    let is_super = everyone.iter().any(|who| who.scheme == "super");
-    let granted = |rule: &&Acl| everyone.iter().any(|who| names(&rule.id, who));
+    let identities: Vec<&AclId> = txn.authority.iter().chain([&nobody]).collect();
+    let is_super = identities.iter().any(|identity| identity.scheme == "super");
+    let granted = |rule: &&Acl| identities.iter().any(|identity| matches(&rule.id, identity));
     let granted = node.acl.iter().filter(granted).any(|rule| rule.perms.0 & wanted.0 != 0);
+
     if node.acl.is_empty() || is_super || granted { Ok(()) } else { Err(Code::NoAuth) }
 }
 
+/// Validates `rules` and expands `auth` entries, returning the list as the tree stores it.
 fn stored_acl(rules: &[Acl], authority: &[AclId]) -> Result<Vec<Acl>, Code> {
     let mut stored: Vec<Acl> = Vec::new();
     for rule in rules {
@@ -591,7 +639,7 @@ fn stored_acl(rules: &[Acl], authority: &[AclId]) -> Result<Vec<Acl>, Code> {
         let expanded: Vec<AclId> = match pair {
             ("auth", _) => authority
                 .iter()
-                .filter(|who| ["digest", "x509"].contains(&&*who.scheme))
+                .filter(|identity| ["digest", "x509"].contains(&&*identity.scheme))
                 .cloned()
                 .collect(),
             ("digest", "u") | ("ip", "10.0.0.0/33") | ("super" | "token", _) => vec![],
@@ -600,6 +648,7 @@ fn stored_acl(rules: &[Acl], authority: &[AclId]) -> Result<Vec<Acl>, Code> {
         if expanded.is_empty() || rule.perms.0 > 31 {
             return Err(Code::InvalidAcl);
         }
+
         for id in expanded {
             let rule = Acl { perms: rule.perms, id };
             if !stored.contains(&rule) {
@@ -607,6 +656,7 @@ fn stored_acl(rules: &[Acl], authority: &[AclId]) -> Result<Vec<Acl>, Code> {
             }
         }
     }
+
     let is_open = stored.len() == 1 && stored[0].id.scheme == "world" && stored[0].perms.0 == 31;
     Ok(if is_open { vec![] } else { stored })
 }

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! frame   := int length, then that many bytes
-//! hello   := ConnectRequest                              answered by ConnectResponse, neither has a header
+//! hello   := ConnectRequest                              the reply is ConnectResponse; no headers
 //! request := RequestHeader, body by opcode               [`Request`]
-//! reply   := ReplyHeader, body if its `err` is 0         [`Response`], laid out by the opcode asked for
+//! reply   := ReplyHeader, body if its `err` is 0         [`Response`], layout depends on the request's opcode
 //! event   := ReplyHeader with `xid` -1, WatcherEvent
 //! ```
 //!

@@ -1,4 +1,5 @@
-//! Random histories of a leader against what is true of each session.
+//! Runs a leader through random histories, and checks the expiry queue against a model of each
+//! session.
 
 use std::collections::BTreeMap;
 
@@ -13,26 +14,26 @@ const GAP_MS: u64 = 250;
 const ACK_AGE_MS: u64 = 300;
 const RETRY_MS: u64 = 700;
 
-/// What happens to a leader's expiry.
+/// An event in the life of a leader.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A session is opened, with this timeout.
+    /// A session is opened with the given timeout.
     Open(u64, u32),
-    /// A session is reported.
+    /// A heartbeat is reported for a session.
     Hear(u64),
-    /// A session's connection has ended, and it has this much time left.
+    /// A session's connection closes, which leaves it the given grace period.
     Hasten(u64, u32),
-    /// A session's `CloseSession` is applied, if it was proposed.
+    /// A session's `CloseSession` is applied, if it has been proposed.
     Close(u64),
-    /// Time passes, less than a pause.
+    /// Time passes, but not enough to count as a pause.
     Tick(u64),
-    /// The process stands still for longer than the gate allows.
+    /// The process stalls for longer than the gate allows.
     Pause(u64),
-    /// Another term begins under the same leader's feet.
+    /// A new term begins with the same leader.
     NewTerm,
-    /// The leadership is lost for one tick.
+    /// The node loses its leadership for one tick.
     Resign,
-    /// The quorum goes silent or comes back.
+    /// The quorum is lost or restored.
     Quorum(bool),
 }
 
@@ -51,21 +52,28 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The true state of a session: when its silence began to count, how long it may last, and when the queue returned it since deadlines were
-/// last restarted.
+/// The model of a session: when its timeout started, how long it must live, and when the queue last
+/// returned it.
 struct Truth {
     timeout_ms: u64,
-    /// The time that was skipped in all when `full_until_ms` was promised. What is skipped later makes the end later.
+    /// The total discounted time at the moment when `full_until_ms` was set. Time that is
+    /// discounted later extends the deadline.
     skipped_ms: u64,
-    /// When it was last heard from or another term began, without pauses.
+    /// The time of the last heartbeat or of the start of the term, excluding pauses.
     heard_ms: u64,
+
+    /// The session must not expire before this time.
     full_until_ms: u64,
+
+    /// When the queue last returned the session, if it has done so since the deadlines were
+    /// restarted.
     named_ms: Option<u64>,
-    /// In which term, if what was proposed then may still end it.
+    /// The term in which the expiry was proposed, for as long as that proposal can still take
+    /// effect.
     ending_in: Option<u64>,
 }
 
-/// A leader, the true state of each session, and the observations of the gate.
+/// A simulated leader, together with the model of its sessions.
 struct World {
     queue: ExpiryQueue,
     gate: ExpiryGate,
@@ -75,15 +83,23 @@ struct World {
     acked_ms: Option<u64>,
     has_quorum: bool,
     truth: BTreeMap<SessionId, Truth>,
-    /// When expiry was last allowed or restarted and in which term, and all time without it before.
+    /// When expiry was last allowed or restarted.
     good_ms: u64,
+
+    /// The term of the last restart.
     good_in_term: u64,
+
+    /// The total time that does not count towards a session's silence.
     paused_ms: u64,
-    /// The time of pauses, the part that does not count as a multiple of the tick, and until when nothing expires after the last one.
+    /// The total duration of all pauses.
     unheard_ms: u64,
+
+    /// The discounted part of `unheard_ms`, as a multiple of the tick.
     skipped_ms: u64,
+
+    /// No session may expire before this time, because of the last pause.
     waits_until_ms: u64,
-    /// Something since the last tick at which expiry was allowed or restarted that makes deadlines worthless.
+    /// Whether something has invalidated the deadlines since expiry was last allowed or restarted.
     is_disturbed: bool,
 }
 
@@ -111,10 +127,12 @@ impl World {
     fn hear(&mut self, session: SessionId, timeout_ms: Option<u32>) {
         let (now_ms, heard_ms) = (self.now_ms, self.now_ms.saturating_sub(self.paused_ms));
         let Some(truth) = self.truth.get_mut(&session) else { return };
+
         (truth.heard_ms, truth.skipped_ms) = (heard_ms, self.skipped_ms);
         truth.timeout_ms = timeout_ms.map_or(truth.timeout_ms, u64::from);
         truth.full_until_ms = truth.full_until_ms.max(now_ms + truth.timeout_ms);
         (truth.named_ms, truth.ending_in) = (None, None);
+
         self.queue.touch(session, truth.timeout_ms as u32, now_ms);
     }
 
@@ -125,6 +143,7 @@ impl World {
                 if self.truth.contains_key(&session) {
                     return self.hear(session, Some(timeout_ms));
                 }
+
                 let full_until_ms = self.now_ms + u64::from(timeout_ms);
                 let truth = Truth {
                     timeout_ms: timeout_ms.into(),
@@ -134,6 +153,7 @@ impl World {
                     named_ms: None,
                     ending_in: None,
                 };
+
                 self.truth.insert(session, truth);
                 self.queue.insert(session, timeout_ms, self.now_ms);
             }
@@ -177,11 +197,13 @@ impl World {
         if self.has_quorum {
             self.acked_ms = Some(self.now_ms);
         }
+
         let quorum_ack_age_ms = self.acked_ms.map(|acked_ms| self.now_ms - acked_ms);
         let leads = quorum_ack_age_ms.is_some_and(|age_ms| age_ms <= ACK_AGE_MS) && self.is_leader;
         let leading_term = self.is_leader.then_some(self.term);
-        let seen = Observation { now_ms: self.now_ms, leading_term, quorum_ack_age_ms };
-        match self.gate.tick(seen) {
+        let observation = Observation { now_ms: self.now_ms, leading_term, quorum_ack_age_ms };
+
+        match self.gate.tick(observation) {
             Decision::Wait => {
                 assert!(!leads, "held at {} without a reason", self.now_ms);
                 self.is_disturbed = true;
@@ -189,14 +211,16 @@ impl World {
             Decision::Restart => {
                 assert!(leads && self.is_disturbed, "restarted at {} for nothing", self.now_ms);
                 self.is_disturbed = false;
+
                 self.paused_ms += self.now_ms - self.good_ms;
                 let running_ms = self.now_ms.saturating_sub(self.paused_ms);
-                let is_new = std::mem::replace(&mut self.good_in_term, self.term) != self.term;
+                let is_new_term = std::mem::replace(&mut self.good_in_term, self.term) != self.term;
                 self.good_ms = self.now_ms;
+
                 self.queue.restart_all(self.now_ms, self.term);
                 for (session, truth) in &mut self.truth {
                     truth.heard_ms =
-                        if is_new { running_ms } else { truth.heard_ms.min(running_ms) };
+                        if is_new_term { running_ms } else { truth.heard_ms.min(running_ms) };
                     let is_silent = running_ms - truth.heard_ms >= 3 * truth.timeout_ms;
                     let rest_ms = if is_silent { truth.timeout_ms / 4 } else { truth.timeout_ms };
                     let full_until_ms = self.now_ms + rest_ms;
@@ -211,10 +235,12 @@ impl World {
                 assert!(leads && self.is_disturbed && self.good_in_term == self.term);
                 assert_eq!(paused_ms, self.now_ms - self.good_ms);
                 self.is_disturbed = false;
+
                 let rest_ms = self.waits_until_ms.saturating_sub(self.good_ms);
                 let wait_ms = if rest_ms > 0 { rest_ms } else { wait_after(paused_ms) };
                 self.waits_until_ms = self.now_ms + wait_ms;
                 self.good_ms = self.now_ms;
+
                 self.unheard_ms += paused_ms;
                 let skipped_ms = (self.unheard_ms * 9 / 10).next_multiple_of(TICK_MS);
                 self.paused_ms += skipped_ms - self.skipped_ms;
@@ -229,6 +255,7 @@ impl World {
         }
     }
 
+    /// Expires the due sessions, and checks that none is early and none is more than a tick late.
     fn expire(&mut self) {
         for session in self.queue.expired(self.now_ms, usize::MAX) {
             let truth = self.truth.get_mut(&session).expect("only known sessions expire");
@@ -239,12 +266,14 @@ impl World {
                 assert!(self.now_ms >= named_ms + RETRY_MS, "{session} named too often");
             }
         }
+
         for (session, truth) in &self.truth {
             let full_until_ms = truth.full_until_ms + self.skipped_ms - truth.skipped_ms;
             let full_until_ms = full_until_ms.max(self.waits_until_ms);
             let is_late = truth.named_ms.is_none() && self.now_ms >= full_until_ms + TICK_MS;
             assert!(!is_late, "{session} is more than a tick late at {}", self.now_ms);
         }
+
         let is_waiting = self.now_ms < self.waits_until_ms;
         assert!(self.queue.next_deadline().is_none_or(|due_ms| is_waiting || due_ms > self.now_ms));
         assert_eq!(self.queue.count(), self.truth.len());
@@ -257,6 +286,8 @@ proptest! {
         steps in prop::collection::vec(step(), 1..200)
     ) {
         let mut world = World::new();
-        steps.iter().for_each(|step| world.run(step));
+for step in &steps {
+    world.run(step);
+}
     }
 }

@@ -6,18 +6,20 @@ use crate::types::{
 
 pub(super) const PASSWORD: Password = [7; 16];
 
-/// Applies an op as the next transaction of the first run of node 1.
+/// Applies `op` as the next transaction from the first incarnation of node 1, and returns its
+/// result.
 pub(super) fn done(tree: &mut Tree, session: SessionId, op: Op) -> Result<Reply, Failure> {
     let seq = tree.origin_last(1).map_or(1, |(_, last)| last + 1);
     let origin = Origin { node: 1, incarnation: 1, seq };
     let txn = Txn { origin, ..Txn::new(session, Vec::new(), op) };
+
     match tree.apply(TxnTime::default(), &txn) {
         Outcome::Applied(applied) => applied.result,
         ignored => panic!("{ignored:?}"),
     }
 }
 
-/// Opens a session.
+/// Opens a session with a timeout of 1 s and returns its id.
 pub(super) fn opened(tree: &mut Tree) -> SessionId {
     let open = Op::OpenSession { timeout_ms: 1_000, password: PASSWORD, owner: None };
     match done(tree, SessionId::NONE, open) {
@@ -26,13 +28,14 @@ pub(super) fn opened(tree: &mut Tree) -> SessionId {
     }
 }
 
+/// Builds an op that creates `path` with an open access control list.
 pub(super) fn create(path: &str, data: &str, mode: CreateMode) -> Op {
     let path = ZnodePath::parse(path).unwrap();
     let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
     Op::Create { parent, name, data: Some(Data::new(data.as_bytes())), acl: Vec::new(), mode }
 }
 
-/// Returns the tree after writing and loading a snapshot.
+/// Returns a copy of `tree` that was written to a snapshot and loaded again.
 pub(super) fn loaded(tree: &Tree) -> Tree {
     let (mut writer, mut loader) = (SnapshotWriter::new(tree.clone()), Loader::default());
     while let Some(chunk) = writer.next_chunk() {

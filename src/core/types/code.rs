@@ -56,11 +56,6 @@ impl Code {
     pub fn name(self) -> &'static str {
         self.row().1
     }
-
-    /// Fails with this code if `holds` is false.
-    pub(crate) fn unless(self, holds: bool) -> Result<(), Code> {
-        if holds { Ok(()) } else { Err(self) }
-    }
 }
 
 impl fmt::Display for Code {

@@ -344,10 +344,11 @@ impl<'a> Changed<'a> {
 
     /// Adds the keys in `put`. Fails with `DuplicateKey` if one of them is already put or deleted.
     fn add(&mut self, put: HashSet<&'a [u8]>) -> Result<(), InvalidKeys> {
-        for key in &put {
-            if self.put.contains(key) || self.deleted.iter().any(|range| range.contains(key)) {
-                return Err(InvalidKeys::DuplicateKey);
-            }
+        let conflicts = |key: &&[u8]| {
+            self.put.contains(key) || self.deleted.iter().any(|range| range.contains(key))
+        };
+        if put.iter().any(conflicts) {
+            return Err(InvalidKeys::DuplicateKey);
         }
 
         self.put.extend(put);

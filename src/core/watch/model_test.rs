@@ -1,6 +1,8 @@
-//! Random histories on two nodes, with clients that subscribe, resume on either node, are slow, get lost, restart, and are
-//! delayed. At any time a client has got exactly what its filters match up to its position, and the state that it builds from the
-//! messages is the state at that zxid.
+//! Runs random histories on two nodes, with clients that subscribe, resume on either node, fall
+//! behind, get lost, restart and are delayed.
+//!
+//! At all times, a client must have received exactly the events that match its filters up to its
+//! position, and the state that it builds from them must equal the real state at that zxid.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +34,8 @@ const BOUNDS: Bounds = Bounds {
 /// The waves over which some of the changes are spread.
 const WAVES: Waves = Waves { count: 3, interval_ms: 10 };
 
-/// Returns whether this event is spread over waves, in a transaction that is applied with this window.
+/// Returns whether the event at index `event` is spread over waves in a transaction that is applied
+/// with `window_ms`.
 fn is_spread(window_ms: u64, event: usize) -> bool {
     window_ms == 5 && event != 1
 }
@@ -42,22 +45,23 @@ type Contents = BTreeMap<ZnodePath, Option<Data>>;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// The cluster commits a transaction: for each path, create it, delete it or set its data, where that is
-    /// possible.
+    /// The cluster commits a transaction that creates, deletes or updates each of the paths, where
+    /// that is possible.
     Commit(Vec<(EventKind, usize)>),
-    /// A node applies this number of committed transactions, each with this window.
+    /// A node applies the given number of committed transactions, each with the given window.
     Apply(usize, usize, u64),
-    /// This time passes, ms, and both nodes wake the subscribers whose delay has ended.
+    /// The given number of milliseconds pass, and both nodes wake the subscribers whose delay has
+    /// ended.
     Wait(u64),
-    /// A node installs a snapshot that is this number of transactions later.
+    /// A node installs a snapshot that is the given number of transactions ahead.
     Install(usize, usize),
-    /// A client subscribes on a node, whatever it did before.
+    /// A client subscribes on a node, abandoning any earlier subscription.
     Subscribe(usize, usize, Vec<Filter>),
     /// A client resumes on a node from its position.
     Resume(usize, usize),
-    /// A client takes at most this number of messages.
+    /// A client takes up to the given number of messages.
     Take(usize, usize),
-    /// A lost client takes a snapshot that is this number of transactions old.
+    /// A lost client restarts from a snapshot that is the given number of transactions old.
     Restart(usize, usize),
 }
 
@@ -72,6 +76,7 @@ fn step() -> impl Strategy<Value = Step> {
     let filter = (path.clone(), prop::sample::select(KINDS.to_vec()))
         .prop_map(|(path, kind)| super::hub::tests::filter(kind, PATHS[path]));
     let filters = prop::collection::vec(filter, 1..4);
+
     prop_oneof![
         8 => prop::collection::vec((kind, path), 0..4).prop_map(Step::Commit),
         8 => (node.clone(), 1..4usize, prop::sample::select(vec![0, 5, 5, 5, 50]))
@@ -85,7 +90,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The meaning of a watch, defined a second time without tables.
+/// Returns whether `filter` matches `event`. This is an independent definition that does not use
+/// the table.
 fn sees(filter: &Filter, event: &Event) -> bool {
     let is_self = filter.path == event.path;
     let is_child = event.path.parent().as_ref() == Some(&filter.path);
@@ -98,7 +104,8 @@ fn sees(filter: &Filter, event: &Event) -> bool {
     }
 }
 
-/// The part of a state that a filter covers, with the data only if the filter reports them.
+/// Returns the part of `state` that `filter` covers. Data is included only where the filter reports
+/// changes to it.
 fn view(filter: &Filter, state: &Contents) -> Contents {
     let part = state.iter().filter_map(|(path, data)| {
         let is_self = *path == filter.path;
@@ -128,7 +135,7 @@ fn apply(state: &mut Contents, event: &Event) {
 
 struct Node {
     hub: Hub,
-    /// Number of transactions in its state.
+    /// The number of transactions that the node has applied.
     applied: usize,
 }
 
@@ -137,7 +144,7 @@ struct Client {
     id: SubscriberId,
     filters: Vec<Filter>,
     upto: Zxid,
-    /// Its view of each filter.
+    /// The state that the client has built for each of its filters.
     views: Vec<Contents>,
     woken: Arc<AtomicBool>,
     is_lost: bool,
@@ -152,8 +159,8 @@ impl Client {
 #[derive(Default)]
 struct World {
     state: Contents,
-    /// The events of each transaction and the state after it. Zxids are twice the position, so that there are
-    /// gaps.
+    /// The events of each transaction and the state after it. A transaction's zxid is twice its
+    /// position, so that the zxids have gaps.
     history: Vec<(Vec<Event>, Contents)>,
     now_ms: u64,
     nodes: Vec<Node>,
@@ -180,7 +187,9 @@ impl World {
         match step {
             Step::Commit(ops) => self.commit(ops),
             Step::Apply(node, count, window_ms) => {
-                (0..*count).for_each(|_| self.apply_next(*node, *window_ms));
+                for _ in 0..*count {
+                    self.apply_next(*node, *window_ms);
+                }
             }
             Step::Wait(ms) => self.wait(*ms),
             Step::Install(node, count) => {
@@ -205,6 +214,7 @@ impl World {
             Step::Take(client, max) => self.take(*client, *max),
             Step::Restart(client, age) => self.restart(*client, *age),
         }
+
         self.check_wakers();
     }
 
@@ -216,11 +226,13 @@ impl World {
             if exists == (*kind == EventKind::Created) {
                 continue;
             }
+
             let content = format!("{}.{}", self.history.len(), events.len());
             event.data = Some(Data::new(content.as_bytes()));
             apply(&mut self.state, &event);
             events.push(event);
         }
+
         self.history.push((events, self.state.clone()));
     }
 
@@ -242,21 +254,27 @@ impl World {
         let waves: Vec<_> = waves.collect();
         let timing =
             Timing { at: self.at(), window_ms, waves: if window_ms == 5 { &waves } else { &[] } };
-        let received = &mut self.nodes[node];
-        let Some((events, _)) = self.history.get(received.applied) else { return };
-        received.applied += 1;
-        let asleep: Vec<bool> =
-            self.clients.iter().map(|it| it.as_ref().is_some_and(|it| !it.is_woken())).collect();
-        received.hub.publish(Change::new(zxid(received.applied), events.clone()), &timing);
-        // A client that is woken here did not have to wait for its wave: its mailbox is full, or it is lost.
+
+        let target = &mut self.nodes[node];
+        let Some((events, _)) = self.history.get(target.applied) else { return };
+        target.applied += 1;
+        let asleep: Vec<bool> = self
+            .clients
+            .iter()
+            .map(|slot| slot.as_ref().is_some_and(|client| !client.is_woken()))
+            .collect();
+        target.hub.publish(Change::new(zxid(target.applied), events.clone()), &timing);
+
+        // A client may only be woken here if its wave is active or one of its events has no wave.
         let wave = self.now_ms / WAVES.interval_ms % WAVES.count;
         for (index, client) in self.clients.iter().enumerate() {
-            let Some(client) = client.as_ref().filter(|it| asleep[index] && it.is_woken()) else {
+            let Some(client) = client.as_ref().filter(|client| asleep[index] && client.is_woken())
+            else {
                 continue;
             };
             let sees = |event: &Event| client.filters.iter().any(|filter| sees(filter, event));
             let mut seen = (0..).zip(events).filter(|(_, event)| sees(event));
-            let is_urgent = seen.any(|(at, _)| !is_spread(window_ms, at));
+            let is_urgent = seen.any(|(position, _)| !is_spread(window_ms, position));
             assert!(is_urgent || index as u64 % WAVES.count == wave, "{index} out of turn");
         }
     }
@@ -271,16 +289,19 @@ impl World {
         if let Some(old) = self.clients[client].take() {
             self.nodes[old.node].hub.unsubscribe(old.id);
         }
+
         let woken = Arc::new(AtomicBool::new(false));
         let flag = woken.clone();
         let wake = Box::new(move || {
             assert!(!flag.swap(true, Ordering::Relaxed), "woken although it has not taken all");
         });
+
         let hub = &mut self.nodes[node].hub;
         let since = known.as_ref().map(|(upto, _)| *upto);
         let watched = filters.iter().cloned().map(Into::into).collect();
         let (id, start) = hub.subscribe(watched, since, client as u64, wake).unwrap();
         woken.store(start != Start::Ahead, Ordering::Relaxed);
+
         let (upto, views) =
             known.unwrap_or((hub.ring().last(), vec![Contents::new(); filters.len()]));
         let is_lost = start == Start::Reset;
@@ -295,11 +316,13 @@ impl World {
         let hub = &mut self.nodes[client.node].hub;
         let taken = hub.take(client.id, max).unwrap();
         let last = hub.ring().last();
+
         assert!(!client.is_lost || taken.lost, "lost until the restart");
         client.is_lost = taken.lost;
         if taken.lost {
             assert!(taken.messages.is_empty() && taken.upto <= last);
-            // It knows now, even if it looked while it was delayed. It is not woken for this again.
+            // The client now knows that it is lost, even if it was still delayed, and must not be
+            // woken for that again.
             client.woken.store(true, Ordering::Relaxed);
         } else {
             assert!(taken.messages.len() <= max && taken.upto >= client.upto);
@@ -308,6 +331,7 @@ impl World {
                 "drained, so it has everything"
             );
             client.woken.store(taken.more, Ordering::Relaxed);
+
             let mut received = Vec::new();
             for message in &taken.messages {
                 for (_, event) in message.events() {
@@ -321,22 +345,23 @@ impl World {
         self.clients[index] = Some(client);
     }
 
-    /// Applies the matching events to each of a client's views, and compares the result with the correct state.
+    /// Applies the matching events to each of a client's views, and compares the result with the
+    /// real state.
     fn rebuild<'a>(&self, client: &mut Client, received: impl Iterator<Item = &'a Event> + Clone) {
         for (filter, known) in client.filters.iter().zip(&mut client.views) {
-            received
-                .clone()
-                .filter(|event| sees(filter, event))
-                .for_each(|event| apply(known, event));
+            for event in received.clone().filter(|event| sees(filter, event)) {
+                apply(known, event);
+            }
             *known = view(filter, known);
             assert_eq!(*known, view(filter, self.state_at(client.upto)), "{filter:?}");
         }
     }
 
-    /// The events that the filters match in the transactions after `from` up to `to`.
+    /// Returns the events that match `filters` in the transactions after `from` and up to `to`.
     fn expected(&self, filters: &[Filter], from: Zxid, to: Zxid) -> Vec<(Zxid, Event)> {
-        let all = (1..).zip(&self.history).map(|(at, (events, _))| (zxid(at), events));
-        let between = all.filter(|(zxid, _)| *zxid > from && *zxid <= to);
+        let transactions =
+            (1..).zip(&self.history).map(|(position, (events, _))| (zxid(position), events));
+        let between = transactions.filter(|(zxid, _)| *zxid > from && *zxid <= to);
         let matching = between.flat_map(|(zxid, events)| {
             let seen = events.iter().filter(|event| filters.iter().any(|f| sees(f, event)));
             seen.map(move |event| (zxid, event.clone())).collect::<Vec<_>>()
@@ -348,41 +373,46 @@ impl World {
         let Some(mut client) = self.clients[index].take() else { return };
         if client.is_lost {
             let node = &mut self.nodes[client.node];
-            let at = zxid(node.applied.saturating_sub(age)).max(client.upto);
-            let start = node.hub.restart(client.id, at).unwrap();
-            assert_eq!(start == Start::Reset, at < node.hub.ring().floor());
+            let snapshot_zxid = zxid(node.applied.saturating_sub(age)).max(client.upto);
+            let start = node.hub.restart(client.id, snapshot_zxid).unwrap();
+            assert_eq!(start == Start::Reset, snapshot_zxid < node.hub.ring().floor());
             client.is_lost = start == Start::Reset;
             client.woken.store(true, Ordering::Relaxed);
-            client.upto = at;
-            client.views = client.filters.iter().map(|f| view(f, self.state_at(at))).collect();
+            client.upto = snapshot_zxid;
+            client.views =
+                client.filters.iter().map(|f| view(f, self.state_at(snapshot_zxid))).collect();
         }
+
         self.clients[index] = Some(client);
         self.take(index, 1);
     }
 
-    /// A client that was neither woken nor delayed misses nothing and is not lost.
+    /// Checks that every client that is missing events has been either woken or delayed.
     fn check_wakers(&mut self) {
         let misses = |world: &World, client: &&Client| {
             let last = world.nodes[client.node].hub.ring().last();
             !client.is_woken() && !world.expected(&client.filters, client.upto, last).is_empty()
         };
-        for (at, node) in self.nodes.iter().enumerate() {
-            let own = self.clients.iter().flatten().filter(|client| client.node == at);
-            let held = own.filter(|client| misses(self, client)).count();
+
+        for (index, node) in self.nodes.iter().enumerate() {
+            let clients = self.clients.iter().flatten().filter(|client| client.node == index);
+            let held = clients.filter(|client| misses(self, client)).count();
             assert_eq!(held, node.hub.counters().held, "as many as miss something are held back");
         }
     }
 
-    /// In the end both nodes apply everything, and every client gets everything.
+    /// Lets both nodes apply everything, and checks that every client catches up.
     fn settle(&mut self) {
         for node in 0..self.nodes.len() {
             while self.nodes[node].applied < self.history.len() {
                 self.apply_next(node, 50);
             }
         }
+
         self.wait(50);
         self.check_wakers();
         assert!(self.nodes.iter().all(|node| node.hub.counters().held == 0));
+
         for index in 0..self.clients.len() {
             for _ in 0..20 {
                 self.take(index, 2);
@@ -391,6 +421,7 @@ impl World {
             let Some(client) = &self.clients[index] else { continue };
             assert_eq!((client.upto, client.is_lost), (zxid(self.history.len()), false));
         }
+
         for node in &self.nodes {
             assert_eq!(node.hub.counters().pending, 0);
         }
@@ -400,7 +431,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
     #[test]
-    fn in_every_history_a_client_is_told_all_it_watches_once_and_in_order(
+    fn a_client_receives_all_watched_events_once_and_in_order(
         steps in prop::collection::vec(step(), 1..120)
     ) {
         let mut world = World::new();

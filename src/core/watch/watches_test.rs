@@ -1,4 +1,5 @@
-//! The table of watches against a naive one that keeps a list of triples and knows ZooKeeper's rules by heart.
+//! Checks the watch table against a naive model, which keeps a list of triples and implements
+//! ZooKeeper's rules directly.
 
 use proptest::prelude::*;
 
@@ -8,8 +9,8 @@ use crate::types::{Event, EventKind, EventType, ZnodePath};
 
 const PATHS: [&str; 6] = ["/", "/a", "/a/b", "/a/b/c", "/ab", "/d"];
 
-fn path(at: usize) -> ZnodePath {
-    ZnodePath::parse(PATHS[at]).unwrap()
+fn path(index: usize) -> ZnodePath {
+    ZnodePath::parse(PATHS[index]).unwrap()
 }
 
 #[derive(Clone, Debug)]
@@ -17,73 +18,75 @@ enum Step {
     Add(usize, usize, WatchMode),
     Remove(usize, usize, WatchMode),
     Fire(EventKind, usize),
-    /// A connection goes, in pieces of so many watches, and another comes.
+    /// A connection is removed in batches of the given size, and a new one takes its place.
     Replace(usize, usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let (who, at) = (0..4usize, 0..PATHS.len());
+    let (watcher, path) = (0..4usize, 0..PATHS.len());
     let mode = prop::sample::select(WATCH_MODES.to_vec());
     let kind =
         prop::sample::select(vec![EventKind::Created, EventKind::Deleted, EventKind::DataChanged]);
     prop_oneof![
-        6 => (who.clone(), at.clone(), mode.clone()).prop_map(|(w, p, m)| Step::Add(w, p, m)),
-        2 => (who.clone(), at.clone(), mode).prop_map(|(w, p, m)| Step::Remove(w, p, m)),
-        6 => (kind, at).prop_map(|(k, p)| Step::Fire(k, p)),
-        1 => (who, 1..4usize).prop_map(|(w, piece)| Step::Replace(w, piece)),
+        6 => (watcher.clone(), path.clone(), mode.clone()).prop_map(|(w, p, m)| Step::Add(w, p, m)),
+        2 => (watcher.clone(), path.clone(), mode).prop_map(|(w, p, m)| Step::Remove(w, p, m)),
+        6 => (kind, path).prop_map(|(k, p)| Step::Fire(k, p)),
+        1 => (watcher, 1..4usize).prop_map(|(w, batch)| Step::Replace(w, batch)),
     ]
 }
 
 type Told = Vec<(WatcherId, EventType, ZnodePath)>;
 
-/// What the table is meant to be.
+/// The reference model: a plain list of watches.
 #[derive(Default)]
 struct Naive(Vec<(WatcherId, ZnodePath, WatchMode)>);
 
 impl Naive {
-    /// Returns the watchers of a znode's data, and removes the one-time watches.
-    fn data(&mut self, at: &ZnodePath) -> Vec<WatcherId> {
-        let hears = |(_, path, mode): &&(WatcherId, ZnodePath, WatchMode)| match mode {
-            WatchMode::Data | WatchMode::Persistent => path == at,
-            WatchMode::Recursive => path.contains(at.as_str()),
+    /// Returns the watchers of the data at `target`, and removes their one-shot watches.
+    fn data(&mut self, target: &ZnodePath) -> Vec<WatcherId> {
+        let is_match = |(_, path, mode): &&(WatcherId, ZnodePath, WatchMode)| match mode {
+            WatchMode::Data | WatchMode::Persistent => path == target,
+            WatchMode::Recursive => path.contains(target.as_str()),
             WatchMode::Child => false,
         };
-        let notified = self.0.iter().filter(hears).map(|(id, ..)| *id).collect();
-        self.0.retain(|(_, path, mode)| path != at || *mode != WatchMode::Data);
+        let notified = self.0.iter().filter(is_match).map(|(id, ..)| *id).collect();
+        self.0.retain(|(_, path, mode)| path != target || *mode != WatchMode::Data);
         sorted(notified)
     }
 
-    /// As above, of its children.
-    fn child(&mut self, at: &ZnodePath) -> Vec<WatcherId> {
-        let hears = |(_, path, mode): &&(WatcherId, ZnodePath, WatchMode)| {
-            path == at && matches!(mode, WatchMode::Child | WatchMode::Persistent)
+    /// Like `data`, for the watchers of the children.
+    fn child(&mut self, target: &ZnodePath) -> Vec<WatcherId> {
+        let is_match = |(_, path, mode): &&(WatcherId, ZnodePath, WatchMode)| {
+            path == target && matches!(mode, WatchMode::Child | WatchMode::Persistent)
         };
-        let notified = self.0.iter().filter(hears).map(|(id, ..)| *id).collect();
-        self.0.retain(|(_, path, mode)| path != at || *mode != WatchMode::Child);
+        let notified = self.0.iter().filter(is_match).map(|(id, ..)| *id).collect();
+        self.0.retain(|(_, path, mode)| path != target || *mode != WatchMode::Child);
         sorted(notified)
     }
 
     fn fire(&mut self, event: &Event) -> Told {
         let path = &event.path;
         let mut notified = Vec::new();
-        let mut tell = |ids: Vec<WatcherId>, kind, path: &ZnodePath| {
+        let mut notify = |ids: Vec<WatcherId>, kind, path: &ZnodePath| {
             notified.extend(ids.into_iter().map(|id| (id, kind, path.clone())));
         };
+
         match event.kind {
-            EventKind::DataChanged => tell(self.data(path), EventType::NodeDataChanged, path),
-            EventKind::Created => tell(self.data(path), EventType::NodeCreated, path),
+            EventKind::DataChanged => notify(self.data(path), EventType::NodeDataChanged, path),
+            EventKind::Created => notify(self.data(path), EventType::NodeCreated, path),
             EventKind::Deleted => {
                 let first = self.data(path);
                 let second = self.child(path).into_iter().filter(|id| !first.contains(id));
                 let second = second.collect();
-                tell(first, EventType::NodeDeleted, path);
-                tell(second, EventType::NodeDeleted, path);
+                notify(first, EventType::NodeDeleted, path);
+                notify(second, EventType::NodeDeleted, path);
             }
         }
+
         if event.kind != EventKind::DataChanged
             && let Some(parent) = path.parent()
         {
-            tell(self.child(&parent), EventType::NodeChildrenChanged, &parent);
+            notify(self.child(&parent), EventType::NodeChildrenChanged, &parent);
         }
         notified
     }
@@ -103,36 +106,38 @@ fn fire(watches: &mut Watches, event: &Event) -> Told {
 
 proptest! {
     #[test]
-    fn everyone_is_told_what_zookeepers_rules_say(
+    fn notifications_follow_zookeepers_rules(
         steps in prop::collection::vec(step(), 1..80),
     ) {
         let (mut watches, mut naive) = (Watches::new(Bounds::default()), Naive::default());
         let mut ids: Vec<WatcherId> = (0..4).map(|_| watches.enter().unwrap()).collect();
+
         for step in steps {
             match step {
-                Step::Add(who, at, mode) => {
-                    watches.add(ids[who], &path(at), mode).unwrap();
-                    let watch = (ids[who], path(at), mode);
+                Step::Add(watcher, index, mode) => {
+                    watches.add(ids[watcher], &path(index), mode).unwrap();
+                    let watch = (ids[watcher], path(index), mode);
                     if !naive.0.contains(&watch) {
                         naive.0.push(watch);
                     }
                 }
-                Step::Remove(who, at, mode) => {
-                    let watch = (ids[who], path(at), mode);
-                    let was_there = naive.0.contains(&watch);
+                Step::Remove(watcher, index, mode) => {
+                    let watch = (ids[watcher], path(index), mode);
+                    let existed = naive.0.contains(&watch);
                     naive.0.retain(|other| *other != watch);
-                    prop_assert_eq!(watches.remove(ids[who], PATHS[at], mode), was_there);
+                    prop_assert_eq!(watches.remove(ids[watcher], PATHS[index], mode), existed);
                 }
-                Step::Fire(kind, at) => {
-                    let event = event(kind, PATHS[at]);
+                Step::Fire(kind, index) => {
+                    let event = event(kind, PATHS[index]);
                     prop_assert_eq!(fire(&mut watches, &event), naive.fire(&event));
                 }
-                Step::Replace(who, piece) => {
-                    while !watches.leave(ids[who], piece) {}
-                    naive.0.retain(|(id, ..)| *id != ids[who]);
-                    ids[who] = watches.enter().unwrap();
+                Step::Replace(watcher, batch) => {
+                    while !watches.leave(ids[watcher], batch) {}
+                    naive.0.retain(|(id, ..)| *id != ids[watcher]);
+                    ids[watcher] = watches.enter().unwrap();
                 }
             }
+
             let paths: std::collections::BTreeSet<_> =
                 naive.0.iter().map(|(_, path, _)| path.clone()).collect();
             prop_assert_eq!((watches.len(), watches.paths()), (naive.0.len(), paths.len()));
@@ -140,6 +145,7 @@ proptest! {
                 prop_assert!(watches.has(*id, path.as_str(), *mode));
             }
         }
+
         for id in ids {
             while !watches.leave(id, 1) {}
         }
@@ -148,7 +154,7 @@ proptest! {
 }
 
 #[test]
-fn a_deletion_is_told_once_to_who_watches_data_and_children() {
+fn a_deletion_notifies_a_data_and_child_watcher_only_once() {
     let mut watches = Watches::new(Bounds::default());
     let (both, child) = (watches.enter().unwrap(), watches.enter().unwrap());
     for mode in [WatchMode::Data, WatchMode::Child] {
@@ -156,6 +162,7 @@ fn a_deletion_is_told_once_to_who_watches_data_and_children() {
     }
     watches.add(child, &path(2), WatchMode::Child).unwrap();
     watches.add(child, &path(1), WatchMode::Persistent).unwrap();
+
     let notified = fire(&mut watches, &event(EventKind::Deleted, "/a/b"));
     assert_eq!(
         notified,
@@ -165,28 +172,32 @@ fn a_deletion_is_told_once_to_who_watches_data_and_children() {
             (child, EventType::NodeChildrenChanged, path(1)),
         ]
     );
+
     assert_eq!(watches.paths_of(both), Vec::<&ZnodePath>::new());
     assert_eq!(watches.paths_of(child), [&path(1)]);
 }
 
 #[test]
-fn a_connection_and_all_of_them_have_so_many_watches_and_one_that_goes_makes_room() {
+fn watches_are_limited_per_connection_and_in_total() {
     let bounds = Bounds { watches_max: 5, watches_per_line_max: 3, ..Bounds::default() };
     let mut watches = Watches::new(bounds);
-    let [one, other] = [(); 2].map(|()| watches.enter().unwrap());
+    let [first, second] = [(); 2].map(|()| watches.enter().unwrap());
+
     for mode in [WatchMode::Data, WatchMode::Child, WatchMode::Persistent] {
-        assert_eq!(watches.add(one, &path(1), mode), Ok(()));
+        assert_eq!(watches.add(first, &path(1), mode), Ok(()));
     }
-    assert_eq!(watches.add(one, &path(2), WatchMode::Data), Err(WatchesFull), "its own bound");
-    assert_eq!(watches.add(one, &path(1), WatchMode::Data), Ok(()), "it is set already");
+    assert_eq!(watches.add(first, &path(2), WatchMode::Data), Err(WatchesFull), "its own bound");
+    assert_eq!(watches.add(first, &path(1), WatchMode::Data), Ok(()), "it is set already");
+
     for mode in [WatchMode::Data, WatchMode::Child] {
-        assert_eq!(watches.add(other, &path(3), mode), Ok(()));
+        assert_eq!(watches.add(second, &path(3), mode), Ok(()));
     }
-    let third = watches.add(other, &path(4), WatchMode::Data);
-    assert_eq!(third, Err(WatchesFull), "the bound of all");
-    assert!(watches.remove(one, path(1).as_str(), WatchMode::Data));
-    assert_eq!(watches.add(other, &path(4), WatchMode::Data), Ok(()));
-    assert_eq!(watches.add(one, &path(2), WatchMode::Data), Err(WatchesFull));
-    assert!(watches.leave(other, usize::MAX));
-    assert_eq!(watches.add(one, &path(2), WatchMode::Data), Ok(()));
+    let result = watches.add(second, &path(4), WatchMode::Data);
+    assert_eq!(result, Err(WatchesFull), "the bound of all");
+
+    assert!(watches.remove(first, path(1).as_str(), WatchMode::Data));
+    assert_eq!(watches.add(second, &path(4), WatchMode::Data), Ok(()));
+    assert_eq!(watches.add(first, &path(2), WatchMode::Data), Err(WatchesFull));
+    assert!(watches.leave(second, usize::MAX));
+    assert_eq!(watches.add(first, &path(2), WatchMode::Data), Ok(()));
 }

@@ -1,5 +1,5 @@
-//! `golden.txt` was printed by the generated classes of ZooKeeper 3.8.0 (`zookeeper-jute.jar`), a record per
-//! line.
+//! Golden tests. `golden.txt` has one record per line, and was produced by the generated classes of
+//! ZooKeeper 3.8.0 (`zookeeper-jute.jar`).
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -10,15 +10,17 @@ use super::{bytes, decoded, encoded};
 use crate::types::{Acl, AclId, Code, Data, Perms, SessionId, Stat, Zxid};
 
 fn golden() -> BTreeMap<&'static str, Vec<u8>> {
-    let line = |line: &'static str| {
+    let mut records = BTreeMap::new();
+    for line in include_str!("golden.txt").lines() {
         let (name, hex) = line.split_once(' ').expect("a name and bytes");
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex digits");
-        (name, (0..hex.len()).step_by(2).map(byte).collect())
-    };
-    include_str!("golden.txt").lines().map(line).collect()
+        let byte = |offset| u8::from_str_radix(&hex[offset..offset + 2], 16).expect("hex digits");
+        records.insert(name, (0..hex.len()).step_by(2).map(byte).collect());
+    }
+    records
 }
 
-/// Checks both directions of a record.
+/// Asserts that `value` encodes to the golden record `name`, and that the record decodes to
+/// `value`.
 fn same<T: Jute + PartialEq + Debug>(name: &str, value: &T) {
     let golden = &golden()[name];
     assert_eq!(&encoded(value), golden, "{name}");
@@ -119,7 +121,8 @@ fn requests() -> Vec<(&'static str, Request)> {
         persistent_recursive: texts(["/r"]),
     };
     let auth = Auth { kind: 0, scheme: "digest".into(), auth: Some(Data::new(b"u:p")) };
-    let mut all = vec![
+
+    let mut requests = vec![
         ("exists", Request::Exists(watch(true))),
         ("get_data", Request::Read(ReadOp::GetData(watch(false)))),
         ("get_children", Request::Read(ReadOp::GetChildren(watch(true)))),
@@ -140,12 +143,12 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("multi", Request::Multi(multi())),
         ("multi_read", Request::MultiRead(reads)),
     ];
-    all.extend(writes().into_iter().map(|(name, op)| (name, Request::Write(op))));
-    all
+    requests.extend(writes().into_iter().map(|(name, op)| (name, Request::Write(op))));
+    requests
 }
 
 #[test]
-fn requests_are_the_bytes_that_zookeeper_s_classes_write() {
+fn requests_match_zookeepers_bytes() {
     for (name, request) in requests() {
         let golden = &golden()[name];
         assert_eq!(&bytes(|writer| request.encode(writer)), golden, "{name}");
@@ -154,14 +157,14 @@ fn requests_are_the_bytes_that_zookeeper_s_classes_write() {
 }
 
 fn responses() -> Vec<(&'static str, i32, Response)> {
-    let done = vec![
+    let write_results = vec![
         OpResult::Created("/a".into()),
         OpResult::Created2(PathStat { path: "/b".into(), stat: stat() }),
         OpResult::Deleted,
         OpResult::DataSet(stat()),
         OpResult::Checked,
     ];
-    let read = vec![
+    let read_results = vec![
         OpResult::Data(DataStat { data: data(), stat: stat() }),
         OpResult::Failed(Code::NoNode.number()),
         OpResult::Children(texts(["b", "c"])),
@@ -169,7 +172,8 @@ fn responses() -> Vec<(&'static str, i32, Response)> {
     let created = PathStat { path: "/a".into(), stat: stat() };
     let children = NamesStat { names: texts(["b"]), stat: stat() };
     let info = |scheme: &str, user: &str| ClientInfo { scheme: scheme.into(), user: user.into() };
-    let who = vec![info("ip", "127.0.0.1"), info("digest", "u")];
+    let identities = vec![info("ip", "127.0.0.1"), info("digest", "u")];
+
     vec![
         ("create_response", op::CREATE, Response::Path("/a0000000001".into())),
         ("create2_response", op::CREATE_TTL, Response::Created(created)),
@@ -185,15 +189,15 @@ fn responses() -> Vec<(&'static str, i32, Response)> {
         ("error_response", op::ADD_WATCH, Response::Number(0)),
         ("count_response", op::GET_ALL_CHILDREN_NUMBER, Response::Number(12)),
         ("sasl", op::SASL, Response::Token(data())),
-        ("who_response", op::WHO_AM_I, Response::Identities(who)),
-        ("multi_ok", op::MULTI, Response::Results(Ops(done))),
-        ("multi_read_ok", op::MULTI_READ, Response::Results(Ops(read))),
+        ("who_response", op::WHO_AM_I, Response::Identities(identities)),
+        ("multi_ok", op::MULTI, Response::Results(Ops(write_results))),
+        ("multi_read_ok", op::MULTI_READ, Response::Results(Ops(read_results))),
         ("multi_failed", op::MULTI, Response::failed_multi(3, 1, Code::NoNode)),
     ]
 }
 
 #[test]
-fn replies_are_the_bytes_that_zookeeper_s_classes_write() {
+fn replies_match_zookeepers_bytes() {
     for (name, opcode, response) in responses() {
         let golden = &golden()[name];
         assert_eq!(&bytes(|writer| response.encode(writer)), golden, "{name}");
@@ -202,7 +206,7 @@ fn replies_are_the_bytes_that_zookeeper_s_classes_write() {
 }
 
 #[test]
-fn headers_and_events_are_the_bytes_that_zookeeper_s_classes_write() {
+fn headers_and_events_match_zookeepers_bytes() {
     same("request_header", &RequestHeader { xid: 7, opcode: op::CREATE2 });
     same("reply_header", &ReplyHeader { xid: 7, zxid: 0x1_0000_0002, err: Code::NoNode.number() });
     let event = EventType::NodeChildrenChanged;
@@ -210,7 +214,7 @@ fn headers_and_events_are_the_bytes_that_zookeeper_s_classes_write() {
 }
 
 #[test]
-fn the_handshake_has_the_byte_that_old_clients_leave_out_only_if_they_did_not() {
+fn the_handshake_has_the_read_only_byte_only_if_the_client_sent_it() {
     let mut request = ConnectRequest {
         protocol_version: 0,
         last_zxid_seen: 0x1_2345_6789,
@@ -220,6 +224,7 @@ fn the_handshake_has_the_byte_that_old_clients_leave_out_only_if_they_did_not() 
         read_only: None,
     };
     same("connect_request", &request);
+
     let password: Vec<u8> = (0..16).collect();
     let mut response = ConnectResponse {
         protocol_version: 0,
@@ -240,7 +245,7 @@ fn the_handshake_has_the_byte_that_old_clients_leave_out_only_if_they_did_not() 
 }
 
 #[test]
-fn an_identity_that_java_writes_in_its_own_way_is_the_same_identity() {
+fn an_identity_with_java_surrogates_decodes_correctly() {
     let acl: Acl = decoded(&golden()["emoji_acl"]).unwrap();
     assert_eq!(acl.id.id, "\u{1f600}:h");
 }

@@ -1,4 +1,4 @@
-//! Bytes that nobody should send. `fuzz/` looks for more of them, with the coverage as its guide.
+//! Tests with malformed input. The coverage-guided fuzzers in `fuzz/` search for more cases.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -9,11 +9,11 @@ use super::random::{request, response};
 use super::{bytes, decoded, encoded};
 use crate::types::Code;
 
-/// How much longer what was decoded may be than its bytes: a byte that is no text becomes U+FFFD, which has
-/// three.
+/// The maximum factor by which a value can grow when it is decoded and encoded again. An invalid
+/// byte becomes U+FFFD, which takes three bytes.
 const GROWTH_MAX: usize = 3;
 
-/// A change of bytes: to a number that hurts, at some place, or their end.
+/// A corruption at some position: overwrite a byte or an integer, truncate, or insert bytes.
 #[derive(Clone, Debug)]
 enum Damage {
     Byte(Index, u8),
@@ -23,7 +23,7 @@ enum Damage {
 }
 
 fn damage() -> impl Strategy<Value = Damage> {
-    let hurts = prop_oneof![
+    let edge_cases = prop_oneof![
         Just(-1),
         Just(-2),
         Just(i32::MIN),
@@ -32,60 +32,74 @@ fn damage() -> impl Strategy<Value = Damage> {
         -16..200i32,
         any::<i32>(),
     ];
+
     prop_oneof![
-        2 => (any::<Index>(), any::<u8>()).prop_map(|(at, byte)| Damage::Byte(at, byte)),
-        4 => (any::<Index>(), hurts).prop_map(|(at, int)| Damage::Int(at, int)),
+        2 => (any::<Index>(), any::<u8>()).prop_map(|(index, byte)| Damage::Byte(index, byte)),
+        4 => (any::<Index>(), edge_cases).prop_map(|(index, int)| Damage::Int(index, int)),
         1 => any::<Index>().prop_map(Damage::Cut),
-        1 => (any::<Index>(), vec(any::<u8>(), 1..12)).prop_map(|(at, more)| Damage::Insert(at, more)),
+        1 => (any::<Index>(), vec(any::<u8>(), 1..12)).prop_map(|(index, extra)| Damage::Insert(index, extra)),
     ]
 }
 
 fn damaged(mut bytes: Vec<u8>, damages: &[Damage]) -> Vec<u8> {
     for damage in damages {
-        let place = |at: &Index| at.index(bytes.len() + 1);
+        let offset_of = |index: &Index| index.index(bytes.len() + 1);
         match damage {
-            Damage::Byte(at, byte) => {
-                let at = place(at);
-                bytes.get_mut(at).into_iter().for_each(|old| *old = *byte);
+            Damage::Byte(index, byte) => {
+                let offset = offset_of(index);
+                if let Some(old) = bytes.get_mut(offset) {
+                    *old = *byte;
+                }
             }
-            Damage::Int(at, int) => {
-                let at = place(at);
-                let new = int.to_be_bytes();
-                bytes.get_mut(at..at + 4).into_iter().for_each(|old| old.copy_from_slice(&new));
+            Damage::Int(index, int) => {
+                let offset = offset_of(index);
+                if let Some(old) = bytes.get_mut(offset..offset + 4) {
+                    old.copy_from_slice(&int.to_be_bytes());
+                }
             }
-            Damage::Cut(at) => bytes.truncate(place(at)),
-            Damage::Insert(at, more) => {
-                let at = place(at);
-                bytes.splice(at..at, more.iter().copied());
+            Damage::Cut(index) => bytes.truncate(offset_of(index)),
+            Damage::Insert(index, extra) => {
+                let offset = offset_of(index);
+                bytes.splice(offset..offset, extra.iter().copied());
             }
         }
     }
     bytes
 }
 
-/// Checks what must hold of a request's bytes, whatever they are.
+/// Checks that `body` either fails to decode as a request, or round-trips without growing too much.
 fn take_request(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
     let Ok(request) = Request::decode(opcode, body) else { return Ok(()) };
     prop_assert_eq!(request.opcode(), opcode);
-    let again = bytes(|writer| request.encode(writer));
-    prop_assert!(again.len() <= body.len() * GROWTH_MAX, "{} of {}", again.len(), body.len());
-    prop_assert_eq!(Request::decode(opcode, &again), Ok(request));
+    let reencoded = bytes(|writer| request.encode(writer));
+    prop_assert!(
+        reencoded.len() <= body.len() * GROWTH_MAX,
+        "{} of {}",
+        reencoded.len(),
+        body.len()
+    );
+    prop_assert_eq!(Request::decode(opcode, &reencoded), Ok(request));
     Ok(())
 }
 
-/// As above, for what a server sends.
+/// Like `check_request`, for a reply.
 fn take_response(opcode: i32, body: &[u8]) -> Result<(), TestCaseError> {
     let Ok(response) = Response::decode(opcode, body) else { return Ok(()) };
-    let again = bytes(|writer| response.encode(writer));
-    prop_assert!(again.len() <= body.len() * GROWTH_MAX, "{} of {}", again.len(), body.len());
-    prop_assert_eq!(Response::decode(opcode, &again), Ok(response));
+    let reencoded = bytes(|writer| response.encode(writer));
+    prop_assert!(
+        reencoded.len() <= body.len() * GROWTH_MAX,
+        "{} of {}",
+        reencoded.len(),
+        body.len()
+    );
+    prop_assert_eq!(Response::decode(opcode, &reencoded), Ok(response));
     Ok(())
 }
 
-/// Returns a configuration with more cases than is usual: each costs little.
+/// Returns a configuration with more cases than the default, because each case is cheap.
 fn many() -> ProptestConfig {
-    let usual = ProptestConfig::default();
-    ProptestConfig { cases: usual.cases.saturating_mul(8), ..usual }
+    let default = ProptestConfig::default();
+    ProptestConfig { cases: default.cases.saturating_mul(8), ..default }
 }
 
 fn opcode() -> impl Strategy<Value = i32> {
@@ -96,7 +110,7 @@ proptest! {
     #![proptest_config(many())]
 
     #[test]
-    fn damaged_requests_are_refused_or_mean_something(
+    fn damaged_requests_are_rejected_or_round_trip(
         request in request(),
         damages in vec(damage(), 1..5),
         other in prop::option::weighted(0.2, opcode()),
@@ -106,7 +120,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_answers_are_refused_or_mean_something(
+    fn damaged_responses_are_rejected_or_round_trip(
         (opcode, response) in response(),
         damages in vec(damage(), 1..5),
     ) {
@@ -114,12 +128,13 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_refused_or_mean_something(
+    fn random_bytes_are_rejected_or_round_trip(
         opcode in opcode(),
         body in vec(prop_oneof![3 => Just(0u8), 1 => Just(0xff), 2 => any::<u8>()], 0..200),
     ) {
         take_request(opcode, &body)?;
         take_response(opcode, &body)?;
+
         if let Ok(request) = Reader::new(&body).read::<ConnectRequest>() {
             prop_assert!(encoded(&request).len() <= body.len());
             prop_assert_eq!(decoded(&encoded(&request)), Ok(request));
@@ -134,19 +149,20 @@ proptest! {
 }
 
 #[test]
-fn a_length_without_its_bytes_costs_nothing() {
+fn a_length_without_its_bytes_is_not_trusted() {
     for opcode in [opcodes::SET_WATCHES, opcodes::CREATE] {
         let body = [&[0; 8], &i32::MAX.to_be_bytes()[..]].concat();
         assert_eq!(Request::decode(opcode, &body), Err(DecodeError::Short));
     }
-    let promise = i32::MAX.to_be_bytes();
-    assert_eq!(decoded::<Vec<String>>(&promise), Err(DecodeError::Short));
-    assert_eq!(decoded::<String>(&promise), Err(DecodeError::Short));
+
+    let huge_length = i32::MAX.to_be_bytes();
+    assert_eq!(decoded::<Vec<String>>(&huge_length), Err(DecodeError::Short));
+    assert_eq!(decoded::<String>(&huge_length), Err(DecodeError::Short));
     assert_eq!(decoded::<String>(&i32::MIN.to_be_bytes()), Err(DecodeError::Length(i32::MIN)));
 }
 
 #[test]
-fn a_frame_that_is_too_long_is_refused_before_it_arrives() {
+fn a_frame_that_is_too_long_is_rejected_before_it_arrives() {
     assert_eq!(split_frame(&[0, 0, 0], 10), Ok(None));
     assert_eq!(split_frame(&[0, 0, 0, 2, 7], 10), Ok(None));
     assert_eq!(split_frame(&[0, 0, 0, 2, 7, 8, 9], 10), Ok(Some(&[7, 8][..])));
@@ -156,7 +172,7 @@ fn a_frame_that_is_too_long_is_refused_before_it_arrives() {
 }
 
 #[test]
-fn each_reason_to_refuse_has_zookeeper_s_answer() {
+fn decode_errors_map_to_zookeepers_codes() {
     let code = |opcode, body: &[u8]| Request::decode(opcode, body).map_err(DecodeError::code);
     assert_eq!(code(999, &[]), Err(Code::Unimplemented));
     assert_eq!(code(-10, &[]), Err(Code::Unimplemented));
@@ -165,7 +181,7 @@ fn each_reason_to_refuse_has_zookeeper_s_answer() {
 }
 
 #[test]
-fn reading_has_no_place_among_changes_nor_a_multi_in_itself() {
+fn a_multi_rejects_ops_of_the_wrong_kind_and_nested_multis() {
     let read = Request::Read(ReadOp::GetData(PathWatch { path: "/a".into(), watch: false }));
     for (inner, outer) in [
         (opcodes::GET_DATA, opcodes::MULTI),

@@ -1,4 +1,5 @@
-//! Bytes that ZooKeeper's own classes made, random values there and back, and bytes that nobody should send.
+//! Tests of the codec: golden bytes from ZooKeeper's own classes, random round trips, and malformed
+//! input.
 
 mod golden;
 mod hostile;
@@ -6,19 +7,19 @@ mod random;
 
 use super::{DecodeError, Jute, Reader, Writer};
 
-/// Returns a value as bytes.
+/// Returns the encoding of `value`.
 fn encoded(value: &impl Jute) -> Vec<u8> {
     bytes(|writer| value.write(writer))
 }
 
-/// Returns what a function writes.
+/// Returns the bytes that `write` produces.
 fn bytes(write: impl FnOnce(&mut Writer<'_>)) -> Vec<u8> {
     let mut out = Vec::new();
     write(&mut Writer::new(&mut out));
     out
 }
 
-/// Reads a value from all of these bytes.
+/// Decodes a value, and asserts that it uses all of `bytes`.
 fn decoded<T: Jute>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut reader = Reader::new(bytes);
     let value = reader.read()?;

@@ -1,4 +1,4 @@
-//! Random values, and that they come back.
+//! Generators for random values, and round-trip tests.
 
 use proptest::collection::vec;
 use proptest::option;
@@ -78,7 +78,7 @@ fn read() -> impl Strategy<Value = ReadOp> {
     prop_oneof![watch().prop_map(ReadOp::GetData), watch().prop_map(ReadOp::GetChildren)]
 }
 
-/// Any request.
+/// Generates any kind of request.
 pub(super) fn request() -> impl Strategy<Value = Request> {
     let reconfig = (option::of(text()), option::of(text()), option::of(text()), any::<i64>());
     prop_oneof![
@@ -163,11 +163,12 @@ fn result() -> impl Strategy<Value = OpResult> {
     ]
 }
 
-/// Any answer, with the opcode of a request that it may answer.
+/// Generates any kind of response, together with the opcode of a request that it could belong to.
 pub(super) fn response() -> impl Strategy<Value = (i32, Response)> {
     use opcodes::*;
-    let one_of = |all: &'static [i32]| proptest::sample::select(all);
+    let one_of = |candidates: &'static [i32]| proptest::sample::select(candidates);
     let identity = (text(), text()).prop_map(|(scheme, user)| ClientInfo { scheme, user });
+
     prop_oneof![
         (one_of(&[DELETE, PING, CLOSE_SESSION]), Just(Response::Empty)),
         (one_of(&[CREATE, SYNC]), text().prop_map(Response::Path)),
@@ -190,12 +191,14 @@ pub(super) fn response() -> impl Strategy<Value = (i32, Response)> {
 
 proptest! {
     #[test]
-    fn every_request_comes_back_as_it_was(request in request(), xid in any::<i32>()) {
+    fn every_request_round_trips(request in request(), xid in any::<i32>()) {
         let mut out = vec![7];
         let header = RequestHeader { xid, opcode: request.opcode() };
         append_message(&mut out, &header, |writer| request.encode(writer));
+
         let body = split_frame(&out[1..], out.len()).unwrap().unwrap();
         prop_assert_eq!(body.len() + 5, out.len());
+
         let mut reader = Reader::new(body);
         let header: RequestHeader = reader.read().unwrap();
         prop_assert_eq!(header.xid, xid);
@@ -203,26 +206,26 @@ proptest! {
     }
 
     #[test]
-    fn every_answer_comes_back_as_it_was((opcode, response) in response()) {
+    fn every_response_round_trips((opcode, response) in response()) {
         let encoded = bytes(|writer| response.encode(writer));
         prop_assert_eq!(Response::decode(opcode, &encoded), Ok(response));
     }
 
     #[test]
-    fn what_a_newer_client_says_behind_a_request_is_ignored(
+    fn trailing_bytes_after_a_request_are_ignored(
         request in request(),
-        more in vec(any::<u8>(), 1..20),
+        trailing in vec(any::<u8>(), 1..20),
     ) {
         let mut encoded = bytes(|writer| request.encode(writer));
-        encoded.extend(more);
+        encoded.extend(trailing);
         prop_assert_eq!(Request::decode(request.opcode(), &encoded), Ok(request));
     }
 
     #[test]
-    fn a_request_that_ends_early_is_refused(request in request(), at in any::<prop::sample::Index>()) {
+    fn a_truncated_request_is_rejected(request in request(), index in any::<prop::sample::Index>()) {
         let encoded = bytes(|writer| request.encode(writer));
         prop_assume!(!encoded.is_empty());
-        let cut = &encoded[..at.index(encoded.len())];
-        prop_assert_eq!(Request::decode(request.opcode(), cut), Err(DecodeError::Short));
+        let truncated = &encoded[..index.index(encoded.len())];
+        prop_assert_eq!(Request::decode(request.opcode(), truncated), Err(DecodeError::Short));
     }
 }
