@@ -6,17 +6,19 @@ use super::Bed;
 
 #[tokio::test]
 async fn the_document_and_the_router_have_the_same_operations() {
-    let bed = Bed::new().await;
-    let document = bed.get("/openapi.json").await.json();
+    let api = Bed::new().await;
+    let document = api.get("/openapi.json").await.json();
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.len() > 20, "{}", paths.len());
+
     for (template, item) in paths {
         let url = template.replace(['{', '}'], "");
-        // A method that no operation has: the refusal lists those there are.
-        let got = bed.send(&format!("TRACE {url}"), &[], "").await;
-        assert_eq!(got.status, 405, "{template}");
+        // No operation supports TRACE, so the 405 response lists the supported methods.
+        let response = api.send(&format!("TRACE {url}"), &[], "").await;
+        assert_eq!(response.status, 405, "{template}");
         let mut allowed: Vec<_> =
-            got.header("allow").unwrap().split(',').map(str::to_ascii_lowercase).collect();
+            response.header("allow").unwrap().split(',').map(str::to_ascii_lowercase).collect();
+
         let mut described: Vec<_> = item.as_object().unwrap().keys().cloned().collect();
         if described.contains(&"get".to_owned()) && !described.contains(&"head".to_owned()) {
             described.push("head".to_owned());
@@ -25,27 +27,30 @@ async fn the_document_and_the_router_have_the_same_operations() {
         described.sort();
         assert_eq!(allowed, described, "{template}");
     }
-    let page = bed.server.0.meters.templates();
-    assert_eq!(page.len(), paths.len());
-    for template in page {
+
+    let routes = api.server.0.meters.templates();
+    assert_eq!(routes.len(), paths.len());
+    for template in routes {
         assert!(paths.contains_key(&template), "{template} is a route without an operation");
     }
 }
 
 #[tokio::test]
 async fn the_document_is_complete() {
-    let bed = Bed::new().await;
-    let document = bed.get("/openapi.json").await.json();
+    let api = Bed::new().await;
+    let document = api.get("/openapi.json").await.json();
     assert_eq!(document["openapi"], "3.1.0");
+
     let mut ids = BTreeSet::new();
     for (template, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             let name = format!("{method} {template}");
             assert!(ids.insert(operation["operationId"].as_str().unwrap().to_owned()), "{name}");
             assert!(operation["summary"].is_string(), "{name}");
-            let tags = &operation["tags"][0];
-            let is_for_clients = tags != "cluster" && tags != "operation";
+            let tag = &operation["tags"][0];
+            let is_for_clients = tag != "cluster" && tag != "operation";
             assert_eq!(operation["security"].is_array(), is_for_clients, "{name}");
+
             let responses = operation["responses"].as_object().unwrap();
             let error = &responses["default"]["content"]["application/json"]["schema"]["$ref"];
             assert_eq!(error, "#/components/schemas/Error", "{name}");
@@ -55,18 +60,21 @@ async fn the_document_is_complete() {
                 assert!(responses[status]["headers"]["Roost-Zxid"].is_object(), "{name}");
                 assert!(method == "head" || responses[status]["content"].is_object(), "{name}");
             }
+
             let parameters = operation["parameters"].as_array().cloned().unwrap_or_default();
             for part in template.split('{').skip(1) {
                 let part = part.split('}').next().unwrap();
                 let declared = parameters.iter().any(|p| p["name"] == part && p["in"] == "path");
                 assert!(declared, "{name} does not declare {part}");
             }
+
             let mut names: Vec<_> =
                 parameters.iter().map(|p| (p["in"].to_string(), p["name"].to_string())).collect();
             names.sort();
             assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "{name}: {names:?}");
         }
     }
+
     let mut references = Vec::new();
     collect_references(&document, &mut references);
     assert!(references.len() > 50);
@@ -86,22 +94,27 @@ fn collect_references(value: &Value, into: &mut Vec<String>) {
                 }
             }
         }
-        Value::Array(items) => items.iter().for_each(|item| collect_references(item, into)),
+        Value::Array(items) => {
+            for item in items {
+                collect_references(item, into);
+            }
+        }
         _ => {}
     }
 }
 
 #[tokio::test]
-async fn answers_are_what_the_document_promises() {
-    let bed = Bed::new().await;
-    let (id, token) = bed.session().await;
+async fn responses_match_their_schemas() {
+    let api = Bed::new().await;
+    let (id, token) = api.session().await;
     let auth = [("roost-session", token.as_str())];
-    bed.post("/v1/znodes/a", "x").await;
-    bed.post("/v1/znodes/a/b", vec![0xff]).await;
+    api.post("/v1/znodes/a", "x").await;
+    api.post("/v1/znodes/a/b", vec![0xff]).await;
     let provider = r#"{"host":"h","port":1}"#;
-    bed.send("POST /v1/services/web/providers", &auth, provider).await;
-    let document = bed.get("/openapi.json").await.json();
-    for (what, template) in [
+    api.send("POST /v1/services/web/providers", &auth, provider).await;
+
+    let document = api.get("/openapi.json").await.json();
+    for (request_line, template) in [
         ("GET /v1/znodes/a", "/v1/znodes/{path}"),
         ("GET /v1/children/a?values=true&stats=true", "/v1/children/{path}"),
         ("GET /v1/acl/a", "/v1/acl/{path}"),
@@ -126,29 +139,33 @@ async fn answers_are_what_the_document_promises() {
         ("GET /readyz", "/readyz"),
         (&format!("DELETE /v1/sessions/{id}"), "/v1/sessions/{session}"),
     ] {
-        let got = bed.send(what, &auth, "").await;
-        let method = what.split(' ').next().unwrap().to_ascii_lowercase();
+        let response = api.send(request_line, &auth, "").await;
+        let method = request_line.split(' ').next().unwrap().to_ascii_lowercase();
         let responses = &document["paths"][template][&method]["responses"];
-        let described = responses.get(got.status.to_string()).unwrap_or(&responses["default"]);
+        let described = responses.get(response.status.to_string()).unwrap_or(&responses["default"]);
         let schema = &described["content"]["application/json"]["schema"];
-        assert!(schema.is_object(), "{what} answers {} without a schema", got.status);
-        let mut whole = document.clone();
+        assert!(schema.is_object(), "{request_line} answers {} without a schema", response.status);
+
+        let mut root = document.clone();
         for (name, value) in schema.as_object().unwrap() {
-            whole[name] = value.clone();
+            root[name] = value.clone();
         }
-        let validator = jsonschema::draft202012::new(&whole).unwrap();
-        let errors: Vec<_> = validator.iter_errors(&got.json()).map(|e| e.to_string()).collect();
-        assert!(errors.is_empty(), "{what}: {errors:?} in {}", got.json());
+        let validator = jsonschema::draft202012::new(&root).unwrap();
+        let errors: Vec<_> =
+            validator.iter_errors(&response.json()).map(|e| e.to_string()).collect();
+        assert!(errors.is_empty(), "{request_line}: {errors:?} in {}", response.json());
     }
 }
 
-/// Each operation of the latest release, with its parameters and the fields of its requests and answers.
+/// Every operation of the latest release, with its parameters and the fields of its request and
+/// responses.
 const RELEASED: &str = include_str!("../../../../tests/released/eed0aaf.api.txt");
 
 #[tokio::test]
 async fn everything_that_was_released_is_still_described() {
-    let bed = Bed::new().await;
-    let document = bed.get("/openapi.json").await.json();
+    let api = Bed::new().await;
+    let document = api.get("/openapi.json").await.json();
+
     let mut described = BTreeSet::new();
     for (template, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
@@ -157,47 +174,54 @@ async fn everything_that_was_released_is_still_described() {
                 let part = |key: &str| parameter[key].as_str().unwrap().to_owned();
                 described.insert(format!("{name} {} {}", part("in"), part("name")));
             }
-            let answers = operation["responses"].as_object().unwrap().iter();
-            let answers = answers.map(|(status, answer)| (status.as_str(), answer));
-            for (place, body) in answers.chain([("request", &operation["requestBody"])]) {
-                for content in body["content"].as_object().into_iter().flat_map(|all| all.values())
+
+            let responses = operation["responses"].as_object().unwrap().iter();
+            let responses = responses.map(|(status, response)| (status.as_str(), response));
+            for (location, body) in responses.chain([("request", &operation["requestBody"])]) {
+                for content in body["content"]
+                    .as_object()
+                    .into_iter()
+                    .flat_map(|content_types| content_types.values())
                 {
-                    let prefix = format!("{name} {place} ");
+                    let prefix = format!("{name} {location} ");
                     collect_fields(&document, &content["schema"], &prefix, &[], &mut described);
                 }
             }
             described.insert(name);
         }
     }
+
     let missing: Vec<_> = RELEASED.lines().filter(|line| !described.contains(*line)).collect();
     assert!(missing.is_empty(), "{missing:#?}");
 }
 
-/// Collects the fields of a schema, each with the names of the fields around it; `around` has the references that led here.
+/// Collects the dotted paths of all fields in `schema`. `visited` holds the references that led
+/// here, to stop at cycles.
 fn collect_fields(
     document: &Value,
     schema: &Value,
     prefix: &str,
-    around: &[&str],
+    visited: &[&str],
     into: &mut BTreeSet<String>,
 ) {
     if let Some(reference) = schema["$ref"].as_str() {
-        if !around.contains(&reference) {
+        if !visited.contains(&reference) {
             let schema = document.pointer(reference.strip_prefix('#').unwrap()).unwrap();
-            collect_fields(document, schema, prefix, &[around, &[reference]].concat(), into);
+            collect_fields(document, schema, prefix, &[visited, &[reference]].concat(), into);
         }
         return;
     }
+
     for part in ["allOf", "oneOf", "anyOf"] {
         for schema in schema[part].as_array().into_iter().flatten() {
-            collect_fields(document, schema, prefix, around, into);
+            collect_fields(document, schema, prefix, visited, into);
         }
     }
     for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
         into.insert(format!("{prefix}{name}"));
-        collect_fields(document, schema, &format!("{prefix}{name}."), around, into);
+        collect_fields(document, schema, &format!("{prefix}{name}."), visited, into);
     }
     if schema["items"].is_object() {
-        collect_fields(document, &schema["items"], &format!("{prefix}[]."), around, into);
+        collect_fields(document, &schema["items"], &format!("{prefix}[]."), visited, into);
     }
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::Bed;
 
-/// Every route whose answer is a stream that the service `web` or `/services/web` changes.
+/// Every streaming route that reports changes to the service `web`.
 const STREAMS: [&str; 5] = [
     "GET /v1/watch?watch=subtree:/services/web",
     "GET /v1/services/web/subscribe",
@@ -13,81 +13,90 @@ const STREAMS: [&str; 5] = [
     "POST /v1/watch",
 ];
 
-/// Begins a stream, and returns it after the first event.
-async fn begin(bed: &Bed, what: &str, login: &[(&str, &str)]) -> BodyDataStream {
-    let body = if what.starts_with("POST") { r#"{"services":[{"name":"web"}]}"# } else { "" };
-    let response = bed.raw(what, login, body).await;
-    assert_eq!(response.status(), 200, "{what}");
+/// Opens a stream, and returns it after its first event.
+async fn begin(api: &Bed, request_line: &str, credentials: &[(&str, &str)]) -> BodyDataStream {
+    let body =
+        if request_line.starts_with("POST") { r#"{"services":[{"name":"web"}]}"# } else { "" };
+    let response = api.raw(request_line, credentials, body).await;
+    assert_eq!(response.status(), 200, "{request_line}");
+
     let mut stream = response.into_body().into_data_stream();
     while !stream.next().await.unwrap().unwrap().windows(5).any(|bytes| bytes == b"data:") {}
     stream
 }
 
-/// Changes the service, as the superuser.
-async fn change(bed: &Bed, id: &str) {
+/// Changes the service by registering the instance `id` as the superuser.
+async fn change(api: &Bed, id: &str) {
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     let uri = format!("POST /v1/znodes/services/web/providers/{id}?parents=true");
     let provider = json!({"host": "10.0.0.1", "port": 80}).to_string();
-    assert_eq!(bed.send(&uri, &superuser, provider).await.status, 201);
+    assert_eq!(api.send(&uri, &superuser, provider).await.status, 201);
 }
 
-/// Follows a service as a user with a new token, does something, changes the service, and returns which streams tell it.
-async fn told_after(bed: &Bed, id: &str, end: impl AsyncFnOnce(&str)) -> Vec<&'static str> {
-    let token = bed.post("/v1/access/tokens", json!({ "user": "ann" }).to_string()).await.json();
+/// Opens every stream with a new token, calls `action` with the token's ID, and changes the
+/// service. Returns the streams that still deliver the change.
+async fn told_after(api: &Bed, id: &str, action: impl AsyncFnOnce(&str)) -> Vec<&'static str> {
+    let token = api.post("/v1/access/tokens", json!({ "user": "ann" }).to_string()).await.json();
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
     let mut streams = Vec::new();
-    for what in STREAMS {
-        streams.push((what, begin(bed, what, &[("authorization", &bearer)]).await));
+    for request_line in STREAMS {
+        streams.push((request_line, begin(api, request_line, &[("authorization", &bearer)]).await));
     }
-    end(token["id"].as_str().unwrap()).await;
-    change(bed, id).await;
-    let mut told = Vec::new();
-    for (what, mut stream) in streams {
+
+    action(token["id"].as_str().unwrap()).await;
+    change(api, id).await;
+
+    let mut live = Vec::new();
+    for (request_line, mut stream) in streams {
         if stream.next().await.is_some() {
-            told.push(what);
+            live.push(request_line);
         }
     }
-    told
+    live
 }
 
 #[tokio::test]
 async fn every_stream_ends_with_its_token_and_with_its_user() {
-    let bed = Bed::new().await;
-    change(&bed, "first").await;
-    let ann =
-        async || assert_eq!(bed.send("PUT /v1/access/users/ann", &[], "{}").await.status, 200);
-    let remove = async |what: String| {
-        let uri = format!("DELETE /v1/access/{what}?reason=r");
-        assert_eq!(bed.send(&uri, &[], "").await.status, 200);
+    let api = Bed::new().await;
+    change(&api, "first").await;
+    let create_ann =
+        async || assert_eq!(api.send("PUT /v1/access/users/ann", &[], "{}").await.status, 200);
+    let remove = async |resource: String| {
+        let uri = format!("DELETE /v1/access/{resource}?reason=r");
+        assert_eq!(api.send(&uri, &[], "").await.status, 200);
     };
-    ann().await;
-    assert_eq!(told_after(&bed, "a", async |_| {}).await, STREAMS);
-    let revoked = told_after(&bed, "b", async |id| remove(format!("tokens/{id}")).await);
+
+    create_ann().await;
+    assert_eq!(told_after(&api, "a", async |_| {}).await, STREAMS);
+    let revoked = told_after(&api, "b", async |id| remove(format!("tokens/{id}")).await);
     assert_eq!(revoked.await, [""; 0]);
-    // A new user with the same name is another user.
-    let replaced = told_after(&bed, "c", async |_| {
+
+    // A new user with the same name is a different user.
+    let replaced = told_after(&api, "c", async |_| {
         remove("users/ann".to_owned()).await;
-        ann().await;
+        create_ann().await;
     });
     assert_eq!(replaced.await, [""; 0]);
 }
 
 #[tokio::test]
-async fn a_stream_without_a_login_ends_when_logins_are_required() {
-    let bed = Bed::new().await;
-    change(&bed, "first").await;
+async fn anonymous_streams_end_when_authentication_becomes_mandatory() {
+    let api = Bed::new().await;
+    change(&api, "first").await;
     let mut streams = Vec::new();
-    for what in STREAMS {
-        streams.push((what, begin(&bed, what, &[]).await));
+    for request_line in STREAMS {
+        streams.push((request_line, begin(&api, request_line, &[]).await));
     }
+
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
-    let required = bed.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
+    let required = api.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
     assert_eq!(required.status, 200);
-    change(&bed, "a").await;
-    for (what, mut stream) in streams {
-        while let Some(piece) = stream.next().await {
-            let piece = String::from_utf8(piece.unwrap().to_vec()).unwrap();
-            assert!(!piece.contains("10.0.0.1"), "{what}: {piece}");
+    change(&api, "a").await;
+
+    for (request_line, mut stream) in streams {
+        while let Some(chunk) = stream.next().await {
+            let chunk = String::from_utf8(chunk.unwrap().to_vec()).unwrap();
+            assert!(!chunk.contains("10.0.0.1"), "{request_line}: {chunk}");
         }
     }
 }

@@ -4,20 +4,20 @@ use serde_json::{Value, json};
 
 use super::{Bed, Got};
 
-/// Reads lists up to the next, and what else comes before it.
+/// Reads the events of a list stream.
 struct Lists {
     stream: axum::body::BodyDataStream,
     buffer: String,
 }
 
 impl Lists {
-    async fn open(bed: &Bed, uri: &str, headers: &[(&str, &str)]) -> Lists {
-        let response = bed.raw(&format!("GET {uri}"), headers, "").await;
+    async fn open(api: &Bed, uri: &str, headers: &[(&str, &str)]) -> Lists {
+        let response = api.raw(&format!("GET {uri}"), headers, "").await;
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         Lists { stream: response.into_body().into_data_stream(), buffer: String::new() }
     }
 
-    /// Returns the next event as it stands.
+    /// Returns the raw text of the next event that has data.
     async fn next(&mut self) -> String {
         loop {
             if let Some((event, rest)) = self.buffer.split_once("\n\n") {
@@ -28,9 +28,10 @@ impl Lists {
                 }
                 continue;
             }
-            let piece = futures::StreamExt::next(&mut self.stream).await;
-            let piece = piece.expect("the stream goes on").unwrap();
-            self.buffer.push_str(std::str::from_utf8(&piece).unwrap());
+
+            let chunk = futures::StreamExt::next(&mut self.stream).await;
+            let chunk = chunk.expect("the stream goes on").unwrap();
+            self.buffer.push_str(std::str::from_utf8(&chunk).unwrap());
         }
     }
 
@@ -44,88 +45,105 @@ impl Lists {
 }
 
 fn ids(list: &Value) -> Vec<&str> {
-    list["providers"].as_array().unwrap().iter().map(|it| it["id"].as_str().unwrap()).collect()
+    list["providers"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|provider| provider["id"].as_str().unwrap())
+        .collect()
 }
 
 #[tokio::test]
-async fn a_service_is_told_of_as_a_whole_now_and_after_every_change() {
-    let bed = Bed::new().await;
-    let (_, token) = bed.session().await;
+async fn the_full_list_is_sent_initially_and_after_every_change() {
+    let api = Bed::new().await;
+    let (_, token) = api.session().await;
     let accept = [("accept", "text/html;q=0.5, text/event-stream")];
-    let mut lists = Lists::open(&bed, "/v1/services/web", &accept).await;
+    let mut lists = Lists::open(&api, "/v1/services/web", &accept).await;
     assert_eq!(ids(&lists.list().await), [""; 0], "it may begin before the service does");
-    let one = |id: &str| json!({"id": id, "host": "h", "port": 1});
-    assert_eq!(bed.register(&token, "web", one("a")).await.status, 201);
+
+    let instance = |id: &str| json!({"id": id, "host": "h", "port": 1});
+    assert_eq!(api.register(&token, "web", instance("a")).await.status, 201);
     assert_eq!(ids(&lists.list().await), ["a"]);
-    assert_eq!(bed.register(&token, "other", one("x")).await.status, 201);
-    assert_eq!(bed.register(&token, "web", one("b")).await.status, 201);
-    let told = lists.list().await;
-    assert_eq!(told, bed.get("/v1/services/web").await.json(), "in the form of a plain answer");
+    assert_eq!(api.register(&token, "other", instance("x")).await.status, 201);
+    assert_eq!(api.register(&token, "web", instance("b")).await.status, 201);
+    let list = lists.list().await;
+    assert_eq!(list, api.get("/v1/services/web").await.json(), "in the form of a plain answer");
 
     // A client that reads late gets only the latest list.
     for port in 2..9 {
         let provider = json!({"id": "b", "host": "h", "port": port});
-        assert_eq!(bed.register(&token, "web", provider).await.status, 200);
+        assert_eq!(api.register(&token, "web", provider).await.status, 200);
     }
-    let gone = "DELETE /v1/services/web/providers/a";
-    assert_eq!(bed.send(gone, &[("roost-session", &token)], "").await.status, 200);
+    let deregister = "DELETE /v1/services/web/providers/a";
+    assert_eq!(api.send(deregister, &[("roost-session", &token)], "").await.status, 200);
     let latest = lists.list().await;
     assert_eq!((ids(&latest), &latest["providers"][0]["port"]), (vec!["b"], &json!(8)));
+
     tokio::time::pause();
-    // Less than the session lives on.
+    // Wait for less than the session timeout.
     let more = tokio::time::timeout(Duration::from_secs(3), lists.next()).await;
     assert!(more.is_err(), "there is nothing more to tell: {more:?}");
-    // The client has followed another cluster, which was at a later zxid.
+
+    // This client was subscribed to another cluster, which had a higher zxid.
     let later = [("last-event-id", "1000000")];
-    let mut anew = Lists::open(&bed, "/v1/services/web?watch=true", &later).await;
-    assert_eq!(ids(&anew.list().await), ["b"]);
-    let mut quiet = Lists::open(&bed, "/v1/services/none?watch=true", &[]).await;
+    let mut resumed = Lists::open(&api, "/v1/services/web?watch=true", &later).await;
+    assert_eq!(ids(&resumed.list().await), ["b"]);
+
+    let mut quiet = Lists::open(&api, "/v1/services/none?watch=true", &[]).await;
     assert_eq!(ids(&quiet.list().await), [""; 0]);
     assert!(quiet.next().await.contains("event: progress"), "a sign of life");
 }
 
 #[tokio::test]
 async fn a_stream_of_lists_obeys_the_same_filters_and_rules_as_a_plain_read() {
-    let bed = Bed::new().await;
-    let (_, token) = bed.session().await;
+    let api = Bed::new().await;
+    let (_, token) = api.session().await;
     for (id, group) in [("a", "red"), ("b", "blue")] {
         let provider = json!({"id": id, "host": "h", "port": 1, "group": group});
-        assert_eq!(bed.register(&token, "web", provider).await.status, 201);
+        assert_eq!(api.register(&token, "web", provider).await.status, 201);
     }
-    let mut red = Lists::open(&bed, "/v1/services/web?watch=true&group=red", &[]).await;
+
+    let mut red = Lists::open(&api, "/v1/services/web?watch=true&group=red", &[]).await;
     assert_eq!(ids(&red.list().await), ["a"]);
-    let mut healthy = Lists::open(&bed, "/v1/services/web?watch=true&healthy_only=true", &[]).await;
+
+    let mut healthy = Lists::open(&api, "/v1/services/web?watch=true&healthy_only=true", &[]).await;
     assert_eq!(ids(&healthy.list().await), ["a", "b"]);
-    super::health::found_at(&bed, "/services/web/providers/b", false).await;
+    super::health::found_at(&api, "/services/web/providers/b", false).await;
     assert_eq!(ids(&healthy.list().await), ["a"]);
+
+    // Generated clients accept both types, and get plain JSON.
     let generated = [("accept", "application/json, text/event-stream")];
-    let plain = bed.send("GET /v1/services/web", &generated, "").await;
+    let plain = api.send("GET /v1/services/web", &generated, "").await;
     assert_eq!(plain.header("content-type"), Some("application/json"));
-    let refused = |got: Got| got.error();
-    let since = bed.get("/v1/services/web?watch=true&since=1").await;
-    assert_eq!(refused(since), (400, "bad_arguments".to_owned()));
-    let layout = bed.get("/v1/services/web?watch=true&layout=none").await;
-    assert_eq!(refused(layout), (400, "bad_arguments".to_owned()));
+
+    let error_of = |response: Got| response.error();
+    let since = api.get("/v1/services/web?watch=true&since=1").await;
+    assert_eq!(error_of(since), (400, "bad_arguments".to_owned()));
+    let layout = api.get("/v1/services/web?watch=true&layout=none").await;
+    assert_eq!(error_of(layout), (400, "bad_arguments".to_owned()));
+
+    // Revoking read access rejects new streams, and ends open ones at the next change.
     let rules = r#"{"acl":[{"perms":"cdwa","scheme":"world","id":"anyone"}]}"#;
     let acl = "PUT /v1/acl/services/web/providers";
-    assert_eq!(bed.send(acl, &[], rules).await.status, 200);
-    let closed = bed.get("/v1/services/web?watch=true").await;
-    assert_eq!(refused(closed), (403, "no_auth".to_owned()));
-    assert_eq!(bed.register(&token, "web", json!({"host": "h", "port": 2})).await.status, 201);
+    assert_eq!(api.send(acl, &[], rules).await.status, 200);
+    let denied = api.get("/v1/services/web?watch=true").await;
+    assert_eq!(error_of(denied), (403, "no_auth".to_owned()));
+    assert_eq!(api.register(&token, "web", json!({"host": "h", "port": 2})).await.status, 201);
     let end = red.next().await;
     assert!(end.starts_with("event: error\n") && end.contains("no_auth"), "{end}");
 }
 
 #[tokio::test]
-async fn a_service_whose_name_no_layout_allows_is_refused_at_once() {
-    let bed = Bed::new().await;
+async fn an_invalid_service_name_is_rejected_immediately() {
+    let api = Bed::new().await;
     for (namespace, name) in [("", "a\0b"), ("", ""), ("", ".."), ("a/b", "web")] {
         let services = json!([{"name": "web"}, {"name": name, "namespace": namespace}]);
         let body = json!({ "services": services }).to_string();
-        let answer = bed.raw("POST /v1/watch", &[], body).await;
-        assert_eq!(answer.status(), 400, "{namespace:?} {name:?}");
-        assert_eq!(Got::whole(answer).await.error().1, "bad_arguments");
+        let response = api.raw("POST /v1/watch", &[], body).await;
+        assert_eq!(response.status(), 400, "{namespace:?} {name:?}");
+        assert_eq!(Got::whole(response).await.error().1, "bad_arguments");
     }
-    let lists = bed.raw("GET /v1/services/a%00b?watch=true", &[], "").await;
+
+    let lists = api.raw("GET /v1/services/a%00b?watch=true", &[], "").await;
     assert_eq!(lists.status(), 400);
 }

@@ -1,5 +1,5 @@
-//! What instances have in common is kept once for each revision: a thousand instances of a hundred interfaces that register by
-//! application take about as much as one of them says, and not a thousand times that.
+//! Shared metadata is stored once per revision. A thousand instances with a hundred interfaces that
+//! register by application need about one copy of the metadata, not a thousand.
 
 use std::collections::BTreeSet;
 
@@ -25,19 +25,20 @@ fn host(n: usize) -> String {
     format!("10.1.{}.{}", n / 250, n % 250)
 }
 
-/// What an application of Dubbo says of all its interfaces.
+/// Returns the metadata in which a Dubbo application describes all of its interfaces.
 fn metadata(revision: &str) -> String {
-    let one = |n: usize| {
+    let describe = |n: usize| {
         let params =
             json!({"methods": METHODS, "timeout": "3000", "retries": "2", "side": "provider"});
-        let about = json!({"name": interface(n), "protocol": "dubbo", "params": params});
-        (interface(n), about)
+        let description = json!({"name": interface(n), "protocol": "dubbo", "params": params});
+        (interface(n), description)
     };
-    let services: serde_json::Map<_, _> = (0..INTERFACES).map(one).collect();
+    let services: serde_json::Map<_, _> = (0..INTERFACES).map(describe).collect();
     json!({"app": "pay", "revision": revision, "services": services}).to_string()
 }
 
-/// Each of so many instances registers each interface, with everything that consumers need to know.
+/// Builds a tree in which each of `instances` registers every interface, with all of its
+/// parameters.
 fn by_interface(instances: usize) -> Tree {
     let mut tree = Tree::new();
     let sessions: Vec<SessionId> = (0..instances).map(|_| open(&mut tree)).collect();
@@ -55,41 +56,44 @@ fn by_interface(instances: usize) -> Tree {
     tree
 }
 
-/// Each instance registers itself, says which revision it is of, and that is written down once. Returns also how many bytes
-/// the instances take by themselves, with their paths.
+/// Builds a tree in which each instance registers once and refers to a revision, whose metadata is
+/// stored once. Also returns the bytes that the instances themselves take, including their paths.
 fn by_application() -> (Tree, usize) {
-    let (mut tree, mut own) = (Tree::new(), 0);
+    let (mut tree, mut instance_bytes) = (Tree::new(), 0);
     let sessions: Vec<SessionId> = (0..INSTANCES).map(|_| open(&mut tree)).collect();
-    let at = format!("/dubbo/metadata/pay/{REVISION}");
-    create(&mut tree, SessionId::NONE, &at, &metadata(REVISION));
+
+    let metadata_path = format!("/dubbo/metadata/pay/{REVISION}");
+    create(&mut tree, SessionId::NONE, &metadata_path, &metadata(REVISION));
     for interface in (0..INTERFACES).map(interface) {
         create(&mut tree, SessionId::NONE, &format!("/dubbo/mapping/{interface}"), "pay");
     }
+
     for (n, session) in sessions.iter().enumerate() {
         let payload = json!({"metadata": {"dubbo.metadata.revision": REVISION}});
-        let says = json!({"address": host(n), "port": 20880, "payload": payload}).to_string();
+        let data = json!({"address": host(n), "port": 20880, "payload": payload}).to_string();
         let path = format!("/services/pay/{}:20880", host(n));
-        own += path.len() + says.len();
-        create(&mut tree, *session, &path, &says);
+        instance_bytes += path.len() + data.len();
+        create(&mut tree, *session, &path, &data);
     }
-    (tree, own)
+    (tree, instance_bytes)
 }
 
-/// Returns the bytes of what is in a tree beyond what is always there.
+/// Returns how many more data bytes `tree` has than an empty tree.
 fn bytes(tree: &Tree) -> usize {
     (tree.data_bytes() - Tree::new().data_bytes()) as usize
 }
 
-/// Checks that a state is no more than one copy of the metadata and what the instances say by themselves, and three tenths.
-fn is_kept_once(taken: usize, copy: usize, own: usize) {
-    assert!(taken >= copy + own, "{taken} bytes are less than {copy} and {own}");
-    assert!(10 * taken <= 13 * (copy + own), "{taken} bytes for {copy} of metadata and {own}");
+/// Asserts that `used` bytes exceed one copy of the metadata plus the instances' own bytes by at
+/// most 30%.
+fn is_kept_once(used: usize, copy: usize, own: usize) {
+    assert!(used >= copy + own, "{used} bytes are less than {copy} and {own}");
+    assert!(10 * used <= 13 * (copy + own), "{used} bytes for {copy} of metadata and {own}");
 }
 
 #[test]
-fn to_register_by_application_takes_one_copy_of_the_metadata_and_by_interface_all_of_them() {
+fn registering_by_application_stores_the_metadata_only_once() {
     let ((by_application, own), copy) = (by_application(), metadata(REVISION).len());
-    // Registration by interface is slow to test, so a fiftieth of the instances has to do.
+    // Registering by interface is slow, so test it with a fiftieth of the instances.
     let few = INSTANCES / 50;
     let by_interface = bytes(&by_interface(few));
     is_kept_once(bytes(&by_application), copy, own);
@@ -98,65 +102,77 @@ fn to_register_by_application_takes_one_copy_of_the_metadata_and_by_interface_al
 }
 
 #[tokio::test]
-async fn every_interface_of_an_application_leads_to_the_one_copy_of_its_metadata() {
-    let bed = Bed::over(Node::holding(by_application().0).await);
+async fn every_interface_of_an_application_refers_to_the_same_metadata() {
+    let api = Bed::over(Node::holding(by_application().0).await);
     for service in [interface(0), interface(INTERFACES - 1), "pay".to_owned()] {
-        let view = bed.get(&format!("/v1/services/{service}")).await.json();
+        let view = api.get(&format!("/v1/services/{service}")).await.json();
         let providers = view["providers"].as_array().unwrap();
         assert_eq!(providers.len(), INSTANCES, "{service}");
-        let revisions: BTreeSet<_> =
-            providers.iter().map(|one| one["metadata_revision"].as_str().unwrap()).collect();
+        let revisions: BTreeSet<_> = providers
+            .iter()
+            .map(|provider| provider["metadata_revision"].as_str().unwrap())
+            .collect();
         assert_eq!(revisions, BTreeSet::from([REVISION]));
     }
-    let got = bed.get(&format!("/v1/services/pay/metadata/{REVISION}")).await.json();
-    assert_eq!(got["path"], format!("/dubbo/metadata/pay/{REVISION}"));
-    assert_eq!(got["data"], metadata(REVISION));
+
+    let body = api.get(&format!("/v1/services/pay/metadata/{REVISION}")).await.json();
+    assert_eq!(body["path"], format!("/dubbo/metadata/pay/{REVISION}"));
+    assert_eq!(body["data"], metadata(REVISION));
 }
 
 #[tokio::test]
-async fn a_revision_that_is_kept_through_the_interface_is_kept_once_however_many_say_it() {
-    let bed = Bed::new().await;
-    let (_, token) = bed.session().await;
+async fn a_revision_stored_through_the_api_is_stored_only_once() {
+    let api = Bed::new().await;
+    let (_, token) = api.session().await;
     let auth = [("roost-session", token.as_str())];
-    let before = bed.node.local().data_bytes();
-    let taken = || (bed.node.local().data_bytes() - before) as usize;
+    let before = api.node.local().data_bytes();
+    let used = || (api.node.local().data_bytes() - before) as usize;
+
     let put = async |revision: &str| {
         let uri = format!("PUT /v1/services/pay/metadata/{revision}");
-        bed.send(&uri, &[], metadata(revision)).await.status
+        api.send(&uri, &[], metadata(revision)).await.status
     };
     let register = async |revision: &str| {
         let provider = |n: usize| {
             let host = host(n);
             json!({"service": "pay", "host": host, "port": 80, "metadata_revision": revision})
         };
-        let all: Vec<Value> = (0..INSTANCES).map(provider).collect();
-        let body = json!({ "providers": all }).to_string();
-        assert_eq!(bed.send("POST /v1/register", &auth, body).await.status, 200);
+        let providers_json: Vec<Value> = (0..INSTANCES).map(provider).collect();
+        let body = json!({ "providers": providers_json }).to_string();
+        assert_eq!(api.send("POST /v1/register", &auth, body).await.status, 200);
     };
+
     assert_eq!(put("r1").await, 201);
     register("r1").await;
-    let tree = bed.node.local();
+    let tree = api.node.local();
     let instances = tree.descendants("/services/pay/providers");
     let bytes = |data: &Data| data.len();
     let own =
         instances.map(|(path, znode)| path.as_str().len() + znode.data().map_or(0, bytes)).sum();
-    is_kept_once(taken(), metadata("r1").len(), own);
+    is_kept_once(used(), metadata("r1").len(), own);
 
-    // Every instance may say it at its start; the next release says another one, once.
-    let one = taken();
+    // Every instance may store the same revision at startup, at no cost. The next release adds one
+    // more copy.
+    let after_first = used();
     for _ in 0..10 {
         assert_eq!(put("r1").await, 200);
     }
-    assert_eq!(taken(), one);
+    assert_eq!(used(), after_first);
+
     assert_eq!(put("r2").await, 201);
     register("r2").await;
     let path = "/services/pay/metadata/r2".len();
-    assert_eq!(taken(), one + metadata("r2").len() + path);
+    assert_eq!(used(), after_first + metadata("r2").len() + path);
+
     for revision in ["r1", "r2"] {
-        let got = bed.get(&format!("/v1/services/pay/metadata/{revision}")).await.json();
-        assert_eq!(got["data"], metadata(revision));
+        let reply = api.get(&format!("/v1/services/pay/metadata/{revision}")).await.json();
+        assert_eq!(reply["data"], metadata(revision));
     }
-    let view = bed.get("/v1/services/pay").await.json();
+    let view = api.get("/v1/services/pay").await.json();
     let providers = view["providers"].as_array().unwrap();
-    assert!(providers.iter().all(|one| one["metadata_revision"] == "r2"), "{}", providers[0]);
+    assert!(
+        providers.iter().all(|provider| provider["metadata_revision"] == "r2"),
+        "{}",
+        providers[0]
+    );
 }

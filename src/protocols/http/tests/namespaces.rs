@@ -1,5 +1,6 @@
-//! Namespaces over HTTP. A client without access to a namespace cannot list or count its content with any request. The test takes the
-//! requests from the OpenAPI document, so it fails for a new one until somebody has considered it.
+//! Namespace isolation. A client without access to a namespace must not be able to list or count
+//! its content with any request. The test takes the operations from the OpenAPI document, so it
+//! fails for a new one until somebody adds a case for it.
 
 use axum::body::to_bytes;
 use serde_json::{Value, json};
@@ -10,16 +11,17 @@ use super::requests::{Request, lines, operations};
 use super::{Bed, event, pass_until};
 use crate::identity::superuser;
 
-/// Who is let into namespace a, into namespace b, and who operates the registry: `a:a`, `b:b`, `ops:ops`.
+/// The credentials of the owners of namespaces `a` and `b`, and of the registry's operator: `a:a`,
+/// `b:b` and `ops:ops`.
 const A: (&str, &str) = ("authorization", "Basic YTph");
 const B: (&str, &str) = ("authorization", "Basic Yjpi");
 const OPS: (&str, &str) = ("authorization", "Basic b3BzOm9wcw==");
-/// What nobody outside of namespace b is to hear.
+/// Strings that nobody outside namespace `b` may see.
 const SECRETS: [&str; 4] = ["hidden-service", "hidden-instance", "hidden-data", "10.66.66.66"];
 const SERVICE: &str = "/ns/b/services/hidden-service";
 const INSTANCE: &str = "/ns/b/services/hidden-service/providers/hidden-instance";
 
-/// What concerns the cluster and its nodes, and no path of the tree.
+/// Operations that concern the cluster and its nodes, rather than paths in the tree.
 const OF_THE_CLUSTER: [&str; 18] = [
     "post /commands/{name}",
     "delete /v1/access/grants/{name}",
@@ -41,10 +43,14 @@ const OF_THE_CLUSTER: [&str; 18] = [
     "post /v1/cluster/transfer",
 ];
 
-/// A bed with the namespaces and the sessions of the two who are let into one each.
+/// A node with two namespaces, and a session for each owner.
 struct Two {
     bed: Bed,
+
+    /// The token of `a`'s session.
     a: String,
+
+    /// The ID and token of `b`'s session.
     b: (String, String),
 }
 
@@ -52,65 +58,83 @@ fn provider(id: &str, host: &str, label: &str) -> String {
     json!({"id": id, "host": host, "port": 80, "metadata": {"k": label}}).to_string()
 }
 
-/// Two namespaces, each closed by nothing but the list of its own znode, and a closed place for what the registry notes.
+/// Sets up two namespaces, each protected only by the ACL of its own znode. The system znodes under
+/// `/roost` are restricted to the operator.
 async fn two() -> Two {
-    let bed = Bed::new().await;
-    let own = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
-    for (path, who) in [("roost", OPS), ("ns/a", A), ("ns/b", B)] {
-        let made = bed.post(&format!("/v1/znodes/{path}?parents=true"), "").await;
-        assert_eq!(made.status, 201, "{path}");
-        assert_eq!(bed.send(&format!("PUT /v1/acl/{path}"), &[who], own).await.status, 200);
+    let api = Bed::new().await;
+    let owner_only = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
+    for (path, credentials) in [("roost", OPS), ("ns/a", A), ("ns/b", B)] {
+        let created = api.post(&format!("/v1/znodes/{path}?parents=true"), "").await;
+        assert_eq!(created.status, 201, "{path}");
+        assert_eq!(
+            api.send(&format!("PUT /v1/acl/{path}"), &[credentials], owner_only).await.status,
+            200
+        );
     }
-    let ((_, a), b) = (bed.session().await, bed.session().await);
-    let (_, rival) = bed.session().await;
+
+    let ((_, a), b) = (api.session().await, api.session().await);
+    let (_, rival) = api.session().await;
+
+    // Fill namespace `b` with one of everything that could leak.
     let as_b = [B, ("roost-session", b.1.as_str())];
     let uri = "/v1/ns/b/services/hidden-service";
-    let one = provider("hidden-instance", "10.66.66.66", "hidden-data");
+    let hidden = provider("hidden-instance", "10.66.66.66", "hidden-data");
     let (post, rivals) = (format!("POST {uri}/providers"), [B, ("roost-session", rival.as_str())]);
-    // Another session has the same address, so that there is a conflict.
+    // Another session registers the same address, to create a conflict.
     let other = provider("hidden-instance-too", "10.66.66.66", "hidden-data");
-    assert_eq!(bed.send(&post, &as_b, one).await.status, 201);
-    assert_eq!(bed.send(&post, &rivals, other).await.status, 201);
+    assert_eq!(api.send(&post, &as_b, hidden).await.status, 201);
+    assert_eq!(api.send(&post, &rivals, other).await.status, 201);
+
     let consumer = format!("PUT {uri}/consumers/hidden-instance");
-    assert_eq!(bed.send(&consumer, &as_b, "{}").await.status, 201);
+    assert_eq!(api.send(&consumer, &as_b, "{}").await.status, 201);
     let metadata = "PUT /v1/services/hidden-service/metadata/r1?namespace=b";
-    assert_eq!(bed.send(metadata, &as_b, "hidden-data").await.status, 201);
-    found_at(&bed, INSTANCE, false).await;
+    assert_eq!(api.send(metadata, &as_b, "hidden-data").await.status, 201);
+    found_at(&api, INSTANCE, false).await;
     let drain =
         json!({"deadline_ms": 600_000, "wait": "none", "reason": "hidden-data"}).to_string();
-    let drained = bed.send(&format!("{post}/hidden-instance-too/drain"), &as_b, drain).await;
+    let drained = api.send(&format!("{post}/hidden-instance-too/drain"), &as_b, drain).await;
     assert_eq!(drained.status, 200, "{}", drained.json());
+
     let as_a = [A, ("roost-session", a.as_str())];
-    let made = provider("instance", "10.0.0.1", "data");
-    assert_eq!(bed.send("POST /v1/ns/a/services/web/providers", &as_a, made).await.status, 201);
-    Two { bed, a, b }
+    let visible = provider("instance", "10.0.0.1", "data");
+    assert_eq!(api.send("POST /v1/ns/a/services/web/providers", &as_a, visible).await.status, 201);
+    Two { bed: api, a, b }
 }
 
 impl Two {
-    /// Asks as somebody, and returns the status, and the body or the first event of a stream as text.
-    async fn ask(&self, who: (&str, &str), token: &str, what: &str, body: &str) -> (u16, String) {
-        let headers = [who, ("roost-session", token)];
-        let response = self.bed.raw(what, &headers, body.to_owned()).await;
+    /// Sends a request with the given credentials and session. Returns the status, and the body or,
+    /// for a stream, its first event.
+    async fn ask(
+        &self,
+        credentials: (&str, &str),
+        token: &str,
+        request_line: &str,
+        body: &str,
+    ) -> (u16, String) {
+        let headers = [credentials, ("roost-session", token)];
+        let response = self.bed.raw(request_line, &headers, body.to_owned()).await;
         let status = response.status().as_u16();
+
         let kind = response.headers().get("content-type").map(|kind| kind.to_str().unwrap());
         if kind.is_some_and(|kind| kind.starts_with("text/event-stream")) {
             let mut stream = response.into_body().into_data_stream();
             let (kind, _, data) = event(&mut stream, &mut String::new()).await;
             return (status, format!("{kind} {data}"));
         }
+
         let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
         (status, String::from_utf8(body.to_vec()).unwrap())
     }
 }
 
-/// Returns the secrets in an answer that are not in the request.
-fn revealed(request: &str, answer: &str) -> Vec<&'static str> {
-    let is_revealed = |secret: &&str| answer.contains(*secret) && !request.contains(*secret);
+/// Returns the secrets that appear in `response`, but not in `request`.
+fn revealed(request: &str, response: &str) -> Vec<&'static str> {
+    let is_revealed = |secret: &&str| response.contains(*secret) && !request.contains(*secret);
     SECRETS.into_iter().filter(is_revealed).collect()
 }
 
 #[tokio::test]
-async fn no_operation_tells_of_a_namespace_that_one_is_not_let_into() {
+async fn no_operation_leaks_a_foreign_namespace() {
     let two = two().await;
     let (session, b) = &two.b;
     let override_of_b =
@@ -118,9 +142,10 @@ async fn no_operation_tells_of_a_namespace_that_one_is_not_let_into() {
     let set = "PUT /v1/policies/overrides/of-b";
     let set = two.bed.send(set, &[OPS], override_of_b.to_string()).await;
     assert_eq!(set.status, 200, "{}", set.json());
-    let is_done =
-        || two.bed.node.local().get("/roost/effects").is_some_and(|all| all.num_children() > 0);
-    pass_until(&two.bed.node, "the override has its effect", is_done).await;
+    let has_effect = || {
+        two.bed.node.local().get("/roost/effects").is_some_and(|effects| effects.num_children() > 0)
+    };
+    pass_until(&two.bed.node, "the override has its effect", has_effect).await;
 
     let document = two.bed.get("/openapi.json").await.json();
     let row = |line: &str| {
@@ -128,27 +153,29 @@ async fn no_operation_tells_of_a_namespace_that_one_is_not_let_into() {
         (status.parse::<u16>().unwrap(), Request::parse(&request.replace("SESSION", session)))
     };
     let rows: Vec<_> = lines(include_str!("namespaces.txt")).map(row).collect();
-    let thought_of = rows.iter().map(|(_, request)| request.operation(&document));
-    let thought_of = thought_of.chain(OF_THE_CLUSTER.map(str::to_owned)).collect();
-    assert_eq!(operations(&document), thought_of, "each has a row, and each row is one");
+    let covered = rows.iter().map(|(_, request)| request.operation(&document));
+    let covered = covered.chain(OF_THE_CLUSTER.map(str::to_owned)).collect();
+    assert_eq!(operations(&document), covered, "each has a row, and each row is one");
+
     for (status, Request { method, uri, body, .. }) in rows {
-        let (got, answer) = two.ask(A, &two.a, &format!("{method} {uri}"), &body).await;
-        let said = format!("{uri} {body}");
-        assert_eq!(got, status, "{method} {said}: {answer}");
-        assert_eq!(revealed(&said, &answer), [""; 0], "{method} {said}: {answer}");
+        let (actual_status, response) = two.ask(A, &two.a, &format!("{method} {uri}"), &body).await;
+        let sent = format!("{uri} {body}");
+        assert_eq!(actual_status, status, "{method} {sent}: {response}");
+        assert_eq!(revealed(&sent, &response), [""; 0], "{method} {sent}: {response}");
     }
 
-    let numbers = async |who, token: &str| {
-        let list = two.ask(who, token, "GET /v1/ns/b/services", "").await.1;
+    let counts = async |credentials, token: &str| {
+        let list = two.ask(credentials, token, "GET /v1/ns/b/services", "").await.1;
         let services: Value = serde_json::from_str(&list).unwrap();
-        let children = two.ask(who, token, "GET /v1/children/ns?stats=true", "").await.1;
+        let children = two.ask(credentials, token, "GET /v1/children/ns?stats=true", "").await.1;
         let children: Value = serde_json::from_str(&children).unwrap();
         let below = children["children"][1]["stat"]["num_children"].clone();
         (services["services"].as_array().unwrap().len(), below)
     };
-    assert_eq!(numbers(A, &two.a).await, (0, Value::Null));
-    assert_eq!(numbers(B, b).await, (1, json!(1)));
-    // The secrets exist.
+    assert_eq!(counts(A, &two.a).await, (0, Value::Null));
+    assert_eq!(counts(B, b).await, (1, json!(1)));
+
+    // Check that the secrets are really there, by reading them as their owner.
     for uri in [
         "/v1/ns/b/services".to_owned(),
         "/v1/ns/b/services/hidden-service".to_owned(),
@@ -158,91 +185,99 @@ async fn no_operation_tells_of_a_namespace_that_one_is_not_let_into() {
         "/v1/poll?watch=subtree:/".to_owned(),
         format!("/v1/sessions/{session}"),
     ] {
-        let (status, answer) = two.ask(B, b, &format!("GET {uri}"), "").await;
-        assert_eq!(status, 200, "{uri}: {answer}");
-        assert_ne!(revealed(&uri, &answer), [""; 0], "{uri}: {answer}");
+        let (status, response) = two.ask(B, b, &format!("GET {uri}"), "").await;
+        assert_eq!(status, 200, "{uri}: {response}");
+        assert_ne!(revealed(&uri, &response), [""; 0], "{uri}: {response}");
     }
 }
 
 #[tokio::test]
-async fn who_watches_all_there_is_hears_nothing_of_a_namespace_that_he_is_not_let_into() {
+async fn a_watch_on_the_root_gets_no_events_from_a_foreign_namespace() {
     let two = two().await;
     let since = two.bed.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
+
+    // Make many kinds of changes in namespace `b`.
     let (_, b) = &two.b;
     let uri = "/v1/ns/b/services/hidden-service/providers";
-    let made = provider("hidden-instance", "10.66.66.66", "hidden-data-2");
-    assert_eq!(two.ask(B, b, &format!("POST {uri}"), &made).await.0, 200);
+    let updated = provider("hidden-instance", "10.66.66.66", "hidden-data-2");
+    assert_eq!(two.ask(B, b, &format!("POST {uri}"), &updated).await.0, 200);
     let new = provider("new", "10.66.66.66", "hidden-data");
     assert_eq!(two.ask(B, b, &format!("POST {uri}"), &new).await.0, 201);
     assert_eq!(two.ask(B, b, "POST /v1/ns/b/services/other/providers", &new).await.0, 201);
     found_at(&two.bed, INSTANCE, true).await;
     assert_eq!(two.ask(B, b, &format!("POST {uri}/new/drain"), r#"{"wait":"none"}"#).await.0, 200);
-    let gone =
+
+    let removal =
         json!({"instance": format!("{SERVICE}/providers/new"), "block_ms": 1_000}).to_string();
-    let refused = two.ask(B, b, "POST /v1/deregister", &gone).await;
+    let rejected = two.ask(B, b, "POST /v1/deregister", &removal).await;
     assert_eq!(
-        refused.0, 403,
+        rejected.0, 403,
         "who has a namespace may not leave marks outside of it: {}",
-        refused.1
+        rejected.1
     );
-    let by_ops = two.ask(OPS, b, "POST /v1/deregister", &gone).await;
+    let by_ops = two.ask(OPS, b, "POST /v1/deregister", &removal).await;
     assert_eq!(by_ops.0, 403, "nor do operators in it: {}", by_ops.1);
     assert_eq!(two.ask(B, b, &format!("DELETE {uri}/hidden-instance"), "").await.0, 200);
 
     for kind in ["subtree:/", "subtree:/ns", "children:/ns"] {
         let poll = format!("GET /v1/poll?watch={kind}&since={since}");
-        let (status, answer) = two.ask(A, &two.a, &poll, "").await;
-        assert_eq!((status, revealed("", &answer)), (200, vec![]), "{answer}");
-        let heard: Value = serde_json::from_str(&answer).unwrap();
-        assert_eq!(heard["changes"], json!([]), "{kind}: nor that something happened at all");
+        let (status, response) = two.ask(A, &two.a, &poll, "").await;
+        assert_eq!((status, revealed("", &response)), (200, vec![]), "{response}");
+        let polled: Value = serde_json::from_str(&response).unwrap();
+        assert_eq!(polled["changes"], json!([]), "{kind}: nor that something happened at all");
         let seen = two.ask(B, b, &poll, "").await.1;
         assert!(kind == "children:/ns" || !revealed("", &seen).is_empty(), "{kind}: {seen}");
     }
 }
 
 #[tokio::test]
-async fn who_may_not_read_a_service_does_not_learn_which_of_its_sessions_are_held() {
-    let bed = silent(9).await;
-    suspects(&bed, 3).await;
-    let shown = async |headers: &[(&str, &str)]| {
-        let told = bed.send("GET /v1/protection", headers, "").await.json();
-        let services = told["suspects"].as_array().unwrap().iter();
-        let services: usize = services.map(|it| it["services"].as_array().unwrap().len()).sum();
+async fn protection_status_omits_unreadable_services() {
+    let api = silent(9).await;
+    suspects(&api, 3).await;
+    let counts = async |headers: &[(&str, &str)]| {
+        let body = api.send("GET /v1/protection", headers, "").await.json();
+        let services = body["suspects"].as_array().unwrap().iter();
+        let services: usize =
+            services.map(|suspect| suspect["services"].as_array().unwrap().len()).sum();
         (
-            told["suspects"].as_array().unwrap().len(),
+            body["suspects"].as_array().unwrap().len(),
             services,
-            told["services"].as_array().unwrap().len(),
+            body["services"].as_array().unwrap().len(),
         )
     };
-    assert_eq!(shown(&[]).await, (3, 3, 1));
-    let own = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
-    bed.send("PUT /v1/acl/services/web/providers", &[B], own).await;
-    assert_eq!(shown(&[A]).await, (3, 0, 0));
-    assert_eq!(shown(&[B]).await, (3, 3, 1));
+
+    assert_eq!(counts(&[]).await, (3, 3, 1));
+    let owner_only = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
+    api.send("PUT /v1/acl/services/web/providers", &[B], owner_only).await;
+    assert_eq!(counts(&[A]).await, (3, 0, 0));
+    assert_eq!(counts(&[B]).await, (3, 3, 1));
 }
 
 #[tokio::test]
-async fn a_namespace_that_has_used_up_its_quota_refuses_registrations_and_leaves_the_others_theirs()
-{
+async fn an_exhausted_quota_affects_only_its_own_namespace() {
     let two = two().await;
     let used = two.bed.node.local().found_count("/ns/b", &[superuser()]) + 1;
     let limits = format!("count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit={}", used + 1);
     two.bed.post("/v1/znodes/zookeeper/quota/ns/b/zookeeper_limits?parents=true", limits).await;
+
     let (_, b) = &two.b;
-    let register = async |who, token: &str, name: &str, id: &str| {
-        let headers = [who, ("roost-session", token)];
+    let register = async |credentials, token: &str, name: &str, id: &str| {
+        let headers = [credentials, ("roost-session", token)];
         let uri = format!("POST /v1/ns/{name}/services/hidden-service/providers");
         two.bed.send(&uri, &headers, provider(id, "10.0.0.2", "x")).await
     };
+
     assert_eq!(register(B, b, "b", "sixth").await.status, 201);
-    let refused = register(B, b, "b", "seventh").await;
-    assert_eq!(refused.error(), (403, "quota_exceeded".to_owned()));
-    assert_eq!(refused.json()["zk_code"], -125);
-    assert_eq!(refused.header("retry-after"), None, "a retry would be refused, too");
+    let rejected = register(B, b, "b", "seventh").await;
+    assert_eq!(rejected.error(), (403, "quota_exceeded".to_owned()));
+    assert_eq!(rejected.json()["zk_code"], -125);
+    assert_eq!(rejected.header("retry-after"), None, "a retry would be refused, too");
+
     for id in 0..10 {
         assert_eq!(register(A, &two.a, "a", &id.to_string()).await.status, 201);
     }
-    let gone = "DELETE /v1/ns/b/services/hidden-service/providers/sixth";
-    assert_eq!(two.ask(B, b, gone, "").await.0, 200);
+
+    let deregister = "DELETE /v1/ns/b/services/hidden-service/providers/sixth";
+    assert_eq!(two.ask(B, b, deregister, "").await.0, 200);
     assert_eq!(register(B, b, "b", "seventh").await.status, 201);
 }

@@ -1,4 +1,4 @@
-//! A drain counts every consumer, whatever protocol it uses, and operators see each of them.
+//! A drain counts every consumer, whichever protocol it uses, and operators can see each of them.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const LIST: &str = "/services/shop/providers";
 const INSTANCE: &str = "/services/shop/providers/a";
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Clients that follow the service, and whether a drain has to notify them.
+/// The kinds of clients that consume the service, and whether a drain has to notify each.
 const CLIENTS: [(&str, bool); 11] = [
     ("HTTP, a stream of changes", true),
     ("HTTP, a stream of lists", true),
@@ -33,12 +33,13 @@ const CLIENTS: [(&str, bool); 11] = [
     ("Consul, a query for all services", true),
     ("Nacos, gRPC", true),
     ("xDS, a stream", true),
-    // No node knows them between two questions, and the next answer has the drain.
+    // These clients poll, so no node knows about them between requests. Their next response
+    // reflects the drain.
     ("DNS", false),
     ("Eureka", false),
 ];
 
-/// A client that goes on until this is dropped.
+/// A client that runs until this handle is dropped.
 struct Running(JoinHandle<()>);
 
 impl Drop for Running {
@@ -51,13 +52,14 @@ fn run(client: impl Future<Output = ()> + Send + 'static) -> Running {
     Running(tokio::spawn(client))
 }
 
-/// Begins to follow the service as a client.
+/// Starts the client `name` from `CLIENTS`, which subscribes to the service.
 async fn client(ports: &Ports, name: &str) -> Running {
-    let Ports { bed, consul, eureka, dns, zk } = ports;
-    let zxid = bed.node.local().zxid();
-    let stream = async |what: &str, body: String| {
-        let mut pieces = bed.raw(what, &[], body).await.into_body().into_data_stream();
-        run(async move { while pieces.next().await.is_some() {} })
+    let Ports { bed: api, consul, eureka, dns, zk } = ports;
+    let zxid = api.node.local().zxid();
+
+    let stream = async |request_line: &str, body: String| {
+        let mut chunks = api.raw(request_line, &[], body).await.into_body().into_data_stream();
+        run(async move { while chunks.next().await.is_some() {} })
     };
     let query = async |path: &str| {
         let first = get(*consul, path).await.to_lowercase();
@@ -65,6 +67,7 @@ async fn client(ports: &Ports, name: &str) -> Running {
         let (uri, consul) = (format!("{path}?index={index}&wait=50s"), *consul);
         run(async move { drop(get(consul, &uri).await) })
     };
+
     match name {
         "HTTP, a stream of changes" => {
             stream("POST /v1/watch", json!({"services": [{"name": "shop"}]}).to_string()).await
@@ -74,21 +77,21 @@ async fn client(ports: &Ports, name: &str) -> Running {
         }
         "HTTP, a poll" => {
             let uri = format!("/v1/poll?watch=children_data:{LIST}&since={zxid}&wait_ms=60000");
-            let (router, what) = (bed.router.clone(), format!("GET {uri}"));
+            let (router, request_line) = (api.router.clone(), format!("GET {uri}"));
             run(async move {
-                let answer = send(&router, "127.0.0.1", &what, &[], "");
-                assert_eq!(answer.await.status(), 200);
+                let response = send(&router, "127.0.0.1", &request_line, &[], "");
+                assert_eq!(response.await.status(), 200);
             })
         }
         "the SDK" => {
             let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = socket.local_addr().unwrap().to_string();
-            tokio::spawn(bed.server.clone().serve(socket));
+            tokio::spawn(api.server.clone().serve(socket));
             run(async move {
                 let (registry, services) =
                     (Registry::new("test", &[address]).unwrap(), ["shop".to_owned()]);
                 let options = SubscriptionOptions::default();
-                let _follows =
+                let _subscription =
                     sdk::Subscription::start(&[registry], &services, options).await.unwrap();
                 std::future::pending().await
             })
@@ -105,20 +108,20 @@ async fn client(ports: &Ports, name: &str) -> Running {
             let mut client = Connection::connect(*zk, &hello).await.unwrap();
             let watch = |path: &str| PathWatch { path: path.to_owned(), watch: true };
             for read in [ReadOp::GetChildren(watch(LIST)), ReadOp::GetData(watch(INSTANCE))] {
-                let (_, answer) = client.ask(&Request::Read(read)).await.unwrap();
-                answer.unwrap();
+                let (_, response) = client.ask(&Request::Read(read)).await.unwrap();
+                response.unwrap();
             }
             run(async move { while client.next().await.is_ok() {} })
         }
         "Consul, a query for the service" => query("/v1/health/service/shop").await,
         "Consul, a query for all services" => query("/v1/catalog/services").await,
         "Nacos, gRPC" => {
-            let served = nacos::Served::over(bed.node.clone());
+            let served = nacos::Served::over(api.node.clone());
             let mut client = served.connect().await;
             client.introduce().await;
-            let wanted = json!({"serviceName": "shop", "subscribe": true});
+            let subscribe = json!({"serviceName": "shop", "subscribe": true});
             assert_eq!(
-                client.ask("SubscribeServiceRequest", wanted).await.0,
+                client.ask("SubscribeServiceRequest", subscribe).await.0,
                 "SubscribeServiceResponse"
             );
             run(async move {
@@ -128,7 +131,7 @@ async fn client(ports: &Ports, name: &str) -> Running {
             })
         }
         "xDS, a stream" => {
-            let client = xds::Client::new(&xds::served(&bed.node), "10.0.0.7").await;
+            let client = xds::Client::new(&xds::served(&api.node), "10.0.0.7").await;
             client.follow("shop");
             run(client.read())
         }
@@ -143,7 +146,7 @@ async fn client(ports: &Ports, name: &str) -> Running {
     }
 }
 
-/// Returns how many clients follow the service for operators, and for `notify` policies.
+/// Returns the number of subscribers as operators see it, and as `notify` policies count it.
 async fn seen(ports: &Ports) -> (usize, usize) {
     let found = ports.bed.get("/v1/services/shop/subscribers").await.json();
     let (connections, streams) =
@@ -154,41 +157,45 @@ async fn seen(ports: &Ports) -> (usize, usize) {
 #[tokio::test]
 async fn maintenance_by_consul_hides_an_instance_from_the_clients_of_all_protocols() {
     let ports = open(Node::in_memory().await).await;
-    let Ports { consul, eureka, bed, .. } = &ports;
-    let served = nacos::Served::over(bed.node.clone());
+    let Ports { consul, eureka, bed: api, .. } = &ports;
+    let served = nacos::Served::over(api.node.clone());
     let mut client = served.connect().await;
     client.introduce().await;
-    // One program registers with three protocols.
+
+    // One provider registers through three protocols.
     let body = json!({"Name": "shop", "ID": "shop-1", "Address": "10.0.0.7", "Port": 8080});
-    let done = ask(*consul, "PUT /v1/agent/service/register", &body.to_string()).await;
-    assert!(done.starts_with("HTTP/1.1 200"), "{done}");
+    let response = ask(*consul, "PUT /v1/agent/service/register", &body.to_string()).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+
     let body = json!({"instance": {
         "app": "SHOP", "instanceId": "i", "hostName": "h1", "ipAddr": "10.0.0.7", "status": "UP",
         "port": {"$": 8080, "@enabled": "true"}, "dataCenterInfo": {"name": "MyOwn"},
     }});
-    let done = ask(*eureka, "POST /eureka/apps/SHOP", &body.to_string()).await;
-    assert!(done.starts_with("HTTP/1.1 204"), "{done}");
-    let instance = json!({"ip": "10.0.0.7", "port": 8080});
-    let wanted = json!({"serviceName": "shop", "type": "registerInstance", "instance": instance});
-    assert_eq!(client.ask("InstanceRequest", wanted).await.1["resultCode"], 200);
+    let response = ask(*eureka, "POST /eureka/apps/SHOP", &body.to_string()).await;
+    assert!(response.starts_with("HTTP/1.1 204"), "{response}");
 
-    for (is_on, status, count) in [(false, "UP", 1), (true, "OUT_OF_SERVICE", 0), (false, "UP", 1)]
+    let instance = json!({"ip": "10.0.0.7", "port": 8080});
+    let request = json!({"serviceName": "shop", "type": "registerInstance", "instance": instance});
+    assert_eq!(client.ask("InstanceRequest", request).await.1["resultCode"], 200);
+
+    for (enable, status, count) in [(false, "UP", 1), (true, "OUT_OF_SERVICE", 0), (false, "UP", 1)]
     {
-        let uri = format!("PUT /v1/agent/service/maintenance/shop-1?enable={is_on}");
-        let done = ask(*consul, &uri, "").await;
-        assert!(done.starts_with("HTTP/1.1 200"), "{done}");
-        let shown = async {
+        let uri = format!("PUT /v1/agent/service/maintenance/shop-1?enable={enable}");
+        let response = ask(*consul, &uri, "").await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+
+        let wait_until_shown = async {
             loop {
                 let app = get(*eureka, "/eureka/apps/SHOP").await;
-                let wanted = json!({"serviceName": "shop"});
-                let (_, found) = client.ask("ServiceQueryRequest", wanted).await;
+                let request = json!({"serviceName": "shop"});
+                let (_, found) = client.ask("ServiceQueryRequest", request).await;
                 let hosts = found["serviceInfo"]["hosts"].as_array().unwrap().len();
                 if app.contains(&format!("<status>{status}</status>")) && hosts == count {
                     return;
                 }
             }
         };
-        let is_shown = tokio::time::timeout(PATIENCE, shown).await.is_ok();
+        let is_shown = tokio::time::timeout(PATIENCE, wait_until_shown).await.is_ok();
         assert!(is_shown, "{status}");
     }
     ports.bed.stop.cancel();
@@ -202,18 +209,21 @@ async fn a_drain_counts_every_consumer() {
         let instance = json!({"id": "a", "host": "10.0.0.1", "port": 80});
         assert_eq!(ports.bed.register(&token, "shop", instance).await.status, 201);
         let _client = client(&ports, name).await;
-        let following = async {
+
+        let wait_for_subscriber = async {
             while seen(&ports).await != (usize::from(is_notified), usize::from(is_notified)) {
                 tokio::task::yield_now().await;
             }
         };
-        let is_seen = tokio::time::timeout(PATIENCE, following).await.is_ok();
+        let is_seen = tokio::time::timeout(PATIENCE, wait_for_subscriber).await.is_ok();
         assert!(is_seen, "{name}: {:?}", seen(&ports).await);
+
         let drain = format!("POST {}/drain", INSTANCE.replacen("/services", "/v1/services", 1));
-        let wanted = r#"{"deadline_ms":600000,"wait_ms":30000}"#;
-        let drained = ports.bed.send(&drain, &[("roost-session", &token)], wanted).await.json();
+        let body = r#"{"deadline_ms":600000,"wait_ms":30000}"#;
+        let drained = ports.bed.send(&drain, &[("roost-session", &token)], body).await.json();
         let counts = (&drained["notified"], &drained["lagging"]);
         assert_eq!(counts, (&json!(u64::from(is_notified)), &json!(0)), "{name}");
+
         ports.bed.stop.cancel();
         ports.bed.node.stop().await;
     }
