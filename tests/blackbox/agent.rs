@@ -1,4 +1,5 @@
-//! `roost run --check` and `roost render`: programs that know nothing of roost.
+//! Tests `roost run --check` and `roost render`, which integrate applications that know nothing
+//! about roost.
 
 use std::fs;
 
@@ -20,7 +21,8 @@ async fn a_command_is_registered_only_while_its_check_passes() {
     let port = cluster.ports.get(10);
     let check = format!("tcp://127.0.0.1:{port}");
     let addr = format!("127.0.0.1:{port}");
-    let there = client.in_namespace("red");
+    let in_namespace = client.in_namespace("red");
+
     let args = [
         "run",
         "--service",
@@ -39,75 +41,84 @@ async fn a_command_is_registered_only_while_its_check_passes() {
         "sleep",
         "600",
     ];
+
     let mut process =
         Process::roost(&args, &cluster.endpoints(), &log_in(cluster.dir.path(), "run"));
     process.says("the check fails").await;
-    assert_eq!(providers(&there, "web").await, 0, "nobody listens yet");
+    assert_eq!(providers(&in_namespace, "web").await, 0, "nobody listens yet");
+
     for round in 1..=2 {
         let listener = TcpListener::bind(&addr).await.unwrap();
-        eventually("the provider", async || (providers(&there, "web").await == 1).then_some(()))
-            .await;
+        eventually("the provider", async || {
+            (providers(&in_namespace, "web").await == 1).then_some(())
+        })
+        .await;
         assert_eq!(providers(&client, "web").await, 0, "it is of its namespace alone");
         drop(listener);
-        eventually("its end", async || (providers(&there, "web").await == 0).then_some(())).await;
+        eventually("its end", async || (providers(&in_namespace, "web").await == 0).then_some(()))
+            .await;
         assert!(process.ended().is_none(), "the command itself goes on, round {round}");
     }
+
     process.signal(Signal::SIGTERM);
     assert_eq!(process.exit().await.code(), Some(128 + 15));
     assert!(client.sessions().await.unwrap().sessions.is_empty());
 
-    let wrong = roost(
+    let invalid = roost(
         "",
         &["run", "--service", "a", "--addr", "a:1", "--check", "udp://a:1", "--", "true"],
     )
     .await;
-    assert!(wrong.code == 2 && wrong.err.contains("tcp://host:port"), "{wrong:?}");
+    assert!(invalid.code == 2 && invalid.err.contains("tcp://host:port"), "{invalid:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_is_deregistered_before_it_is_asked_to_end() {
+async fn a_command_is_deregistered_before_it_gets_sigterm() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let dir = cluster.dir.path();
-    let (asked, end) = (dir.join("asked"), dir.join("end"));
-    // It finishes its requests.
+    let (got_signal, may_exit) = (dir.join("asked"), dir.join("end"));
+
+    // The server records the signal but keeps running, as if it were finishing its requests.
     let server = format!(
         "trap 'touch {}' TERM; while [ ! -e {} ]; do sleep 0.05; done",
-        asked.display(),
-        end.display()
+        got_signal.display(),
+        may_exit.display()
     );
     let args = ["run", "--service", "web", "--addr", "a:1", "--", "sh", "-c", &server];
     let mut process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "run"));
     eventually("the provider", async || (providers(&client, "web").await == 1).then_some(())).await;
+
     process.signal(Signal::SIGTERM);
-    eventually("the signal", async || asked.exists().then_some(())).await;
+    eventually("the signal", async || got_signal.exists().then_some(())).await;
     assert_eq!(providers(&client, "web").await, 0);
     assert!(process.ended().is_none());
-    fs::write(end, "").unwrap();
+
+    fs::write(may_exit, "").unwrap();
     assert_eq!(process.exit().await.code(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_changes_at_once_cause_at_most_two_executions_and_the_last_state_is_in_the_file()
-{
+async fn a_burst_of_changes_runs_the_command_at_most_twice_and_renders_the_final_state() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let dir = cluster.dir.path().to_owned();
     let (template, output, count) = (dir.join("web.j2"), dir.join("web.conf"), dir.join("count"));
     fs::write(&template, "{% for p in service('web') %}\n{{ p.addr }}\n{% endfor %}\n").unwrap();
+
     let session = client.open_session(60_000).await.unwrap();
     let owner = client.with_session(&session.token).in_namespace("red");
-    let at = |port| Registration {
+    let registration_at = |port| Registration {
         host: "10.0.0.1".to_owned(),
         port,
         id: Some("one".to_owned()),
         ..Default::default()
     };
-    owner.register("web", &at(1)).await.unwrap();
+    owner.register("web", &registration_at(1)).await.unwrap();
 
     let path = |path: &std::path::Path| path.display().to_string();
     let exec = format!("echo executed >> {}", path(&count));
-    // A quiet time that even a busy machine does not fill between two of the changes.
+    // The quiet period is longer than any gap between two changes, even on a busy machine.
     let args = [
         "render",
         &path(&template),
@@ -124,14 +135,16 @@ async fn a_hundred_changes_at_once_cause_at_most_two_executions_and_the_last_sta
         "--cache",
         &path(&dir.join("cache")),
     ];
+
     let mut process = Process::roost(&args, &cluster.endpoints(), &log_in(&dir, "render"));
     eventually("the file", async || {
         fs::read_to_string(&output).ok().filter(|text| text == "10.0.0.1:1\n")
     })
     .await;
     eventually("its execution", async || fs::read_to_string(&count).ok()).await;
+
     for port in 2..=100 {
-        owner.register("web", &at(port)).await.unwrap();
+        owner.register("web", &registration_at(port)).await.unwrap();
     }
     eventually("the last state", async || {
         fs::read_to_string(&output).ok().filter(|text| text == "10.0.0.1:100\n")
@@ -141,12 +154,14 @@ async fn a_hundred_changes_at_once_cause_at_most_two_executions_and_the_last_sta
         (fs::read_to_string(&count).unwrap().lines().count() > 1).then_some(())
     })
     .await;
+
     process.signal(Signal::SIGINT);
     assert!(process.exit().await.success());
     let executed = fs::read_to_string(&count).unwrap().lines().count();
     assert!((2..=3).contains(&executed), "{executed} executions, the first one included");
 
-    // While the registry is away the file is made from the cache, and without one not at all.
+    // While the registry is down, the file is rendered from the cache. Without a cache, rendering
+    // fails.
     cluster.nodes[0].kill9();
     fs::remove_file(&output).unwrap();
     let mut once = vec![
@@ -160,8 +175,9 @@ async fn a_hundred_changes_at_once_cause_at_most_two_executions_and_the_last_sta
         "--timeout",
         "300ms",
     ];
-    let ran = roost(&cluster.endpoints(), &once).await;
-    ran.fails_in_one_line(3, &["no registry has listed all services"]);
+
+    let result = roost(&cluster.endpoints(), &once).await;
+    result.fails_in_one_line(3, &["no registry has listed all services"]);
     once.extend(["--cache", args[13]]);
     assert_eq!(roost(&cluster.endpoints(), &once).await.code, 0);
     assert_eq!(fs::read_to_string(&output).unwrap(), "10.0.0.1:100\n");
@@ -173,54 +189,61 @@ async fn a_command_that_failed_is_executed_again_until_it_succeeds() {
     let dir = cluster.dir.path();
     let (template, output, count) = (dir.join("t.j2"), dir.join("out"), dir.join("count"));
     fs::write(&template, "{% for p in service('web') %}\n{{ p.addr }}\n{% endfor %}\n").unwrap();
+
     let register = Registration::new("10.0.0.1", 80);
     let session = cluster.client_from(0).open_session(60_000).await.unwrap();
     let owner = cluster.client_from(0).with_session(&session.token);
     owner.register("web", &register).await.unwrap();
-    let count_of = || fs::read_to_string(&count).unwrap_or_default().lines().count();
+
+    let executions = || fs::read_to_string(&count).unwrap_or_default().lines().count();
     let reload = format!("echo x >> {0}; test $(wc -l < {0}) -ge 2", count.display());
     let (template, file) = (template.display().to_string(), output.display().to_string());
     let args = ["render", &template, "-o", &file, "--wait-min", "10ms", "--exec", &reload];
     let mut process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
-    eventually("the second execution", async || (count_of() == 2).then_some(())).await;
+    eventually("the second execution", async || (executions() == 2).then_some(())).await;
     assert_eq!(fs::read_to_string(&output).unwrap(), "10.0.0.1:80\n");
+
     process.signal(Signal::SIGINT);
     assert!(process.exit().await.success());
-    assert_eq!(count_of(), 2);
+    assert_eq!(executions(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_template_with_all_services_follows_new_ones() {
+async fn a_template_with_all_services_picks_up_new_ones() {
     let cluster = Cluster::start(1).await;
     let dir = cluster.dir.path();
     let (template, output) = (dir.join("t.j2"), dir.join("out"));
     let all = "{% for name in services() %}{{ name }}={{ service(name)[0].addr }} {% endfor %}";
     fs::write(&template, all).unwrap();
+
     let session = cluster.client_from(0).open_session(60_000).await.unwrap();
     let owner = cluster.client_from(0).with_session(&session.token);
     owner.register("a", &Registration::new("10.0.0.1", 80)).await.unwrap();
+
     let (template, file) = (template.display().to_string(), output.display().to_string());
     let args = ["render", &template, "-o", &file, "--wait-min", "10ms"];
     let _process = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
-    let shows = async |expected: &str| {
+    let wait_for_output = async |expected: &str| {
         let text = || fs::read_to_string(&output).ok();
         eventually(expected, async || text().filter(|text| text == expected)).await;
     };
-    shows("a=10.0.0.1:80 ").await;
+
+    wait_for_output("a=10.0.0.1:80 ").await;
     owner.register("b", &Registration::new("10.0.0.2", 80)).await.unwrap();
-    shows("a=10.0.0.1:80 b=10.0.0.2:80 ").await;
+    wait_for_output("a=10.0.0.1:80 b=10.0.0.2:80 ").await;
     owner.deregister("a", "10.0.0.1:80", false).await.unwrap();
-    shows("b=10.0.0.2:80 ").await;
+    wait_for_output("b=10.0.0.2:80 ").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_template_that_is_wrong_is_refused_with_its_line() {
+async fn an_invalid_template_is_rejected_with_its_line_number() {
     let dir = tempfile::tempdir().unwrap();
     let template = dir.path().join("bad.j2");
     fs::write(&template, "line one\n{% for %}\n").unwrap();
     let (template, output) =
         (template.display().to_string(), dir.path().join("out").display().to_string());
-    let ran = roost("127.0.0.1:1", &["render", &template, "-o", &output, "--once"]).await;
-    assert!(ran.code == 1 && ran.err.contains("bad.j2:2"), "{ran:?}");
+
+    let result = roost("127.0.0.1:1", &["render", &template, "-o", &output, "--once"]).await;
+    assert!(result.code == 1 && result.err.contains("bad.j2:2"), "{result:?}");
     assert!(!std::path::Path::new(&output).exists());
 }

@@ -1,6 +1,7 @@
-//! Programs that are killed leave the lists of every interface long before their sessions time out, and living ones stay.
+//! Tests that killed providers disappear from every API long before their sessions time out, while
+//! live ones stay.
 //!
-//! The programs are processes of their own: this test program, started again to run [`provider`].
+//! Each provider is a separate process: this test binary, started again to run [`run_provider`].
 
 use std::process::Command;
 use std::time::Duration;
@@ -19,28 +20,32 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::harness::{Cluster, Node, Ports, Process, eventually, log_in};
 
-/// What the program of a provider reads: how it registers, its port, its timeout in seconds, and the addresses of the interfaces.
+/// The environment variable that configures a provider process: its protocol, its port, its timeout
+/// in seconds, and the listeners' addresses.
 const TASK: &str = "ROOST_TEST_PROVIDER";
-/// The test that runs as such a program if it finds this variable. Only this program knows all the protocols.
+/// The test that acts as a provider process if that variable is set. The test binary is reused
+/// because it already speaks all the protocols.
 const AS_PROVIDER: &str =
     "alive::killed_programs_leave_all_lists_whatever_they_registered_with_and_return_at_once";
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Longer than anything in these tests may take.
+/// A session timeout that is longer than anything in these tests may take.
 const LONG_S: u64 = 300;
-/// The paths below which all of them register.
+/// The parent znode of the service's providers.
 const LIST: &str = "/services/web/providers";
 
-/// Runs as the program of a provider, until it is killed.
+/// Runs as a provider process until it is killed.
 async fn provide(task: &str) {
-    let [way, port, timeout_s, http, zk, eureka, consul] = &task.split(' ').collect::<Vec<_>>()[..]
+    let [protocol, port, timeout_s, http, zk, eureka, consul] =
+        &task.split(' ').collect::<Vec<_>>()[..]
     else {
         panic!("{task}")
     };
     let (port, timeout_s) = (port.parse::<u16>().unwrap(), timeout_s.parse::<u64>().unwrap());
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+
     let client = reqwest::Client::new();
     let (mut registrar, mut connection) = (None, None);
-    match *way {
+    match *protocol {
         "sdk" => {
             let host = "127.0.0.1".to_owned();
             let registration = Registration { host, port, ..Registration::default() };
@@ -48,21 +53,23 @@ async fn provide(task: &str) {
             let registry = Registry::new("registry", &[(*http).to_owned()]).unwrap();
             let ttl = Duration::from_secs(timeout_s);
             let options = RegistrarOptions { ttl, ..RegistrarOptions::default() };
-            let begun = registrar.insert(Registrar::start(&[registry], vec![service], &options));
-            begun.registered(PATIENCE).await.unwrap();
+            let started = registrar.insert(Registrar::start(&[registry], vec![service], &options));
+            started.registered(PATIENCE).await.unwrap();
         }
         "zookeeper" => {
             let hello = ConnectRequest::new(i32::try_from(timeout_s * 1_000).unwrap());
             let opened = Connection::connect(*zk, &hello).await.unwrap();
             let shared = connection.insert(SharedConnection::new(opened, true));
             let data = json!({ "host": "127.0.0.1", "port": port }).to_string();
-            let folders = ["/services", "/services/web", LIST].map(|at| Create::open(at, b"", 0));
-            let own = Create::open(&format!("{LIST}/127.0.0.1:{port}"), data.as_bytes(), 1);
+            let folders =
+                ["/services", "/services/web", LIST].map(|path| Create::open(path, b"", 0));
+            let instance_znode =
+                Create::open(&format!("{LIST}/127.0.0.1:{port}"), data.as_bytes(), 1);
             let create = |create| Request::Write(WriteOp::Create(create));
             let mut requests: Vec<_> = folders.map(create).into();
-            requests.push(create(own));
-            let answers = shared.ask_all(requests).await.unwrap();
-            answers.last().unwrap().1.as_ref().unwrap();
+            requests.push(create(instance_znode));
+            let responses = shared.ask_all(requests).await.unwrap();
+            responses.last().unwrap().1.as_ref().unwrap();
         }
         "eureka" => {
             let instance = json!({ "instance": {
@@ -86,10 +93,11 @@ async fn provide(task: &str) {
         }
         other => panic!("{other}"),
     }
+
     println!("registered");
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
-        // Who asks whether the program is there sends nothing.
+        // A liveness probe connects without sending anything, while a real call sends one byte.
         match stream.read(&mut [0; 1]).await {
             Ok(1) => drop(stream.write_all(b"!").await),
             _ => println!("asked"),
@@ -102,39 +110,43 @@ struct Program {
     port: u16,
 }
 
-/// The addresses of the interfaces of the only node: HTTP, ZooKeeper, Eureka, Consul and DNS.
+/// The listener addresses of the single node: HTTP, ZooKeeper, Eureka, Consul and DNS.
 struct Interfaces([String; 5]);
 
 impl Interfaces {
-    /// Starts a program, and returns once it is registered and the registry knows that its port answers.
-    async fn start(&self, cluster: &Cluster, way: &str, port: u16, timeout_s: u64) -> Program {
+    /// Starts a provider process, and returns once it has registered and the registry has probed
+    /// its port.
+    async fn start(&self, cluster: &Cluster, protocol: &str, port: u16, timeout_s: u64) -> Program {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", AS_PROVIDER, "--nocapture"]);
         let Interfaces([http, zk, eureka, consul, _]) = self;
-        command.env(TASK, format!("{way} {port} {timeout_s} {http} {zk} {eureka} {consul}"));
-        let log = log_in(cluster.dir.path(), &format!("{way}-{port}"));
+        command.env(TASK, format!("{protocol} {port} {timeout_s} {http} {zk} {eureka} {consul}"));
+
+        let log = log_in(cluster.dir.path(), &format!("{protocol}-{port}"));
         let mut process = Process::spawn(command, &log);
         process.says("registered").await;
         process.says("asked").await;
         Program { process, port }
     }
 
-    /// Returns how many instances each interface shows: HTTP, ZooKeeper, Eureka, Consul and DNS.
+    /// Returns how many instances each API lists: HTTP, ZooKeeper, Eureka, Consul and DNS.
     async fn seen(&self) -> Option<[usize; 5]> {
         let Interfaces([http, zk, eureka, consul, dns]) = self;
         let get = async |url: String| {
             let request = reqwest::Client::new().get(url).header("accept", "application/json");
-            let answer = request.send().await.ok()?;
-            let is_there = answer.status().is_success();
-            is_there.then_some(answer.json::<Value>().await.ok()?)
+            let response = request.send().await.ok()?;
+            let is_success = response.status().is_success();
+            is_success.then_some(response.json::<Value>().await.ok()?)
         };
         let count = |list: &Value| list.as_array().map_or(0, Vec::len);
-        let own = get(format!("http://{http}/v1/services/web")).await?;
+
+        let native = get(format!("http://{http}/v1/services/web")).await?;
         let apps = get(format!("http://{eureka}/eureka/apps")).await?;
         let app = &apps["applications"]["application"][0]["instance"];
         let passing = get(format!("http://{consul}/v1/health/service/web?passing=true")).await?;
+
         Some([
-            count(&own["providers"]),
+            count(&native["providers"]),
             children(zk).await?,
             count(app),
             count(&passing),
@@ -142,6 +154,7 @@ impl Interfaces {
         ])
     }
 
+    /// Waits until every API lists exactly `instances` instances.
     async fn shows(&self, instances: usize) {
         let mut last = None;
         eventually(&format!("{instances} instances in all lists"), async || {
@@ -156,7 +169,7 @@ impl Interfaces {
     }
 }
 
-/// Returns the number of children that a consumer with ZooKeeper's protocol sees.
+/// Returns the number of providers that a ZooKeeper consumer sees.
 async fn children(zk: &str) -> Option<usize> {
     let mut connection = Connection::connect(zk, &ConnectRequest::new(5_000)).await.ok()?;
     let list = ReadOp::GetChildren(PathWatch { path: LIST.to_owned(), watch: false });
@@ -166,24 +179,27 @@ async fn children(zk: &str) -> Option<usize> {
     }
 }
 
-/// Returns the number of answers to a query for the addresses of the service.
+/// Returns the number of records in the DNS response for the service.
 async fn answers(dns: &str) -> Option<usize> {
     let socket = UdpSocket::bind("127.0.0.1:0").await.ok()?;
-    // An id, one question, and the names as length and text; then the type SRV and the class IN.
+
+    // A header with an id and one question, the name as length-prefixed labels, and then type SRV
+    // and class IN.
     let mut query = vec![0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for name in ["web", "service", "consul"] {
         query.push(u8::try_from(name.len()).unwrap());
         query.extend(name.as_bytes());
     }
     query.extend([0, 0, 33, 0, 1]);
+
     socket.send_to(&query, dns).await.ok()?;
-    let mut answer = [0; 512];
-    let received = tokio::time::timeout(Duration::from_secs(5), socket.recv(&mut answer));
+    let mut response = [0; 512];
+    let received = tokio::time::timeout(Duration::from_secs(5), socket.recv(&mut response));
     received.await.ok()?.ok()?;
-    Some(usize::from(u16::from_be_bytes([answer[6], answer[7]])))
+    Some(usize::from(u16::from_be_bytes([response[6], response[7]])))
 }
 
-/// Returns a node with all interfaces that may ask programs on this machine.
+/// Starts a node that has all listeners and may probe providers on this machine.
 async fn registry() -> (Cluster, Interfaces) {
     const SECTIONS: [&str; 4] = ["zk", "eureka", "consul", "dns"];
     let with_all = |node: &mut Node, ports: &Ports| {
@@ -192,6 +208,7 @@ async fn registry() -> (Cluster, Interfaces) {
         node.more = SECTIONS.into_iter().zip(2..).map(listen).collect::<String>()
             + "[probe]\nnetworks = [\"127.0.0.0/8\"]\n";
     };
+
     let cluster = Cluster::planned(1..=1, with_all).await;
     let others = [2, 3, 4, 5].map(|port| format!("127.0.0.1:{}", cluster.ports.get(port)));
     let [zk, eureka, consul, dns] = others;
@@ -199,7 +216,7 @@ async fn registry() -> (Cluster, Interfaces) {
     (cluster, servers)
 }
 
-/// Calls a program. Returns whether it answers.
+/// Calls the provider at `port`, and returns whether it responds.
 async fn call(port: u16) -> bool {
     let calling = async {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).await?;
@@ -214,27 +231,32 @@ async fn killed_programs_leave_all_lists_whatever_they_registered_with_and_retur
     if let Ok(task) = std::env::var(TASK) {
         return provide(&task).await;
     }
+
     let (cluster, servers) = registry().await;
-    for way in ["sdk", "zookeeper", "eureka", "consul"] {
-        println!("{way}");
-        let mut programs = Vec::new();
+    for protocol in ["sdk", "zookeeper", "eureka", "consul"] {
+        println!("{protocol}");
+        let mut providers = Vec::new();
         for port in [8, 9, 10] {
-            programs.push(servers.start(&cluster, way, cluster.ports.get(port), LONG_S).await);
+            providers
+                .push(servers.start(&cluster, protocol, cluster.ports.get(port), LONG_S).await);
         }
         servers.shows(3).await;
-        // One of three, two of three, and all.
-        for left in (0..3).rev() {
-            programs[left].process.kill9();
-            servers.shows(left).await;
-            for program in &programs[..left] {
-                assert!(call(program.port).await, "a living one stays");
+
+        // Kill the providers one by one, until none is left.
+        for remaining in (0..3).rev() {
+            providers[remaining].process.kill9();
+            servers.shows(remaining).await;
+            for running in &providers[..remaining] {
+                assert!(call(running.port).await, "a living one stays");
             }
         }
-        // Restarted one after the other, at the same address.
-        for (at, program) in programs.iter_mut().enumerate() {
-            *program = servers.start(&cluster, way, program.port, LONG_S).await;
-            servers.shows(at + 1).await;
+
+        // Restart them one by one, at the same addresses.
+        for (index, running) in providers.iter_mut().enumerate() {
+            *running = servers.start(&cluster, protocol, running.port, LONG_S).await;
+            servers.shows(index + 1).await;
         }
+
         let client = cluster.client_from(0);
         for provider in client.service("web").await.unwrap().providers {
             client.deregister("web", &provider.id, true).await.unwrap();
@@ -244,20 +266,23 @@ async fn killed_programs_leave_all_lists_whatever_they_registered_with_and_retur
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_program_leaves_at_its_timeout_and_returns_when_it_goes_on() {
+async fn a_paused_provider_expires_at_its_timeout_and_returns_when_it_resumes() {
     let (cluster, servers) = registry().await;
     let names = ["web".to_owned()];
     let registry = Registry::new("registry", &cluster.endpoints_from(0)).unwrap();
     let options = SubscriptionOptions::default();
     let stream = Subscription::start(&[registry], &names, options).await.unwrap();
-    let ids =
+    let instance_count =
         |stream: &Subscription| stream.providers("web").map_or(0, |found| found.instances.len());
+
     let steady = servers.start(&cluster, "sdk", cluster.ports.get(8), LONG_S).await;
     let paused = servers.start(&cluster, "sdk", cluster.ports.get(9), 3).await;
-    eventually("both in the stream", async || (ids(&stream) == 2).then_some(())).await;
+    eventually("both in the stream", async || (instance_count(&stream) == 2).then_some(())).await;
+
     paused.process.signal(Signal::SIGSTOP);
-    eventually("one in the stream", async || (ids(&stream) == 1).then_some(())).await;
+    eventually("one in the stream", async || (instance_count(&stream) == 1).then_some(())).await;
+
     paused.process.signal(Signal::SIGCONT);
-    eventually("both in the stream", async || (ids(&stream) == 2).then_some(())).await;
+    eventually("both in the stream", async || (instance_count(&stream) == 2).then_some(())).await;
     assert!(call(steady.port).await && call(paused.port).await);
 }

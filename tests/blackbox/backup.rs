@@ -1,4 +1,4 @@
-//! `roost backup`: what it saves, and what it leaves behind when it fails.
+//! Tests `roost backup`: what it saves, and what it leaves behind when it fails.
 
 use std::fs;
 use std::io::{ErrorKind, Read, Write};
@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, ROOST, eventually, roost};
 
-/// super:test
+/// Configures the superuser with the credentials `super:test`.
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 
 fn restored(file: &Path) -> (Head, Tree) {
@@ -24,100 +24,106 @@ fn restored(file: &Path) -> (Head, Tree) {
     restorer.finish().unwrap()
 }
 
-/// Answers one request with the beginning of a backup, and closes the connection.
-fn broken_node(begin: Vec<u8>) -> String {
+/// Starts a fake node that responds to one request with the partial backup `prefix`, then closes
+/// the connection. Returns its address.
+fn broken_node(prefix: Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
+
     std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let head = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
-        let asked = stream.read(&mut [0; 4096]).unwrap();
-        assert!(asked > 0);
-        write!(stream, "{head}{:x}\r\n", begin.len()).unwrap();
-        stream.write_all(&begin).unwrap();
+        let request_len = stream.read(&mut [0; 4096]).unwrap();
+        assert!(request_len > 0);
+        write!(stream, "{head}{:x}\r\n", prefix.len()).unwrap();
+        stream.write_all(&prefix).unwrap();
         stream.write_all(b"\r\n").unwrap();
     });
     address
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_whole_and_private_or_there_is_none() {
+async fn a_backup_is_complete_and_private_or_not_written_at_all() {
     let mut cluster = Cluster::planned(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     let client = cluster.client_from(0);
     let data = (0..100_000).map(|_| rand::random()).collect();
     client.create(&Create { path: "/a".into(), data, ..Create::default() }).await.unwrap();
     client.open_session(600_000).await.unwrap();
-    let said = cluster.agree().await;
+    let state = cluster.agree().await;
+
     let endpoint = cluster.endpoints();
     let dir = cluster.dir.path().join("backups");
     fs::create_dir(&dir).unwrap();
-    let at = |name: &str| dir.join(name).display().to_string();
+    let path_of = |name: &str| dir.join(name).display().to_string();
     let save =
-        async |name: &str| roost(&endpoint, &["--auth=super:test", "backup", &at(name)]).await;
+        async |name: &str| roost(&endpoint, &["--auth=super:test", "backup", &path_of(name)]).await;
 
-    let ran = save("one").await;
-    assert!(ran.code == 0 && ran.out.contains("1 sessions at zxid"), "{ran:?}");
+    let result = save("one").await;
+    assert!(result.code == 0 && result.out.contains("1 sessions at zxid"), "{result:?}");
     let (head, tree) = restored(&dir.join("one"));
-    assert_eq!((head.zxid, tree.digest().to_string()), (said.zxid, said.digest.clone()));
-    assert_eq!(fs::metadata(at("one")).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!((head.zxid, tree.digest().to_string()), (state.zxid, state.digest.clone()));
+    assert_eq!(fs::metadata(path_of("one")).unwrap().permissions().mode() & 0o777, 0o600);
 
     let recorded = client.get("/roost/backup", Default::default()).await.unwrap();
     let recorded: Value = serde_json::from_slice(&recorded.payload.0.unwrap()).unwrap();
-    assert_eq!((&recorded["zxid"], &recorded["plain"]), (&said.zxid.into(), &false.into()));
+    assert_eq!((&recorded["zxid"], &recorded["plain"]), (&state.zxid.into(), &false.into()));
 
-    // Another backup takes its place. Nothing else does.
+    // A backup may replace an older backup, but never any other file.
     client.set("/a", b"x".to_vec(), None).await.unwrap();
-    let said = cluster.agree().await;
+    let state = cluster.agree().await;
     assert_eq!(save("one").await.code, 0);
-    assert_eq!(restored(&dir.join("one")).0.zxid, said.zxid);
-    fs::write(at("letter"), "Dear Ann").unwrap();
+    assert_eq!(restored(&dir.join("one")).0.zxid, state.zxid);
+    fs::write(path_of("letter"), "Dear Ann").unwrap();
     save("letter").await.fails_in_one_line(1, &["letter exists and is not a backup"]);
     save("none/one").await.fails_in_one_line(1, &["none", "No such file or directory"]);
 
-    // A backup that fails leaves the old file as it was.
-    let refused = roost(&endpoint, &["backup", &at("two")]).await;
-    refused.fails_in_one_line(1, &["no_auth", "--auth"]);
-    let whole = fs::read(at("one")).unwrap();
+    // A failed backup leaves the old file unchanged.
+    let rejected = roost(&endpoint, &["backup", &path_of("two")]).await;
+    rejected.fails_in_one_line(1, &["no_auth", "--auth"]);
+    let whole = fs::read(path_of("one")).unwrap();
     let broken = broken_node(whole[..whole.len() / 2].to_vec());
-    let broken = roost(&broken, &["--auth=super:test", "backup", &at("one")]).await;
+    let broken = roost(&broken, &["--auth=super:test", "backup", &path_of("one")]).await;
     broken.fails_in_one_line(1, &["broke the backup off", "nothing was written"]);
+
+    // The same holds if the file cannot be written completely.
     client.set("/a", (0..100_000).map(|_| rand::random()).collect(), None).await.unwrap();
     let mut limited = Command::new("sh");
     let full = "trap '' XFSZ; ulimit -f 8; exec \"$0\" --auth=super:test backup \"$1\"";
-    limited.args(["-c", full, ROOST, &at("one")]).env("ROOST_ENDPOINTS", &endpoint);
+    limited.args(["-c", full, ROOST, &path_of("one")]).env("ROOST_ENDPOINTS", &endpoint);
     let limited = tokio::task::spawn_blocking(move || limited.output().unwrap()).await.unwrap();
     let err = String::from_utf8(limited.stderr).unwrap();
     assert!(!limited.status.success() && err.contains("incomplete backup was removed"), "{err}");
-    assert_eq!(fs::read(at("one")).unwrap(), whole);
+    assert_eq!(fs::read(path_of("one")).unwrap(), whole);
     let mut names: Vec<_> =
         fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     names.sort();
     assert_eq!(names, ["letter", "one"]);
 
-    let verified = roost("", &["--json", "backup", "verify", &at("one")]).await;
+    let verified = roost("", &["--json", "backup", "verify", &path_of("one")]).await;
     let value: Value = serde_json::from_str(&verified.out).unwrap();
-    assert_eq!((verified.code, &value["zxid"]), (0, &said.zxid.into()));
-    fs::write(at("part"), &whole[..whole.len() / 2]).unwrap();
+    assert_eq!((verified.code, &value["zxid"]), (0, &state.zxid.into()));
+    fs::write(path_of("part"), &whole[..whole.len() / 2]).unwrap();
     for (name, texts) in [
         ("part", ["part", "incomplete"]),
         ("letter", ["letter", "not a backup of roost"]),
         ("none", ["cannot read", "No such file"]),
     ] {
-        let ran = roost("", &["backup", "verify", &at(name)]).await;
-        ran.fails_in_one_line(1, &texts);
+        let result = roost("", &["backup", "verify", &path_of(name)]).await;
+        result.fails_in_one_line(1, &texts);
     }
 
-    // A stopped node has the same.
-    let said = cluster.agree().await;
+    // An offline backup of a stopped node has the same state.
+    let state = cluster.agree().await;
     let data_dir = cluster.nodes[0].data_dir().display().to_string();
-    let offline = ["backup", "--offline", &data_dir, &at("stopped")];
+    let offline = ["backup", "--offline", &data_dir, &path_of("stopped")];
     roost("", &offline).await.fails_in_one_line(1, &["in use by another process"]);
     cluster.nodes[0].stop().await;
-    let ran = roost("", &offline).await;
-    assert!(ran.code == 0 && ran.out.contains("last log entry: term"), "{ran:?}");
+    let result = roost("", &offline).await;
+    assert!(result.code == 0 && result.out.contains("last log entry: term"), "{result:?}");
     let (head, tree) = restored(&dir.join("stopped"));
-    assert_eq!((head.zxid, tree.digest().to_string()), (said.zxid, said.digest));
-    // It can go to another program, which fails here.
+    assert_eq!((head.zxid, tree.digest().to_string()), (state.zxid, state.digest));
+
+    // A backup can be written to stdout. Here that write fails.
     let mut piped = Command::new(ROOST);
     piped.args(["backup", "--offline", &data_dir, "-"]).stderr(Stdio::piped());
     piped.stdout(fs::OpenOptions::new().write(true).open("/dev/full").unwrap());
@@ -127,128 +133,135 @@ async fn a_backup_is_whole_and_private_or_there_is_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_survivor_of_a_lost_majority_gives_what_it_had_not_committed_too() {
+async fn an_offline_backup_after_quorum_loss_includes_uncommitted_entries() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    for place in (0..3).filter(|place| *place != leader) {
-        cluster.nodes[place].kill9();
+    for index in (0..3).filter(|index| *index != leader) {
+        cluster.nodes[index].kill9();
     }
+
     let client = cluster.nodes[leader].client();
     let last = Create { path: "/last".into(), ..Create::default() };
-    // Longer than it takes to write the entry; no majority answers it.
-    let hopeless = client.with_timeout(Duration::from_secs(1)).impatient();
-    hopeless.create(&last).await.unwrap_err();
+    // The timeout is long enough to append the entry, but there is no quorum to commit it.
+    let short_lived = client.with_timeout(Duration::from_secs(1)).impatient();
+    short_lived.create(&last).await.unwrap_err();
     eventually("an entry that is not committed", async || {
         let cluster = client.impatient().cluster().await.ok()?;
         (cluster.last_log > cluster.committed).then_some(())
     })
     .await;
+
     cluster.nodes[leader].kill9();
     let data_dir = cluster.nodes[leader].data_dir().display().to_string();
     let file = cluster.dir.path().join("rescued");
     let name = file.display().to_string();
-    let ran = roost("", &["backup", "--offline", &data_dir, &name]).await;
-    assert!(ran.code == 0 && ran.out.contains("may not be committed"), "{ran:?}");
+    let result = roost("", &["backup", "--offline", &data_dir, &name]).await;
+    assert!(result.code == 0 && result.out.contains("may not be committed"), "{result:?}");
     let (head, tree) = restored(&file);
     assert!(tree.get("/last").is_some() && head.log.unwrap().uncommitted > 0, "{head:?}");
     assert_eq!(head.voters.len(), 3);
 
-    cluster.nodes.iter_mut().for_each(|node| fs::remove_dir_all(node.data_dir()).unwrap());
+    for node in &cluster.nodes {
+        fs::remove_dir_all(node.data_dir()).unwrap();
+    }
     for node in &mut cluster.nodes {
         node.spawn();
         node.up().await;
     }
-    let ran = roost(&cluster.endpoints(), &["restore", &name]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let result = roost(&cluster.endpoints(), &["restore", &name]).await;
+    assert_eq!(result.code, 0, "{result:?}");
     assert!(cluster.client_from(1).get("/last", Default::default()).await.is_ok());
 }
 
-/// Runs `age` with this input. `None` if it is not installed.
+/// Runs `age` with the file `input` on stdin. Returns `None` if it is not installed.
 async fn age(args: &[&str], input: &Path) -> Option<Vec<u8>> {
     let mut command = tokio::process::Command::new("age");
-    let ran = command.args(args).stdin(fs::File::open(input).unwrap()).output().await;
-    let ran = match ran {
+    let output = command.args(args).stdin(fs::File::open(input).unwrap()).output().await;
+    let output = match output {
         Err(err) if err.kind() == ErrorKind::NotFound => return None,
-        ran => ran.unwrap(),
+        output => output.unwrap(),
     };
-    assert!(ran.status.success(), "{args:?}: {}", String::from_utf8_lossy(&ran.stderr));
-    Some(ran.stdout)
+    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Some(output.stdout)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_encrypted_backup_is_restored_only_with_its_key() {
     let mut cluster = Cluster::planned(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     let client = cluster.client_from(0);
-    // More than one chunk.
+    // Enough data for more than one encrypted chunk.
     let data = (0..100_000).map(|_| rand::random()).collect();
     client.create(&Create { path: "/a".into(), data, ..Create::default() }).await.unwrap();
     let endpoint = cluster.endpoints();
     let dir = cluster.dir.path().join("backups");
     fs::create_dir(&dir).unwrap();
-    let at = |name: &str| dir.join(name).display().to_string();
+    let path_of = |name: &str| dir.join(name).display().to_string();
 
     let mut recipients = Vec::new();
     for name in ["key", "other"] {
-        let made = roost("", &["backup", "key", &at(name)]).await;
-        assert!(made.code == 0 && made.out.starts_with("age1"), "{made:?}");
-        assert_eq!(fs::metadata(at(name)).unwrap().permissions().mode() & 0o777, 0o600);
-        recipients.push(made.out.trim().to_owned());
+        let created = roost("", &["backup", "key", &path_of(name)]).await;
+        assert!(created.code == 0 && created.out.starts_with("age1"), "{created:?}");
+        assert_eq!(fs::metadata(path_of(name)).unwrap().permissions().mode() & 0o777, 0o600);
+        recipients.push(created.out.trim().to_owned());
     }
-    let again = roost("", &["backup", "key", &at("key")]).await;
-    again.fails_in_one_line(1, &["cannot create", "exists"]);
-    fs::write(at("recipients"), format!("# for all\n{}\n", recipients[0])).unwrap();
+    let duplicate = roost("", &["backup", "key", &path_of("key")]).await;
+    duplicate.fails_in_one_line(1, &["cannot create", "exists"]);
+    fs::write(path_of("recipients"), format!("# for all\n{}\n", recipients[0])).unwrap();
 
     let save = async |to: &str| {
-        let args = ["--auth=super:test", "backup", &at("one"), "--encrypt-to", to];
-        let ran = roost(&endpoint, &args).await;
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let args = ["--auth=super:test", "backup", &path_of("one"), "--encrypt-to", to];
+        let result = roost(&endpoint, &args).await;
+        assert_eq!(result.code, 0, "{result:?}");
     };
     save(&recipients[0]).await;
-    // It takes the place of an older one.
-    save(&at("recipients")).await;
-    let said = cluster.agree().await;
+    // The second backup replaces the first.
+    save(&path_of("recipients")).await;
+
+    let state = cluster.agree().await;
     let verify = async |key: &str| {
-        roost("", &["--json", "backup", "verify", &at("one"), "--identity", &at(key)]).await
+        roost("", &["--json", "backup", "verify", &path_of("one"), "--identity", &path_of(key)])
+            .await
     };
     let verified = verify("key").await;
     let value: Value = serde_json::from_str(&verified.out).unwrap();
-    assert_eq!((verified.code, &value["zxid"]), (0, &(said.zxid - 1).into()), "{verified:?}");
+    assert_eq!((verified.code, &value["zxid"]), (0, &(state.zxid - 1).into()), "{verified:?}");
     verify("other").await.fails_in_one_line(1, &["encrypted for other keys"]);
     verify("recipients").await.fails_in_one_line(1, &["line 2", "which only encrypts"]);
-    let keyless = roost("", &["backup", "verify", &at("one")]).await;
+    let keyless = roost("", &["backup", "verify", &path_of("one")]).await;
     keyless.fails_in_one_line(1, &["is encrypted", "--identity"]);
 
-    // The program age reads the file, and writes one that can be restored.
-    let mut file = at("one");
-    match age(&["-d", "-i", &at("key")], Path::new(&file)).await {
+    // `age` itself can decrypt the file, and roost can restore a file that `age` has encrypted.
+    let mut file = path_of("one");
+    match age(&["-d", "-i", &path_of("key")], Path::new(&file)).await {
         Some(plain) => {
-            fs::write(at("plain"), plain).unwrap();
-            restored(Path::new(&at("plain")));
-            let encrypted = age(&["-r", &recipients[0]], Path::new(&at("plain"))).await.unwrap();
-            file = at("of-age");
+            fs::write(path_of("plain"), plain).unwrap();
+            restored(Path::new(&path_of("plain")));
+            let encrypted =
+                age(&["-r", &recipients[0]], Path::new(&path_of("plain"))).await.unwrap();
+            file = path_of("of-age");
             fs::write(&file, encrypted).unwrap();
             let args = ["--auth=super:test", "backup", &file, "--encrypt-to", &recipients[0]];
-            let refused = roost(&endpoint, &args).await;
-            refused.fails_in_one_line(1, &["of-age exists", "another program"]);
+            let rejected = roost(&endpoint, &args).await;
+            rejected.fails_in_one_line(1, &["of-age exists", "another program"]);
         }
         None => eprintln!("skipped: age is not installed, so only roost reads the file"),
     }
 
     cluster.nodes[0].stop().await;
     let data_dir = cluster.nodes[0].data_dir();
-    let stopped = ["backup", "--offline", &data_dir.display().to_string(), &at("stopped")];
-    let ran = roost("", &[&stopped[..], &["--encrypt-to", &recipients[1]]].concat()).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let dumped = roost("", &["dump", &at("stopped"), "--identity", &at("other")]).await;
+    let stopped = ["backup", "--offline", &data_dir.display().to_string(), &path_of("stopped")];
+    let result = roost("", &[&stopped[..], &["--encrypt-to", &recipients[1]]].concat()).await;
+    assert_eq!(result.code, 0, "{result:?}");
+    let dumped = roost("", &["dump", &path_of("stopped"), "--identity", &path_of("other")]).await;
     assert!(dumped.code == 0 && dumped.out.contains("/roost/backup"), "{dumped:?}");
 
     fs::remove_dir_all(data_dir).unwrap();
     cluster.nodes[0].spawn();
     cluster.nodes[0].up().await;
-    let refused = roost(&endpoint, &["restore", &file]).await;
-    refused.fails_in_one_line(1, &["is encrypted", "nothing was restored"]);
-    let ran = roost(&endpoint, &["restore", &file, "--identity", &at("key")]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let rejected = roost(&endpoint, &["restore", &file]).await;
+    rejected.fails_in_one_line(1, &["is encrypted", "nothing was restored"]);
+    let result = roost(&endpoint, &["restore", &file, "--identity", &path_of("key")]).await;
+    assert_eq!(result.code, 0, "{result:?}");
     assert!(client.get("/a", Default::default()).await.is_ok());
     let record = client.get("/roost/backup", Default::default()).await;
     assert!(record.unwrap_err().is("no_node"), "the new cluster has no backup yet");

@@ -1,4 +1,5 @@
-//! Commands with `--service` act on what `roost service get` lists, in any layout and namespace.
+//! Tests that commands with `--service` act on exactly what `roost service get` lists, in any
+//! layout and namespace.
 
 use serde_json::{Value, json};
 
@@ -26,8 +27,8 @@ async fn register_spring(node: &TestNode, folder: &str, id: &str, host: &str) ->
 async fn expect_instances(shell: &Shell, service: &str, expected: &[&str]) {
     eventually(&format!("{expected:?} in {service}"), async || {
         let listed = shell.json(&format!("service get {service}")).await;
-        let describe = |one: &Value| {
-            format!("{} {}", one["id"].as_str().unwrap(), one["status"].as_str().unwrap())
+        let describe = |provider: &Value| {
+            format!("{} {}", provider["id"].as_str().unwrap(), provider["status"].as_str().unwrap())
         };
         let found: Vec<String> = listed["providers"].as_array()?.iter().map(describe).collect();
         (found == expected).then_some(())
@@ -111,8 +112,11 @@ async fn deregister_removes_instances_and_leaves_locks_alone() {
         &format!("deregister --instance {lock}"),
         "drain --service web --ip 10.0.0.2",
     ] {
-        let ran = shell.run(command).await;
-        assert!(ran.code == 0 && ran.err.contains("no instance matches"), "{command}: {ran:?}");
+        let result = shell.run(command).await;
+        assert!(
+            result.code == 0 && result.err.contains("no instance matches"),
+            "{command}: {result:?}"
+        );
     }
     assert!(node.exists(lock).await);
 }

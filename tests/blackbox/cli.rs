@@ -1,4 +1,4 @@
-//! The command line as a user types it.
+//! Tests the command line the way a user types it.
 
 use std::process::Stdio;
 
@@ -14,6 +14,7 @@ use crate::harness::{Cluster, Node, Ports, Process, ROOST, Shell, eventually, lo
 async fn znodes_sessions_watches_and_services_work_from_the_command_line() {
     let mut cluster = Cluster::start(3).await;
     let shell = Shell { endpoints: cluster.endpoints() };
+
     znodes(&shell).await;
     access(&shell).await;
     sessions(&shell).await;
@@ -21,11 +22,13 @@ async fn znodes_sessions_watches_and_services_work_from_the_command_line() {
     many(&cluster, &shell).await;
     watches(&cluster, &shell).await;
     lines(&cluster).await;
+
     let status = shell.json("status").await;
     assert_eq!(status["cluster"]["members"].as_array().unwrap().len(), 3);
     assert_eq!(status["nodes"].as_array().unwrap().len(), 3);
     let table = shell.ok("status").await;
     assert!(table.lines().count() == 5 && table.contains("leader"), "{table}");
+
     let leader = status["cluster"]["leader"].as_u64().unwrap();
     let next = leader % 3 + 1;
     shell.ok(&format!("transfer --to {next}")).await;
@@ -33,16 +36,18 @@ async fn znodes_sessions_watches_and_services_work_from_the_command_line() {
         (shell.json("status").await["cluster"]["leader"] == next).then_some(())
     })
     .await;
-    // One that is away does not keep the others from being shown.
-    let away = usize::try_from(next % 3).unwrap();
-    cluster.nodes[away].kill9();
+
+    // A node that is down does not keep the others from being shown.
+    let down = usize::try_from(next % 3).unwrap();
+    cluster.nodes[down].kill9();
     let status = shell.json("status").await;
-    for (place, node) in status["nodes"].as_array().unwrap().iter().enumerate() {
-        let (is_away, is_known) = (node["code"] == "unreachable", node["digest"].is_string());
-        assert_eq!((is_away, is_known), (place == away, place != away), "{status}");
+    for (index, node) in status["nodes"].as_array().unwrap().iter().enumerate() {
+        let (is_unreachable, is_known) =
+            (node["code"] == "unreachable", node["digest"].is_string());
+        assert_eq!((is_unreachable, is_known), (index == down, index != down), "{status}");
     }
     let table = shell.ok("status").await;
-    assert!(table.lines().nth(2 + away).unwrap().ends_with(" unreachable"), "{table}");
+    assert!(table.lines().nth(2 + down).unwrap().ends_with(" unreachable"), "{table}");
 }
 
 async fn access(shell: &Shell) {
@@ -51,6 +56,7 @@ async fn access(shell: &Shell) {
     shell.fails(1, "get /hers", &["no_auth"]).await;
     shell.fails(1, "--auth ann:wrong get /hers", &["no_auth"]).await;
     assert_eq!(shell.ok(&format!("{ann} get /hers")).await, "secret\n");
+
     let acl = shell.ok(&format!("{ann} getacl /hers")).await;
     assert!(acl.starts_with("digest:ann:") && acl.ends_with(":cdrwa\n"), "{acl}");
     let both = format!("{},world:anyone:r", acl.trim());
@@ -61,6 +67,7 @@ async fn access(shell: &Shell) {
     shell.fails(1, "set /hers x", &["no_auth"]).await;
     shell.fails(1, "create --acl world:anyone:q /bad", &["invalid_acl"]).await;
     shell.ok(&format!("{ann} rm /hers")).await;
+
     for path in ["/mixed/a", "/mixed/c/d"] {
         shell.ok(&format!("create -p {path}")).await;
     }
@@ -80,6 +87,7 @@ async fn znodes(shell: &Shell) {
     assert_eq!(shell.json("get /app").await["data"], "world");
     assert_eq!(shell.json("stat /app").await["version"], 1);
     assert_eq!(shell.json("set -v 1 /app x").await["stat"]["version"], 2);
+
     assert_eq!(shell.ok("create -s /app/n-").await, "Created /app/n-0000000000\n");
     assert_eq!(shell.ok("create -s /app/n-").await, "Created /app/n-0000000001\n");
     assert_eq!(shell.ok("create -p /app/a/b deep").await, "Created /app/a/b\n");
@@ -88,6 +96,7 @@ async fn znodes(shell: &Shell) {
         shell.ok("ls -R /app").await,
         "/app\n/app/a\n/app/a/b\n/app/n-0000000000\n/app/n-0000000001\n"
     );
+
     shell.fails(1, "create /app again", &["node_exists"]).await;
     shell.fails(1, "rm /app", &["not_empty", "/app has children", "rm -r"]).await;
     shell.fails(1, "rm /zookeeper", &["bad_arguments", "/zookeeper belongs to the system"]).await;
@@ -97,16 +106,19 @@ async fn znodes(shell: &Shell) {
     shell.fails(5, "rm -v 9 /app/a/b", &["bad_version"]).await;
     shell.fails(1, "create /bad//path x", &["bad_arguments"]).await;
     shell.fails(2, "get relative", &["did you mean `roost get /relative`?"]).await;
-    // In a URL this would mean /app/a.
+
+    // In a URL, this path would resolve to `/app/a`.
     shell.fails(2, "rm -r /app/b/../a", &["\"..\" is not a name"]).await;
     assert_eq!(shell.ok("ls /app/a/").await, "[b]\n");
     shell.fails(1, "rm /app//a", &["/app//a", "empty element"]).await;
     shell.fails(1, "rm -r /zookeeper/quota", &["belongs to the system"]).await;
     shell.fails(4, "--json get /nothing", &["{\"code\":\"no_node\""]).await;
+
     for usage in ["frobnicate", "get", "create -e -c /x", "create --acl x /x", "--auth x ls"] {
-        let ran = shell.run(usage).await;
-        assert!(ran.code == 2 && ran.out.is_empty(), "{usage}: {ran:?}");
+        let result = shell.run(usage).await;
+        assert!(result.code == 2 && result.out.is_empty(), "{usage}: {result:?}");
     }
+
     assert_eq!(shell.ok("rm -r /app").await, "");
     shell.fails(4, "stat /app", &["no_node"]).await;
     let nobody = Shell { endpoints: "127.0.0.1:1".into() };
@@ -119,12 +131,15 @@ async fn sessions(shell: &Shell) {
     shell.ok(&format!("create -e --session {token} /mine x")).await;
     let stat = shell.json("stat /mine").await;
     assert_eq!(stat["ephemeral_owner"], session);
+
     assert!(shell.ok(&format!("session renew {token}")).await.contains("60000 ms"));
     assert!(shell.ok("session ls").await.contains(session));
     assert!(shell.ok(&format!("session show {session}")).await.ends_with("/mine\n"));
+
     shell.fails(1, "create -e --session 0x1.forged /other x", &["auth_failed"]).await;
     shell.fails(1, "session close 0x1.forged", &["not the token of session 0x1"]).await;
     shell.fails(1, "session show 0x99", &["session 0x99 does not exist", "session ls"]).await;
+
     assert_eq!(
         shell.ok(&format!("session close {token}")).await,
         "closed, 1 ephemeral znodes deleted\n"
@@ -138,6 +153,7 @@ async fn services(shell: &Shell) {
     let token = token.trim();
     let register = format!("service register web --addr 10.0.0.1:80 --weight 5 --session {token}");
     assert!(shell.ok(&register).await.contains("/services/web/providers/10.0.0.1:80"));
+
     let services = shell.json("services").await;
     assert_eq!(services["services"][0]["name"], "web");
     assert_eq!(services["services"][0]["providers"], 1);
@@ -145,6 +161,7 @@ async fn services(shell: &Shell) {
     assert!(table.starts_with("SERVICE") && table.contains("web"), "{table}");
     let service = shell.json("service get web").await;
     assert_eq!(service["providers"][0]["weight"], 5);
+
     shell.fails(4, "service get other", &["no_node"]).await;
     shell
         .fails(1, "service register web --addr 10.0.0.1:80", &["another session", "--force"])
@@ -153,6 +170,7 @@ async fn services(shell: &Shell) {
     shell.fails(2, "drain 10.0.0.1:80", &["--service"]).await;
     shell.ok(&format!("service deregister web 10.0.0.1:80 --session {token}")).await;
     assert_eq!(shell.json("service get web").await["providers"], Value::Array(vec![]));
+
     let register =
         format!("service register api --namespace red --addr 10.0.0.2:80 --session {token}");
     assert!(shell.ok(&register).await.contains("/ns/red/services/api/providers/10.0.0.2:80"));
@@ -160,13 +178,14 @@ async fn services(shell: &Shell) {
     let service = shell.json("service get api --namespace red").await;
     assert_eq!(service["providers"][0]["host"], "10.0.0.2");
     shell.fails(4, "service get api", &["no_node"]).await;
+
     let deregister = format!("service deregister api 10.0.0.2:80 --session {token}");
     shell.fails(4, &deregister, &["no_node"]).await;
     shell.ok(&format!("{deregister} --namespace red")).await;
     shell.ok(&format!("session close {token}")).await;
 }
 
-/// A large tree is deleted in a few transactions.
+/// Checks that a large tree is deleted in only a few transactions.
 async fn many(cluster: &Cluster, shell: &Shell) {
     let client = cluster.client_from(0);
     let create = |path: String| MultiOp::Create {
@@ -176,9 +195,11 @@ async fn many(cluster: &Cluster, shell: &Shell) {
         sequential: false,
         ttl_ms: None,
     };
+
     let paths = (0..1_500).map(|index| format!("/many/{index}"));
     let ops: Vec<MultiOp> = ["/many".to_owned()].into_iter().chain(paths).map(create).collect();
     let before = client.multi(&ops).await.unwrap().zxid;
+
     assert_eq!(shell.ok("ls -R /many").await.lines().count(), 1_501);
     assert_eq!(shell.json("rm -r /many").await["removed"], 1_501);
     let zxid = client.children("/", false, false, ReadOptions::Linearizable).await.unwrap().zxid;
@@ -188,20 +209,24 @@ async fn many(cluster: &Cluster, shell: &Shell) {
 async fn watches(cluster: &Cluster, shell: &Shell) {
     shell.ok("create /watched").await;
     shell.ok("create /watched/old 1").await;
+
     let log = log_in(cluster.dir.path(), "watch.log");
     let mut watch = Process::roost(&["watch", "/watched"], &cluster.endpoints(), &log);
     watch.says("+ /watched \n+ /watched/old 1\n").await;
-    // An ephemeral of the command itself lives until it is interrupted.
+
+    // An ephemeral znode that the command creates lives until the command is interrupted.
     let log = log_in(cluster.dir.path(), "create.log");
     let args = ["create", "-e", "/watched/new", "2"];
     let mut create = Process::roost(&args, &cluster.endpoints(), &log);
     watch.says("+ /watched/new 2\n").await;
     shell.ok("set /watched/old 3").await;
     watch.says("~ /watched/old 3\n").await;
+
     create.says("Created /watched/new").await;
     create.signal(Signal::SIGINT);
     assert_eq!(create.exit().await.code(), Some(0));
     watch.says("- /watched/new\n").await;
+
     watch.signal(Signal::SIGINT);
     assert_eq!(watch.exit().await.code(), Some(0));
     assert_eq!(
@@ -210,26 +235,30 @@ async fn watches(cluster: &Cluster, shell: &Shell) {
     );
 }
 
-/// What is typed into `roost shell`: a mistake does not end it, and its ephemerals go with it.
+/// Checks `roost shell`: an error does not exit it, and its ephemeral znodes are deleted when it
+/// exits.
 async fn lines(cluster: &Cluster) {
     let typed = "create -e /typed 'two words'\nget /typed\nget /nothing\nfly\n--json get /typed\nget '\nquit\nls /\n";
     let state = cluster.dir.path().join("state");
     let mut command = tokio::process::Command::new(ROOST);
     command.arg("shell").env("ROOST_ENDPOINTS", cluster.endpoints()).env("XDG_STATE_HOME", &state);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(typed.as_bytes()).await.unwrap();
     let output = child.wait_with_output().await.unwrap();
+
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{out}\n{err}");
-    for said in ["Created /typed\n", "two words\n", "\"data\":\"two words\""] {
-        assert!(out.contains(said), "{said:?} is not in: {out}");
+    for expected in ["Created /typed\n", "two words\n", "\"data\":\"two words\""] {
+        assert!(out.contains(expected), "{expected:?} is not in: {out}");
     }
-    for said in ["roost: no_node", "fly", "a quote is not closed"] {
-        assert!(err.contains(said), "{said:?} is not in: {err}");
+    for expected in ["roost: no_node", "fly", "a quote is not closed"] {
+        assert!(err.contains(expected), "{expected:?} is not in: {err}");
     }
     assert!(!out.contains("[typed"), "what is behind quit is not done: {out}");
+
     let history = std::fs::read_to_string(state.join("roost/history")).unwrap();
     assert!(history.contains("get /typed\n"), "{history}");
     let gone = cluster.client_from(0).get("/typed", Default::default()).await.unwrap_err();
@@ -240,10 +269,12 @@ async fn lines(cluster: &Cluster) {
 async fn a_node_joins_becomes_a_voter_and_leaves() {
     let mut cluster = Cluster::start(1).await;
     let shell = Shell { endpoints: cluster.endpoints() };
-    // It leads already: nothing happens, and writes go on.
+
+    // The node is already the leader, so nothing happens and writes continue.
     assert_eq!(shell.ok("transfer --to 1").await, "node 1 is the leader\n");
     shell.ok("create /before x").await;
     assert_eq!(shell.ok("--stale get /before").await, "x\n");
+
     let mut second = Node::new(2, cluster.dir.path(), &cluster.ports);
     second.spawn();
     second.up().await;
@@ -253,6 +284,7 @@ async fn a_node_joins_becomes_a_voter_and_leaves() {
     cluster.nodes.push(second);
     cluster.all_ready().await;
     cluster.agree().await;
+
     shell.fails(1, "promote --node 9", &["add it as a learner first"]).await;
     assert_eq!(shell.ok("promote --node 2").await, "node 2 is a voter\n");
     assert_eq!(shell.ok(&format!("-e {http} get /before")).await, "x\n");
@@ -261,7 +293,7 @@ async fn a_node_joins_becomes_a_voter_and_leaves() {
     let status = shell.json("status").await;
     assert_eq!(status["cluster"]["members"].as_array().unwrap().len(), 1);
 
-    // It stops by itself, and its id is used up.
+    // The removed node exits on its own, and its id cannot be reused.
     let mut second = cluster.nodes.pop().unwrap();
     assert_eq!(second.process().exit().await.code(), Some(1));
     second.process().says("node 2 was removed from the cluster").await;
@@ -272,38 +304,46 @@ async fn a_node_joins_becomes_a_voter_and_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn addresses_are_tried_before_they_are_taken_and_can_be_changed() {
+async fn addresses_are_probed_before_they_are_accepted_and_can_be_changed() {
     let mut cluster = Cluster::start(1).await;
     let shell = Shell { endpoints: cluster.endpoints() };
     let mut second = Node::new(2, cluster.dir.path(), &cluster.ports);
     second.spawn();
     second.up().await;
+
     let first = cluster.nodes[0].endpoint();
     let (peer, http) = (format!("127.0.0.1:{}", second.peer), second.endpoint());
-    let nobody = format!("127.0.0.1:{}", cluster.ports.get(9));
+    let unused_addr = format!("127.0.0.1:{}", cluster.ports.get(9));
     let [new_http, new_peer] = [10, 11].map(|index| cluster.ports.get(index));
-    let join = |http: &str, more: &str| format!("join --node 2 --peer {peer} --http {http} {more}");
-    for (line, why) in [
-        (join(&nobody, ""), "refused"),
+    let join = |http: &str, extra_args: &str| {
+        format!("join --node 2 --peer {peer} --http {http} {extra_args}")
+    };
+    for (line, reason) in [
+        (join(&unused_addr, ""), "refused"),
         (join(&peer, ""), "node 2 already uses"),
         (join("0.0.0.0:1", ""), "other machines cannot reach"),
         (join(&first, ""), "node 1 answers there"),
-        (join(&http, &format!("--zk {nobody}")), "zk_addr"),
+        (join(&http, &format!("--zk {unused_addr}")), "zk_addr"),
         (join(&http, &format!("--zk localhost:{}", second.http)), "another program answers"),
     ] {
-        shell.fails(1, &line, &["node 2: ", why]).await;
+        shell.fails(1, &line, &["node 2: ", reason]).await;
     }
-    assert_eq!(shell.ok(&join(&http, "--learner")).await, "node 2 is a learner\n");
-    shell.fails(1, &format!("address --node 2 --http {nobody}"), &["node 2: ", "refused"]).await;
 
-    // It moves.
+    assert_eq!(shell.ok(&join(&http, "--learner")).await, "node 2 is a learner\n");
+    shell
+        .fails(1, &format!("address --node 2 --http {unused_addr}"), &["node 2: ", "refused"])
+        .await;
+
+    // Move the node to other ports.
     second.stop().await;
-    (second.http, second.peer) = (new_http, new_peer);
+    second.http = new_http;
+    second.peer = new_peer;
     second.spawn();
     second.up().await;
     let http = second.endpoint();
     let line = format!("address --node 2 --peer 127.0.0.1:{new_peer} --http {http}");
     assert_eq!(shell.ok(&line).await, "node 2 has new addresses\n");
+
     cluster.nodes.push(second);
     cluster.all_ready().await;
     assert_eq!(shell.ok("promote --node 2").await, "node 2 is a voter\n");
@@ -319,9 +359,11 @@ async fn a_node_without_a_cluster_says_so() {
     let mut node = Node::new(1, dir.path(), &ports);
     node.spawn();
     node.up().await;
+
     let shell = Shell { endpoints: node.endpoint() };
     shell.fails(1, "create /x y", &["not_initialized", "roost init"]).await;
     shell.fails(1, "get /", &["not_initialized"]).await;
+
     let response = reqwest::get(node.url("/readyz")).await.unwrap();
     assert_eq!(response.status(), 503);
     for (url, body) in [("/v1/znodes/x", ""), ("/v1/sessions", "{\"timeout_ms\":1000}")] {

@@ -1,4 +1,5 @@
-//! A node's data directory is copied, as by the clone of a virtual machine, and another process starts with the copy.
+//! Tests what happens when a node's data directory is copied, for example by cloning its virtual
+//! machine, and a second process starts from the copy.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,45 +12,50 @@ use crate::harness::{Cluster, Node, ROOST, eventually, roost};
 use crate::released::program;
 use crate::upgrade::{cluster_of, run};
 
-/// Copies a directory as it is now.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to.parent().unwrap()).unwrap();
     let copied = Command::new("cp").arg("-a").args([from, to]).status().unwrap();
     assert!(copied.success());
 }
 
-/// Copies the data directory of a running node as a snapshot of its disk has it: nothing is written meanwhile.
+/// Copies the data directory of a running node like a disk snapshot would. The node is paused, so
+/// nothing is written meanwhile.
 async fn copy_running(node: &mut Node, to: &Path) {
     node.process().signal(Signal::SIGSTOP);
     let tasks = format!("/proc/{}/task", node.process().pid());
     eventually("all threads have stopped", async || {
         let mut tasks = std::fs::read_dir(&tasks).unwrap();
         let has_stopped = |stat: String| stat.rsplit(") ").next()?.starts_with('T').then_some(());
-        let is_still = tasks.all(|task| {
+        let all_stopped = tasks.all(|task| {
             let stat = std::fs::read_to_string(task.unwrap().path().join("stat"));
             stat.ok().and_then(has_stopped).is_some()
         });
-        is_still.then_some(())
+        all_stopped.then_some(())
     })
     .await;
+
     copy(&node.data_dir(), to);
     node.process().signal(Signal::SIGCONT);
 }
 
-/// Plans a process with this name, the id of a node of the cluster, and ports of its own.
-fn planned(cluster: &Cluster, of: usize, name: &str) -> Node {
-    let original = &cluster.nodes[of];
+/// Prepares a process in the directory `name` that has the id of the node at `index`, but its own
+/// ports.
+fn planned(cluster: &Cluster, index: usize, name: &str) -> Node {
+    let original = &cluster.nodes[index];
     let mut copy = Node::new(original.id, cluster.dir.path(), &cluster.ports);
     copy.dir = cluster.dir.path().join(name);
-    (copy.http, copy.peer) = (cluster.ports.get(16), cluster.ports.get(17));
+    copy.http = cluster.ports.get(16);
+    copy.peer = cluster.ports.get(17);
     copy
 }
 
-/// Waits until a process ends by itself, and returns its last line.
+/// Waits until a process exits with an error, and returns its last line of output.
 async fn refused(node: &mut Node) -> String {
     let status = node.process().exit().await;
     let output = node.process().output();
     assert_eq!(status.code(), Some(1), "{output}");
+
     let last = output.lines().last().unwrap_or_default().to_owned();
     assert!(last.starts_with("roost: "), "{output}");
     node.process = None;
@@ -62,7 +68,7 @@ async fn write(cluster: &Cluster, path: &str) {
     eventually("a write", async || client.create(&create).await.ok()).await;
 }
 
-/// Returns the sum of a metric of the nodes that run.
+/// Returns the sum of `metric` over all running nodes.
 async fn sum(cluster: &Cluster, metric: &str) -> f64 {
     let mut sum = 0.0;
     for node in cluster.nodes.iter().filter(|node| node.process.is_some()) {
@@ -75,12 +81,13 @@ async fn sum(cluster: &Cluster, metric: &str) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_of_a_running_node_ends_and_the_cluster_survives_its_leader() {
+async fn a_copy_of_a_running_node_exits_and_the_cluster_survives_its_leader() {
     let mut cluster = Cluster::start(3).await;
     write(&cluster, "/before").await;
     let leader = cluster.leader().await;
     let copied = (leader + 1) % 3;
     let (id, peer) = (cluster.nodes[copied].id, cluster.nodes[copied].peer);
+
     let mut old = planned(&cluster, copied, "old");
     copy_running(&mut cluster.nodes[copied], &old.data_dir()).await;
     write(&cluster, "/later").await;
@@ -89,25 +96,28 @@ async fn a_copy_of_a_running_node_ends_and_the_cluster_survives_its_leader() {
 
     clone.spawn();
     cluster.nodes[leader].kill9();
-    let runs = format!("node {id} already runs at 127.0.0.1:{peer}");
-    let why = refused(&mut clone).await;
-    assert!(why.contains(&runs), "{why}");
+    let already_runs = format!("node {id} already runs at 127.0.0.1:{peer}");
+    let reason = refused(&mut clone).await;
+    assert!(reason.contains(&already_runs), "{reason}");
     write(&cluster, "/after").await;
-    // The next start does not ask anybody.
+
+    // A later start fails the same way, without contacting any other node.
     clone.spawn();
-    let why = refused(&mut clone).await;
-    assert!(why.contains(&runs), "{why}");
-    // An older copy gets no advice that would remove the node.
+    let reason = refused(&mut clone).await;
+    assert!(reason.contains(&already_runs), "{reason}");
+
+    // An older copy must not advise the operator to remove the node.
     old.spawn();
-    let why = refused(&mut old).await;
-    assert!(why.contains(&runs) && !why.contains("roost leave"), "{why}");
+    let reason = refused(&mut old).await;
+    assert!(reason.contains(&already_runs) && !reason.contains("roost leave"), "{reason}");
 
     cluster.nodes[leader].spawn();
     cluster.all_ready().await;
     cluster.agree().await;
     assert!(sum(&cluster, "roost_copies_refused").await >= 2.0);
-    let ran = roost(&cluster.endpoints(), &["--json", "doctor"]).await;
-    let checkup: Value = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{ran:?}"));
+
+    let result = roost(&cluster.endpoints(), &["--json", "doctor"]).await;
+    let checkup: Value = serde_json::from_str(&result.out).unwrap_or_else(|_| panic!("{result:?}"));
     let findings = checkup["findings"].as_array().unwrap();
     let copies: Vec<_> = findings.iter().filter(|finding| finding["code"] == "copy").collect();
     assert_eq!((copies.len(), &copies[0]["nodes"]), (1, &serde_json::json!([id])), "{findings:?}");
@@ -120,36 +130,39 @@ async fn a_node_that_was_replaced_by_its_copy_does_not_return() {
     let (original, moved) = (cluster.nodes[1].data_dir(), cluster.dir.path().join("moved"));
     cluster.nodes[1].stop().await;
     copy(&original, &moved);
-    // The copy has the node's addresses. Then the original comes back.
+
+    // Run one of the two directories at the node's addresses. Then try to bring back the other.
     cluster.nodes[1].spawn();
     cluster.nodes[1].ready().await;
     cluster.nodes[1].stop().await;
     std::fs::remove_dir_all(&original).unwrap();
     std::fs::rename(&moved, &original).unwrap();
+
     for _ in 0..2 {
         cluster.nodes[1].spawn();
-        let why = refused(&mut cluster.nodes[1]).await;
-        assert!(why.contains("copy") && why.contains("127.0.0.1"), "{why}");
+        let reason = refused(&mut cluster.nodes[1]).await;
+        assert!(reason.contains("copy") && reason.contains("127.0.0.1"), "{reason}");
     }
     write(&cluster, "/after").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn during_an_upgrade_a_copy_finds_its_original_although_the_others_know_no_starts() {
+async fn during_an_upgrade_a_copy_finds_its_original_although_older_nodes_do_not_track_starts() {
     let Some(released) = program("4e27f13") else { return };
     let mut cluster = cluster_of(&released).await;
     write(&cluster, "/before").await;
     cluster.nodes[0].stop().await;
     run(&mut cluster, 0, Path::new(ROOST));
     cluster.nodes[0].ready().await;
-    // One of the upgraded node, and one of a node with the released version.
-    for place in 0..2 {
-        let mut clone = planned(&cluster, place, &format!("clone-{place}"));
-        copy_running(&mut cluster.nodes[place], &clone.data_dir()).await;
+
+    // Copy the upgraded node, and then a node that runs the released version.
+    for index in 0..2 {
+        let mut clone = planned(&cluster, index, &format!("clone-{index}"));
+        copy_running(&mut cluster.nodes[index], &clone.data_dir()).await;
         clone.spawn();
-        let why = refused(&mut clone).await;
-        let peer = cluster.nodes[place].peer;
-        assert!(why.contains(&format!("already runs at 127.0.0.1:{peer}")), "{why}");
+        let reason = refused(&mut clone).await;
+        let peer = cluster.nodes[index].peer;
+        assert!(reason.contains(&format!("already runs at 127.0.0.1:{peer}")), "{reason}");
     }
     write(&cluster, "/after").await;
 }

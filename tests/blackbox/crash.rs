@@ -1,4 +1,5 @@
-//! kill -9 of any nodes at any time, under load, loses nothing acknowledged and leaves no ephemeral without its session.
+//! Tests that killing any nodes with SIGKILL, at any time and under load, loses no acknowledged
+//! write and leaves no ephemeral znode without its session.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,11 +24,13 @@ async fn a_crash_loop_loses_no_acknowledged_write_and_orphans_no_ephemeral() {
     let seed = seed();
     let mut cluster = Cluster::start(3).await;
     let load = Arc::new(Load::default());
+
     let setup = cluster.client_from(0);
     for path in ["/crash/seq", "/crash/eph"] {
         let create = Create { path: path.into(), parents: true, ..Create::default() };
         setup.create(&create).await.unwrap();
     }
+
     let mut workers = Vec::new();
     for index in 0..WORKERS {
         let client = cluster.client_from(index % 3);
@@ -40,11 +43,14 @@ async fn a_crash_loop_loses_no_acknowledged_write_and_orphans_no_ephemeral() {
     let mut kills = 0;
     for round in 0..rounds {
         kills += crash(&mut cluster, &load, &mut random).await;
-        let _alone = load.gate.write().await;
+
+        // Pause the workers while the state is checked.
+        let _exclusive = load.gate.write().await;
         let state = cluster.agree().await;
         check(&cluster.client_from(random.random_range(0..3)), &ledgers).await;
         println!("round {round}: {kills} kills, {} acknowledged, {state:?}", load.acked());
     }
+
     load.stop();
     for task in tasks {
         task.await.unwrap();
@@ -53,9 +59,11 @@ async fn a_crash_loop_loses_no_acknowledged_write_and_orphans_no_ephemeral() {
     println!("{rounds} rounds, {kills} kills, {} acknowledged, {unknown} unknown", load.acked());
 }
 
-/// Kills some nodes, or all, and starts them again, perhaps killing one in the middle of that. Returns the kills.
+/// Kills one or more nodes and restarts them, sometimes killing one again during its startup.
+/// Returns the number of kills.
 async fn crash(cluster: &mut Cluster, load: &Load, random: &mut StdRng) -> u64 {
     await_acks(load, random.random_range(20..150)).await;
+
     let mut victims = vec![0, 1, 2];
     victims.shuffle(random);
     victims.truncate(random.random_range(1..=3));
@@ -66,34 +74,38 @@ async fn crash(cluster: &mut Cluster, load: &Load, random: &mut StdRng) -> u64 {
     if victims.len() == 1 && random.random() {
         await_acks(load, 20).await;
     }
+
     for victim in &victims {
         let node = &mut cluster.nodes[*victim];
         node.spawn();
         if random.random_range(0..3) == 0 {
-            // Anywhere within its start.
+            // Kill the node at a random point of its startup.
             tokio::time::sleep(Duration::from_millis(random.random_range(0..200))).await;
             node.kill9();
             node.spawn();
             kills += 1;
         }
     }
+
     cluster.all_ready().await;
     await_acks(load, 20).await;
     kills
 }
 
-/// Waits for this many further acknowledgements.
+/// Waits until `count` more writes have been acknowledged.
 async fn await_acks(load: &Load, count: u64) {
     let goal = load.acked() + count;
     eventually("more acknowledged writes", async || (load.acked() >= goal).then_some(())).await;
 }
 
-/// Compares the state of the cluster with the answers that all clients have received. Nothing else writes meanwhile.
+/// Compares the cluster's state with the responses that the clients have received. Nothing may
+/// write concurrently.
 async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
-    let living = living(client).await;
-    for (name, owner) in &living.ephemerals {
-        assert!(living.sessions_before.contains(owner), "{name} has no session {owner}");
+    let live = live(client).await;
+    for (name, owner) in &live.ephemerals {
+        assert!(live.sessions_before.contains(owner), "{name} has no session {owner}");
     }
+
     let sequential = client.children("/crash/seq", false, false, ReadOptions::Linearizable).await;
     let sequential: BTreeSet<String> = sequential
         .unwrap()
@@ -101,29 +113,35 @@ async fn check(client: &Client, ledgers: &[Arc<Mutex<Ledger>>]) {
         .into_iter()
         .map(|child| format!("/crash/seq/{}", child.name))
         .collect();
-    let (mut given, mut unknown) = (BTreeSet::new(), 0);
+
+    let (mut assigned, mut unknown) = (BTreeSet::new(), 0);
     for (index, ledger) in ledgers.iter().enumerate() {
         let path = format!("/crash/w{index}");
         let own = client.children(&path, true, true, ReadOptions::Linearizable).await.unwrap();
         let mut ledger = ledger.lock();
         ledger.check_own(&own.children);
-        ledger.check_leases(&living);
+        ledger.check_leases(&live);
         for path in &ledger.sequential {
-            assert!(given.insert(path.clone()), "{path} was given twice");
+            assert!(assigned.insert(path.clone()), "{path} was given twice");
             assert!(sequential.contains(path), "{path} was acknowledged and is lost");
         }
         unknown += ledger.unknown;
         assert!(ledger.wrong.is_empty(), "w{index}: {:#?}", ledger.wrong);
     }
-    let extra = sequential.len() - given.len();
+
+    // Each sequential znode that no client knows about must come from a request with an unknown
+    // outcome.
+    let extra = sequential.len() - assigned.len();
     assert!(extra as u64 <= unknown, "{extra} sequential znodes more than {unknown} lost answers");
 }
 
+/// Lists the ephemeral znodes, and the sessions both before and after that read.
 async fn living(client: &Client) -> Living {
     let sessions = async || {
         let sessions = client.sessions().await.unwrap().sessions;
         sessions.into_iter().map(|session| session.session).collect::<BTreeSet<_>>()
     };
+
     let sessions_before = sessions().await;
     let children = client.children("/crash/eph", false, true, ReadOptions::Linearizable).await;
     let owner = |stat: Option<roost::client::model::Stat>| stat.unwrap().ephemeral_owner.unwrap();

@@ -1,4 +1,4 @@
-//! Nodes with few file descriptors, and more clients than one of them can serve.
+//! Tests nodes that have few file descriptors and more clients than a single node can serve.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,9 +14,10 @@ use tokio::time::sleep;
 
 use crate::harness::{Cluster, Node, eventually};
 
-/// The file descriptors of a node.
+/// Each node's file descriptor limit.
 const OPEN_FILES: u64 = 384;
-/// Three nodes can serve this many clients, but only if they close the connections of clients that have left.
+/// Three nodes can serve this many clients, but only if they close the connections of clients that
+/// have disconnected.
 const CLIENTS: usize = 750;
 const SESSION_MS: i32 = 120_000;
 
@@ -33,25 +34,26 @@ async fn cluster() -> Cluster {
     .await
 }
 
-/// Returns the address of a node for ZooKeeper clients.
-fn server(cluster: &Cluster, place: u16) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], cluster.ports.get(6 + place)))
+/// Returns the ZooKeeper address of the node at `index`.
+fn server(cluster: &Cluster, index: u16) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], cluster.ports.get(6 + index)))
 }
 
-/// Connects with a session. `None` if the connection is closed without an answer.
+/// Connects with the handshake `hello`. Returns `None` if the server closes the connection without
+/// responding.
 async fn greet(server: SocketAddr, hello: &ConnectRequest) -> Option<Connection> {
     let client = Connection::connect(server, hello).await.ok()?;
     assert!(!client.session.is_expired(), "the session of a living client has expired");
     Some(client)
 }
 
-/// Tries one server after the other until one accepts the client, as ZooKeeper's clients do.
+/// Tries the servers in turn until one accepts the client, like ZooKeeper's client library does.
 async fn come(servers: [SocketAddr; 3], first: usize, hello: ConnectRequest) -> Connection {
     let mut next = first;
     eventually("a server that takes this client", async || {
         let server = servers[next % servers.len()];
         next += 1;
-        // A client with such a session waits so long for one of three servers.
+        // A ZooKeeper client divides its session timeout among the three servers.
         let limit = Duration::from_millis(SESSION_MS as u64 / 3);
         tokio::time::timeout(limit, greet(server, &hello)).await.ok().flatten()
     })
@@ -59,27 +61,29 @@ async fn come(servers: [SocketAddr; 3], first: usize, hello: ConnectRequest) -> 
 }
 
 async fn all(servers: [SocketAddr; 3], hellos: Vec<ConnectRequest>) -> Vec<Connection> {
-    let coming = hellos.into_iter().enumerate().map(|(n, hello)| come(servers, n, hello));
-    futures::future::join_all(coming).await
+    let connecting = hellos.into_iter().enumerate().map(|(n, hello)| come(servers, n, hello));
+    futures::future::join_all(connecting).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_clients_than_two_nodes_take_come_back_all_at_once_and_none_loses_its_session() {
+async fn more_clients_than_two_nodes_can_serve_reconnect_simultaneously_and_keep_their_sessions() {
     let mut cluster = cluster().await;
-    let servers = [0, 1, 2].map(|place| server(&cluster, place));
+    let servers = [0, 1, 2].map(|index| server(&cluster, index));
     let clients = all(servers, vec![ConnectRequest::new(SESSION_MS); CLIENTS]).await;
+
     let sessions = |clients: &[Connection]| -> Vec<SessionId> {
         clients.iter().map(|client| client.session.session).collect()
     };
     let before = sessions(&clients);
-    let again = clients.iter().map(|client| client.session.again(0)).collect();
+
+    let hellos = clients.iter().map(|client| client.session.again(0)).collect();
     drop(clients);
-    let clients = all(servers, again).await;
+    let clients = all(servers, hellos).await;
     assert_eq!(sessions(&clients), before);
     cluster.all_ready().await;
 }
 
-/// Returns a metric of a node.
+/// Returns the value of the metric `name` on `node`.
 async fn metric(node: &Node, name: &str) -> Option<f64> {
     let page = reqwest::get(node.url("/metrics")).await.ok()?.text().await.ok()?;
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
@@ -87,35 +91,40 @@ async fn metric(node: &Node, name: &str) -> Option<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_takes_no_more_clients_says_so_goes_on_and_answers_its_operator() {
+async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
     let mut cluster = cluster().await;
     let full = &cluster.nodes[0];
     let server = server(&cluster, 0);
+
     let (mut clients, hello) = (Vec::new(), ConnectRequest::new(SESSION_MS));
     while let Some(client) = greet(server, &hello).await {
         clients.push(client);
         assert!(clients.len() < OPEN_FILES as usize, "some have to be kept");
     }
     assert!(clients.len() > OPEN_FILES as usize * 2 / 3, "only {} are taken", clients.len());
-    // A connection to this port is a client's, too, until it asks something.
+
+    // An HTTP connection also counts as a client until it has sent a request.
     let elsewhere = Client::new(vec![full.endpoint(), cluster.nodes[1].endpoint()]).unwrap();
     let create = Create { path: "/elsewhere".into(), ..Create::default() };
     elsewhere.create(&create).await.expect("another node does it");
     for path in ["/healthz", "/readyz", "/v1/cluster", "/ui/", "/v1/overview", "/docs/"] {
         assert_eq!(reqwest::get(full.url(path)).await.unwrap().status(), 200, "{path}");
     }
-    // A descriptor that the node has used for something else may be free again, so there can be room for one more client.
+
+    // A descriptor that the node used for something else may have been freed, making room for one
+    // more client.
     eventually("clients of HTTP are refused, too", async || {
         let status = reqwest::get(full.url("/v1/znodes/")).await.unwrap().status();
         clients.extend(greet(server, &hello).await);
         (status == 429).then_some(())
     })
     .await;
-    let [open, from, max] = ["process_open_fds", "roost_client_fds_max", "process_max_fds"];
-    let [open, from, max] =
-        [metric(full, open).await, metric(full, from).await, metric(full, max).await];
+
+    let [open, client_max, max] = ["process_open_fds", "roost_client_fds_max", "process_max_fds"];
+    let [open, client_max, max] =
+        [metric(full, open).await, metric(full, client_max).await, metric(full, max).await];
     assert_eq!(max, Some(OPEN_FILES as f64), "the soft limit was raised");
-    assert!(open >= from && open < max, "{open:?} of {max:?}, {from:?} for clients");
+    assert!(open >= client_max && open < max, "{open:?} of {max:?}, {client_max:?} for clients");
     for (name, max) in [
         ("num_alive_connections", "roost_zk_connections_max"),
         ("roost_disk_free_bytes", "roost_disk_size_bytes"),
@@ -127,7 +136,7 @@ async fn a_node_that_takes_no_more_clients_says_so_goes_on_and_answers_its_opera
     }
     assert!(metric(full, "process_resident_memory_bytes").await > Some(1e6));
 
-    // Enough for a snapshot, which opens files.
+    // Write enough to trigger a snapshot, which has to open files.
     let writer = cluster.nodes[1].client();
     eventually("a snapshot of the full node", async || {
         writer.set("/elsewhere", vec![b'x'; 900_000], None).await.unwrap();
@@ -141,32 +150,37 @@ async fn a_node_that_takes_no_more_clients_says_so_goes_on_and_answers_its_opera
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_no_request_of_a_zookeeper_client_is_in_the_log() {
+async fn invalid_input_on_the_zookeeper_port_is_logged() {
     let mut cluster = cluster().await;
     let server = server(&cluster, 0);
+
     let mut browser = TcpStream::connect(server).await.unwrap();
     browser.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     cluster.nodes[0].process().says("uses another protocol").await;
+
     let mut large = greet(server, &ConnectRequest::new(SESSION_MS)).await.unwrap();
     large.push_raw(&9_000_000_i32.to_be_bytes());
     large.flush().await;
     cluster.nodes[0].process().says("zk.frame_bytes_max").await;
+
     let log = cluster.nodes[0].process().output();
     assert!(log.contains("HTTP") && log.contains("9000000"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_frozen_now_and_then_is_seen_to_be() {
+async fn a_node_reports_that_it_has_stalled() {
     use nix::sys::signal::Signal;
+
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     for _ in 0..3 {
         node.process().signal(Signal::SIGSTOP);
-        // The length of the pause is what is tested.
+        // This sleep is the stall under test, not a wait for something to happen.
         sleep(Duration::from_millis(1_500)).await;
         node.process().signal(Signal::SIGCONT);
         node.up().await;
     }
+
     let client = node.client();
     eventually("a node that reports its pause", async || {
         let status = client.node_status().await.ok()?;

@@ -1,4 +1,4 @@
-//! `roost dev`: a cluster for trying things out, which leaves nothing behind.
+//! Tests `roost dev`, which runs a throwaway cluster for experiments and leaves nothing behind.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,37 +22,40 @@ struct Dev {
 }
 
 impl Dev {
-    /// Starts it, and returns when it reports that it is ready.
+    /// Starts `roost dev`, and returns once it reports that it is ready.
     async fn start(ports: &Ports, dir: &Path, args: &[&str]) -> Dev {
         let log = log_in(dir, "dev.log");
         let base = ports.get(0).to_string();
         let mut command = Command::new(ROOST);
         command.args(["--json", "dev", "--base-port", &base]).args(args);
-        // The test finds all temporary files here.
+        // Redirect temporary files, so that the test can find all of them.
         command.current_dir(dir).env("TMPDIR", dir.join("tmp"));
         fs::create_dir_all(dir.join("tmp")).unwrap();
+
         let mut process = Process::spawn(command, &log);
         process.says("\"ready_ms\":").await;
+
         let endpoints: Vec<String> =
             (0..NODES).map(|index| format!("127.0.0.1:{}", ports.get(index))).collect();
         for endpoint in &endpoints {
-            let is_told = process.output().contains(&format!("http://{endpoint}"));
-            assert!(is_told, "{endpoint}: {}", process.output());
+            let is_printed = process.output().contains(&format!("http://{endpoint}"));
+            assert!(is_printed, "{endpoint}: {}", process.output());
         }
         Dev { process, client: Client::new(endpoints.clone()).unwrap(), endpoints }
     }
 
-    /// Returns the ports for ZooKeeper clients that the cluster knows.
+    /// Returns each member's ZooKeeper port, as the cluster knows it.
     async fn servers(&self) -> Vec<Option<u16>> {
         let members = self.client.cluster().await.unwrap().members;
         let port = |address: String| address.rsplit(':').next().unwrap().parse().unwrap();
-        members.into_iter().map(|known| known.member.zk_addr.map(port)).collect()
+        members.into_iter().map(|status| status.member.zk_addr.map(port)).collect()
     }
 
-    /// Returns the processes of the nodes.
+    /// Returns the command lines of the node processes, by pid.
     fn children(&self) -> BTreeMap<u32, String> {
         let parent = format!("PPid:\t{}\n", self.process.pid());
         let mut children = BTreeMap::new();
+
         for entry in fs::read_dir("/proc").unwrap().flatten() {
             let Ok(pid) = entry.file_name().to_string_lossy().parse() else { continue };
             let status = fs::read_to_string(entry.path().join("status")).unwrap_or_default();
@@ -67,6 +70,7 @@ impl Dev {
     async fn interrupt(&mut self, signal: Signal) {
         let children = self.children();
         assert_eq!(children.len(), self.client.cluster().await.unwrap().members.len());
+
         self.process.signal(signal);
         let status = self.process.exit().await;
         assert_eq!(status.code(), Some(0), "{}", self.process.output());
@@ -75,12 +79,13 @@ impl Dev {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ephemeral_dev_cluster_ends_with_code_0_and_leaves_nothing() {
+async fn an_ephemeral_dev_cluster_exits_with_status_0_and_leaves_nothing() {
     let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
     let mut dev = Dev::start(&ports, dir.path(), &["--ephemeral"]).await;
     dev.client.create(&Create { path: "/x".into(), ..Create::default() }).await.unwrap();
     assert_eq!(dev.client.cluster().await.unwrap().members.len(), usize::from(NODES));
-    // This request has a connection, too.
+
+    // This request's own connection counts as a client.
     let nodes =
         reqwest::get(format!("http://{}/v1/cluster/nodes", dev.endpoints[0])).await.unwrap();
     let nodes: serde_json::Value = nodes.json().await.unwrap();
@@ -88,7 +93,7 @@ async fn an_ephemeral_dev_cluster_ends_with_code_0_and_leaves_nothing() {
     let temporary = || fs::read_dir(dir.path().join("tmp")).unwrap().count();
     assert_eq!(temporary(), 1);
 
-    // A second cluster cannot have the same ports, and its message says how to get others.
+    // A second cluster cannot use the same ports, and its error says how to choose others.
     let base = ports.get(0).to_string();
     let second = roost("", &["dev", "--ephemeral", "--base-port", &base]).await;
     second.fails_in_one_line(1, &["port", "--base-port"]);
@@ -100,7 +105,7 @@ async fn an_ephemeral_dev_cluster_ends_with_code_0_and_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_takes_them_with_it() {
+async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it_exits() {
     let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
     let mut dev = Dev::start(&ports, dir.path(), &[]).await;
     let create = Create { path: "/kept".into(), data: b"1".to_vec(), ..Create::default() };
@@ -109,9 +114,9 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_takes_them_with_it
     assert!(dir.path().join("data/dev/1/node.toml").exists());
     assert_private(&dir.path().join("data"));
 
-    // Other programs have taken ports for clients of Consul and ZooKeeper meanwhile.
-    let [consul, zk] = [30, 11].map(|above| ports.get(above));
-    let programs = [consul, zk].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
+    // Meanwhile, other processes have taken a Consul port and a ZooKeeper port.
+    let [consul, zk] = [30, 11].map(|offset| ports.get(offset));
+    let port_holders = [consul, zk].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
     let mut dev = Dev::start(&ports, dir.path(), &[]).await;
     let output = dev.process.output();
     assert!(output.contains(&format!("{consul} (consul), {zk} (zk)")), "{output}");
@@ -119,15 +124,19 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_takes_them_with_it
     let znode = dev.client.get("/kept", Default::default()).await.unwrap();
     assert_eq!(znode.payload.0.as_deref(), Some(&b"1"[..]));
 
-    // A node that is killed comes back.
+    // A node that is killed is restarted.
     let before = dev.children();
     let (victim, command) = before.first_key_value().unwrap();
     send(*victim, Signal::SIGKILL);
     eventually("a new process for the node", async || {
-        let now = dev.children();
-        now.iter().find(|(pid, same)| !before.contains_key(pid) && *same == command).map(drop)
+        let current = dev.children();
+        current
+            .iter()
+            .find(|(pid, other_command)| !before.contains_key(pid) && *other_command == command)
+            .map(drop)
     })
     .await;
+
     for endpoint in &dev.endpoints {
         let probe = Client::new(vec![endpoint.clone()]).unwrap().impatient();
         eventually("a ready node", async || probe.ready().await.ok()).await;
@@ -135,7 +144,7 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_takes_them_with_it
     assert_eq!(dev.children().len(), usize::from(NODES));
     dev.client.set("/kept", b"2".to_vec(), None).await.unwrap();
 
-    // Other shapes of the same directory are refused.
+    // Reusing the directory with a different number of nodes is rejected.
     let kept = dir.path().join("data/dev").display().to_string();
     let base = ports.get(0).to_string();
     let args = ["dev", "--dir", &kept, "--base-port", &base, "--nodes", "2"];
@@ -153,19 +162,20 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_takes_them_with_it
     })
     .await;
 
-    // No node outlives the command, however that ends.
-    drop(programs);
+    // No node outlives the command, however the command exits.
+    drop(port_holders);
     let children = dev.children();
     dev.process.kill9();
     eventually("the end of the nodes", async || {
         (!children.keys().any(|pid| is_running(*pid))).then_some(())
     })
     .await;
+
     let mut dev = Dev::start(&ports, dir.path(), &[]).await;
-    assert_eq!(dev.servers().await, [10, 11].map(|above| Some(ports.get(above))));
+    assert_eq!(dev.servers().await, [10, 11].map(|offset| Some(ports.get(offset))));
     let znode = dev.client.get("/kept", Default::default()).await.unwrap();
     assert_eq!(znode.payload.0.as_deref(), Some(&b"2"[..]));
-    // The removed node starts, too, and finds out.
+    // The removed node is started too, and exits when it learns that it was removed.
     eventually("the end of the removed node", async || is_stopped(&dev).await).await;
     dev.interrupt(Signal::SIGINT).await;
 }

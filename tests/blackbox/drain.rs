@@ -1,4 +1,4 @@
-//! A rolling restart of all providers of a service under load, without a call that fails.
+//! Tests that no call fails during a rolling restart of all providers of a service under load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -19,7 +19,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const PROVIDERS: usize = 3;
 const CONSUMERS: usize = 4;
 
-/// A provider; it answers every connection until it is stopped, and refuses from then on.
+/// A provider that responds to every connection until it is stopped, and refuses connections after
+/// that.
 struct Provider {
     registrar: Registrar,
     serving: JoinHandle<()>,
@@ -30,45 +31,48 @@ impl Provider {
     async fn start(registry: &Registry) -> Provider {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let answered = Arc::new(AtomicU64::new(0));
-        let counting = answered.clone();
+        let served = Arc::new(AtomicU64::new(0));
+        let counter = served.clone();
         let serving = tokio::spawn(async move {
             loop {
                 let Ok((mut caller, _)) = listener.accept().await else { continue };
                 if caller.write_all(b"!").await.is_ok() {
-                    counting.fetch_add(1, Ordering::Relaxed);
+                    counter.fetch_add(1, Ordering::Relaxed);
                 }
             }
         });
+
         let registration =
             Registration { host: "127.0.0.1".to_owned(), port, ..Registration::default() };
         let service = ServiceProvider { name: "web".to_owned(), registration };
         let registry = std::slice::from_ref(registry);
         let registrar = Registrar::start(registry, vec![service], &RegistrarOptions::default());
         registrar.registered(PATIENCE).await.unwrap();
-        Provider { registrar, serving, answered }
+        Provider { registrar, serving, answered: served }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_call_fails_while_all_providers_are_drained_and_restarted_one_after_the_other() {
+async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
     let cluster = Cluster::start(3).await;
     let registry = Registry::new("a", &cluster.endpoints_from(0)).unwrap();
     let mut providers = Vec::new();
     for _ in 0..PROVIDERS {
         providers.push(Provider::start(&registry).await);
     }
+
     let done = Arc::new(AtomicBool::new(false));
     let mut consumers = Vec::new();
-    for at in 0..CONSUMERS {
-        // Each follows the service through another node.
-        let registry = Registry::new("a", &cluster.endpoints_from(at % 3)).unwrap();
+    for index in 0..CONSUMERS {
+        // Each consumer subscribes through a different node.
+        let registry = Registry::new("a", &cluster.endpoints_from(index % 3)).unwrap();
         let options = SubscriptionOptions {
             discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
             ..SubscriptionOptions::default()
         };
         let subscription =
             Subscription::start(&[registry], &["web".to_owned()], options).await.unwrap();
+
         let done = done.clone();
         consumers.push(tokio::spawn(async move {
             let pool = ServicePool::new(&subscription, "web", PoolOptions::default());
@@ -80,16 +84,18 @@ async fn no_call_fails_while_all_providers_are_drained_and_restarted_one_after_t
                     stream.read_u8().await
                 });
                 calls += 1;
-                if let Err(why) = called.await {
-                    failed.push(format!("{why:?}"));
+                if let Err(err) = called.await {
+                    failed.push(format!("{err:?}"));
                 }
-                // A pause, so that the machine does not run out of ports.
+                // Pause, so that the machine does not run out of ephemeral ports.
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
             (calls, failed)
         }));
     }
-    // Long against what a call takes, so that one which was picked before is answered before.
+
+    // The grace period is much longer than a call, so calls that have already picked a provider
+    // finish in time.
     let options = ShutdownOptions { drain: PATIENCE, grace: Duration::from_secs(2) };
     for _ in 0..PROVIDERS {
         let fresh = Provider::start(&registry).await;
@@ -97,14 +103,16 @@ async fn no_call_fails_while_all_providers_are_drained_and_restarted_one_after_t
             (fresh.answered.load(Ordering::Relaxed) > 0).then_some(())
         })
         .await;
+
         let old = providers.remove(0);
-        let left = old.registrar.shutdown(options).await;
-        let [(service, drained)] = &left[0].drained[..] else { panic!("{left:?}") };
+        let outcomes = old.registrar.shutdown(options).await;
+        let [(service, drained)] = &outcomes[0].drained[..] else { panic!("{outcomes:?}") };
         assert_eq!(service, "web");
         assert!(drained.notified >= CONSUMERS as u64 && drained.lagging == 0, "{drained:?}");
         old.serving.abort();
         providers.push(fresh);
     }
+
     done.store(true, Ordering::Relaxed);
     for consumer in consumers {
         let (calls, failed) = consumer.await.unwrap();

@@ -1,4 +1,4 @@
-//! `roost dump` of a stopped node prints what the node had.
+//! Tests that `roost dump` prints the state of a stopped node.
 
 use std::process::{Command, Stdio};
 
@@ -18,8 +18,10 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
         client.set(&path, value.to_string().into_bytes(), None).await.unwrap();
     }
     client.create(&Create { path: path.clone(), ..Create::default() }).await.unwrap_err();
+
     let session = client.open_session(600_000).await.unwrap();
-    // One that expires: what the leader wrote of it is not what the tree applies.
+    // Also let a session expire, because the leader's log entry for an expiry differs from what the
+    // tree applies.
     let short = client.open_session(1_000).await.unwrap();
     let gone = Create { path: "/gone".into(), mode: Mode::Ephemeral, ..Create::default() };
     client.with_session(&short.token).create(&gone).await.unwrap();
@@ -27,24 +29,27 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
         client.get("/gone", Default::default()).await.is_err().then_some(())
     })
     .await;
-    let said = cluster.agree().await;
+    let agreed = cluster.agree().await;
 
-    // While it runs it is left alone.
+    // The directory of a running node is left alone.
     let dir = cluster.nodes[0].data_dir().display().to_string();
-    let refused = roost("", &["dump", &dir]).await;
-    refused.fails_in_one_line(1, &["in use by another process", &dir]);
+    let rejected = roost("", &["dump", &dir]).await;
+    rejected.fails_in_one_line(1, &["in use by another process", &dir]);
 
     for node in &mut cluster.nodes {
         node.stop().await;
     }
-    // A node removes this when it starts, but a power failure can bring back the pointer to it.
+
+    // A node removes this directory when it starts, but a power failure can restore the pointer to
+    // it, so the dump must keep it.
     let older = cluster.nodes[0].data_dir().join("snap/999");
     std::fs::create_dir(&older).unwrap();
+
     for node in &cluster.nodes {
         let dir = node.data_dir().display().to_string();
         let text = roost("", &["dump", &dir]).await;
         assert!(text.code == 0 && text.err.is_empty(), "{}", text.err);
-        let state = format!("tree: zxid={} digest={} ", said.zxid, said.digest);
+        let state = format!("tree: zxid={} digest={} ", agreed.zxid, agreed.digest);
         assert!(text.out.contains(&state), "{state}, but: {}", text.out);
         assert!(text.out.contains(&format!("session {}", session.session)));
         let expiry = text.out.lines().find(|line| line.contains("Expire {"));
@@ -58,7 +63,7 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
         let state = lines.iter().find(|line| line["digest"].is_string()).unwrap();
         assert_eq!(
             (&state["zxid"], &state["digest"]),
-            (&said.zxid.into(), &said.digest.clone().into())
+            (&agreed.zxid.into(), &agreed.digest.clone().into())
         );
         let zxids: Vec<u64> = lines
             .iter()
@@ -66,36 +71,39 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
             .filter_map(|line| line["zxid"].as_u64())
             .collect();
         assert!(zxids.windows(2).all(|pair| pair[0] < pair[1]), "{zxids:?}");
-        assert_eq!(zxids.last(), Some(&said.zxid));
+        assert_eq!(zxids.last(), Some(&agreed.zxid));
 
         let tree = roost("", &["dump", "--no-log", &dir]).await;
         assert!(tree.out.starts_with("tree: "), "{}", tree.out);
         let log = roost("", &["dump", "--no-tree", &dir]).await;
         assert!(!log.out.contains("tree: ") && log.out.contains("SetData"), "{}", log.out);
     }
+
     let dir = cluster.nodes[0].data_dir().display().to_string();
     ends_quietly_when_nobody_reads(&["dump", &dir]);
     assert!(older.exists());
+
     let nothing = cluster.dir.path().join("nothing").display().to_string();
     roost("", &["dump", &nothing]).await.fails_in_one_line(1, &["not the data directory"]);
-    let is_made = cluster.dir.path().join("nothing").exists();
-    assert!(!is_made, "looking at it must not make it");
+    let was_created = cluster.dir.path().join("nothing").exists();
+    assert!(!was_created, "looking at it must not make it");
 
-    // A dump changes nothing: the nodes go on from there.
+    // A dump changes nothing, so the nodes can continue from their data.
     for node in &mut cluster.nodes {
         node.spawn();
     }
     cluster.all_ready().await;
-    assert!(cluster.agree().await.zxid >= said.zxid);
+    assert!(cluster.agree().await.zxid >= agreed.zxid);
     client.session(&session.session).await.unwrap();
 }
 
-/// As in `roost dump … | head`, which goes away in the middle.
+/// Checks that the command exits quietly if its reader goes away, as in `roost dump … | head`.
 fn ends_quietly_when_nobody_reads(args: &[&str]) {
     let (reader, writer) = std::io::pipe().unwrap();
     let mut command = Command::new(ROOST);
     command.args(args).stdin(Stdio::null()).stdout(writer).stderr(Stdio::piped());
     let child = command.spawn().unwrap();
+
     drop((command, reader));
     let output = child.wait_with_output().unwrap();
     let err = String::from_utf8_lossy(&output.stderr);

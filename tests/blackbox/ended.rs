@@ -1,4 +1,6 @@
-//! Somebody ends a whole service, with the login and from the machine of its programs. It is a problem only while clients still follow it.
+//! Tests the deregistration of an entire service by someone who has the same credentials and
+//! machine as its providers. That is reported as a problem only while clients still subscribe to
+//! the service.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -9,49 +11,55 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, Node, Ports, eventually, roost};
 
-/// The interfaces, as sections of the configuration. Each has a service of its own.
+/// The listeners, by configuration section. Each gets its own service.
 const INTERFACES: [&str; 5] = ["consul", "etcd", "eureka", "nacos", "zk"];
 
-fn port(ports: &Ports, interface: &str) -> u16 {
-    let at = INTERFACES.iter().position(|one| *one == interface).unwrap();
-    ports.get(10 + u16::try_from(at).unwrap())
+fn port(ports: &Ports, listener: &str) -> u16 {
+    let index = INTERFACES.iter().position(|name| *name == listener).unwrap();
+    ports.get(10 + u16::try_from(index).unwrap())
 }
 
-/// Sends a request that must work.
+/// Sends a request that must succeed.
 async fn send(method: &str, url: String, body: Value) {
     let method = reqwest::Method::from_bytes(method.as_bytes()).unwrap();
     let request = reqwest::Client::new().request(method, &url);
     let request = if body.is_null() { request } else { request.json(&body) };
-    let answer = request.send().await.unwrap();
-    assert!(answer.status().is_success(), "{url}: {answer:?}");
+    let response = request.send().await.unwrap();
+    assert!(response.status().is_success(), "{url}: {response:?}");
 }
 
-/// Registers an instance of a service through each interface, and ends all.
+/// Registers an instance through each protocol, and then deregisters all of them.
 async fn register_and_end(ports: &Ports) {
-    let at = |interface| format!("http://127.0.0.1:{}", port(ports, interface));
-    let (consul, etcd, eureka, nacos) = (at("consul"), at("etcd"), at("eureka"), at("nacos"));
+    let url_of = |listener| format!("http://127.0.0.1:{}", port(ports, listener));
+    let (consul, etcd, eureka, nacos) =
+        (url_of("consul"), url_of("etcd"), url_of("eureka"), url_of("nacos"));
+
     let service = json!({"Name": "by-consul", "ID": "c", "Address": "127.0.0.1", "Port": 1});
     send("PUT", format!("{consul}/v1/agent/service/register"), service).await;
-    let coded = |text: &str| BASE64_STANDARD.encode(text);
-    let (key, value) = (coded("by-etcd/1"), coded(r#"{"Op":0,"Addr":"127.0.0.1:1"}"#));
+
+    let encode = |text: &str| BASE64_STANDARD.encode(text);
+    let (key, value) = (encode("by-etcd/1"), encode(r#"{"Op":0,"Addr":"127.0.0.1:1"}"#));
     send("POST", format!("{etcd}/v3/lease/grant"), json!({"TTL": 600, "ID": 7})).await;
     let put = json!({"key": &key, "value": value, "lease": 7});
     send("POST", format!("{etcd}/v3/kv/put"), put).await;
+
     let instance = json!({"instance": {
         "instanceId": "e", "app": "BY-EUREKA", "hostName": "127.0.0.1", "ipAddr": "127.0.0.1",
         "port": {"$": 1, "@enabled": "true"}, "dataCenterInfo": {"name": "MyOwn"},
     }});
     send("POST", format!("{eureka}/eureka/apps/BY-EUREKA"), instance).await;
+
     let instance = "/nacos/v1/ns/instance?serviceName=by-nacos&ip=127.0.0.1&port=1";
     send("POST", format!("{nacos}{instance}"), Value::Null).await;
+
     let zk = format!("127.0.0.1:{}", port(ports, "zk"));
     let mut zk = Connection::connect(&zk, &ConnectRequest::new(60_000)).await.unwrap();
     let list = "/services/by-zk/providers";
-    let own = format!("{list}/z");
+    let instance_path = format!("{list}/z");
     let folders = ["/services", "/services/by-zk", list].map(|path| Create::open(path, b"", 0));
     let data = br#"{"host":"127.0.0.1","port":1}"#;
-    for create in folders.into_iter().chain([Create::open(&own, data, 1)]) {
-        // The others have created the first folder.
+    for create in folders.into_iter().chain([Create::open(&instance_path, data, 1)]) {
+        // Ignore the result, because the other protocols have already created `/services`.
         let _ = zk.ask(&Request::Write(WriteOp::Create(create))).await.unwrap();
     }
 
@@ -59,10 +67,10 @@ async fn register_and_end(ports: &Ports) {
     send("POST", format!("{etcd}/v3/kv/deleterange"), json!({ "key": key })).await;
     send("DELETE", format!("{eureka}/eureka/apps/BY-EUREKA/e"), Value::Null).await;
     send("DELETE", format!("{nacos}{instance}"), Value::Null).await;
-    zk.ask(&Request::Write(WriteOp::delete(&own))).await.unwrap().1.unwrap();
+    zk.ask(&Request::Write(WriteOp::delete(&instance_path))).await.unwrap().1.unwrap();
 }
 
-/// Follows all services for as long as the task runs.
+/// Subscribes to all services for as long as the task runs.
 async fn follow(client: Client) {
     let all = |path: &str| WatchFilter { kind: WatchKind::Subtree, path: path.to_owned() };
     let mut watch = client.watch(&[all("/services"), all("/etcd")], None);
@@ -71,10 +79,11 @@ async fn follow(client: Client) {
     }
 }
 
-/// Returns the services of which `roost doctor` says that none of their instances gets traffic.
+/// Returns the services that `roost doctor` reports as having no instance that gets traffic.
 async fn without_traffic(cluster: &Cluster) -> Vec<String> {
-    let ran = roost(&cluster.endpoints(), &["--json", "doctor"]).await;
-    let checkup: Value = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{ran:?}"));
+    let result = roost(&cluster.endpoints(), &["--json", "doctor"]).await;
+    let checkup: Value = serde_json::from_str(&result.out).unwrap_or_else(|_| panic!("{result:?}"));
+
     let findings = checkup["findings"].as_array().unwrap().iter();
     let found = findings.filter(|finding| finding["code"] == "no_traffic");
     let names =
@@ -85,15 +94,17 @@ async fn without_traffic(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_ends_a_service_that_clients_follow_raises_an_alarm_through_every_interface() {
+async fn deregistering_a_subscribed_service_raises_an_alarm_in_every_protocol() {
     let with_all = |node: &mut Node, ports: &Ports| {
         let listen = |name| format!("[{name}]\nlisten = \"127.0.0.1:{}\"\n", port(ports, name));
         node.more = INTERFACES.into_iter().map(listen).collect();
     };
     let cluster = Cluster::planned(1..=1, with_all).await;
-    let following = tokio::spawn(follow(cluster.client_from(0)));
+
+    let subscriber = tokio::spawn(follow(cluster.client_from(0)));
     register_and_end(&cluster.ports).await;
-    let expected = INTERFACES.map(|interface| format!("by-{interface}"));
+
+    let expected = INTERFACES.map(|listener| format!("by-{listener}"));
     let mut last = Vec::new();
     eventually("all services are named", async || {
         let found = without_traffic(&cluster).await;
@@ -104,8 +115,9 @@ async fn who_ends_a_service_that_clients_follow_raises_an_alarm_through_every_in
         (found == expected).then_some(())
     })
     .await;
-    // When nobody misses them any more, they were given up.
-    following.abort();
+
+    // Once nobody subscribes to the services, they count as decommissioned.
+    subscriber.abort();
     eventually("no problem is left", async || {
         without_traffic(&cluster).await.is_empty().then_some(())
     })

@@ -4,10 +4,10 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-/// The TTL of leases in seconds, which is longer than any test.
+/// The lease TTL in seconds, which is longer than any test.
 const LEASE_TTL_S: u64 = 600;
 
-/// The id that stands for no lease.
+/// The lease id that means "no lease".
 pub(crate) const NO_LEASE: &str = "0";
 
 pub(crate) fn encode(text: &str) -> String {
@@ -18,7 +18,7 @@ pub(crate) fn decode(value: &Value) -> String {
     String::from_utf8(BASE64_STANDARD.decode(value.as_str().unwrap()).unwrap()).unwrap()
 }
 
-/// Returns the request for all keys that start with `directory` and a slash.
+/// Builds a range request for all keys that start with `directory` and a slash.
 fn range_of(directory: &str) -> Value {
     json!({ "key": encode(&format!("{directory}/")), "range_end": encode(&format!("{directory}0")) })
 }

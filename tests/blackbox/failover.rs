@@ -1,5 +1,5 @@
-//! kill -9 of the leader: clients of the other nodes notice a pause, never an error, and each of their writes is done
-//! exactly once.
+//! Tests killing the leader with SIGKILL. Clients of the other nodes see a pause but never an
+//! error, and each of their writes is applied exactly once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use tokio::task::JoinHandle;
 use crate::harness::{Cluster, eventually, from_env};
 
 const CLIENTS_PER_NODE: usize = 4;
-/// Acknowledgements that each client needs before and after each kill.
+/// How many steps each client must complete before and after each kill.
 const STEPS: u64 = 5;
 
-/// A client that repeats nothing by itself: every answer but success ends the test.
+/// A client that never retries. Any unsuccessful response fails the test.
 struct Counter {
     http: reqwest::Client,
     name: String,
-    /// Version and value of its znode.
+    /// The version of the client's znode, which is also its value.
     count: u64,
-    /// Paths of the sequential znodes that it has created.
+    /// The paths of the sequential znodes that the client has created.
     given: Vec<String>,
     acked: Arc<AtomicU64>,
 }
@@ -38,7 +38,7 @@ impl Counter {
     }
 
     async fn step(&mut self, node: &str) {
-        // Holds once only: done twice, it would be answered with bad_version.
+        // A conditional write succeeds only once. Applying it twice would fail with `bad_version`.
         let request = self.http.put(format!("{node}/v1/znodes/failover/{}", self.name));
         let request = request.header("If-Match", format!("\"{}\"", self.count));
         let response = request.body((self.count + 1).to_string()).send().await.unwrap();
@@ -47,22 +47,22 @@ impl Counter {
         expect(response, StatusCode::OK).await;
         assert_eq!(etag, format!("\"{}\"", self.count), "{}", self.name);
 
-        // Under one key, sent twice: one znode.
+        // Sending a create twice with the same idempotency key creates one znode.
         let key = format!("{}-{}", self.name, self.count);
         let url = format!("{node}/v1/znodes/failover/seq/{}-?sequential=true", self.name);
         let send = async || {
             let request = self.http.post(&url).header("Idempotency-Key", &key);
-            let answer = expect(request.send().await.unwrap(), StatusCode::CREATED).await;
-            answer["path"].as_str().unwrap().to_owned()
+            let body = expect(request.send().await.unwrap(), StatusCode::CREATED).await;
+            body["path"].as_str().unwrap().to_owned()
         };
         let (first, second) = (send().await, send().await);
         assert_eq!(first, second);
         self.given.push(first);
 
-        // A write without a key: only the node itself repeats it, and must not apply it twice.
+        // Without a key, only the node itself resends the write, and must not apply it twice.
         let url = format!("{node}/v1/znodes/failover/seq/{}-bare-?sequential=true", self.name);
-        let answer = expect(self.http.post(&url).send().await.unwrap(), StatusCode::CREATED).await;
-        self.given.push(answer["path"].as_str().unwrap().to_owned());
+        let body = expect(self.http.post(&url).send().await.unwrap(), StatusCode::CREATED).await;
+        self.given.push(body["path"].as_str().unwrap().to_owned());
     }
 }
 
@@ -74,9 +74,11 @@ async fn expect(response: Response, status: StatusCode) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_write_is_done_once() {
+async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_write_is_applied_once()
+{
     let failovers = from_env("ROOST_FAILOVERS", 10);
     let mut cluster = Cluster::start(3).await;
+
     let setup = cluster.client_from(0);
     let mut counters = Vec::new();
     let path = "/failover/seq".to_owned();
@@ -88,6 +90,7 @@ async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_wri
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         counters.push(Counter { http, name, count: 0, given: vec![], acked: Default::default() });
     }
+
     let mut done = 0;
     while done < failovers {
         let leader = cluster.leader().await;
@@ -97,6 +100,7 @@ async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_wri
         cluster.nodes[leader].spawn();
         cluster.nodes[leader].ready().await;
     }
+
     verify(&cluster, &counters).await;
     let acked: u64 = counters.iter().map(|counter| counter.acked.load(Ordering::Relaxed)).sum();
     println!("{done} failovers, {} writes, each done once", 3 * acked);
@@ -113,7 +117,8 @@ async fn a_leader_transfers_leadership_before_it_stops() {
     assert_ne!(cluster.leader().await, leader);
 }
 
-/// Kills a node under load of clients of the others. Returns whether it led until then.
+/// Kills the node `victim` while `counters` write to the other nodes. Returns whether it was still
+/// the leader, and the counters.
 async fn fail_over(
     cluster: &mut Cluster,
     victim: usize,
@@ -126,10 +131,12 @@ async fn fail_over(
         let node = &cluster.nodes[(victim + 1 + index % 2) % 3];
         tasks.push(tokio::spawn(counter.run(node.url(""), stop.clone())));
     }
+
     progress(&acked, &tasks).await;
     let before = cluster.nodes[victim].client().cluster().await.unwrap();
     cluster.nodes[victim].kill9();
     progress(&acked, &tasks).await;
+
     stop.store(true, Ordering::Relaxed);
     let mut counters = Vec::new();
     for task in tasks {
@@ -138,15 +145,15 @@ async fn fail_over(
     (before.leader == Some(before.node), counters)
 }
 
-/// Waits until each client has got on by some steps.
+/// Waits until each client has completed `STEPS` more steps.
 async fn progress(acked: &[Arc<AtomicU64>], tasks: &[JoinHandle<Counter>]) {
-    let now = |acked: &AtomicU64| acked.load(Ordering::Relaxed);
-    let goals: Vec<u64> = acked.iter().map(|acked| now(acked) + STEPS).collect();
+    let current = |acked: &AtomicU64| acked.load(Ordering::Relaxed);
+    let goals: Vec<u64> = acked.iter().map(|acked| current(acked) + STEPS).collect();
     eventually("progress of every client", async || {
         let mut goals = acked.iter().zip(&goals);
-        // If a task has ended, its client has met an error. Waiting for the task shows the error.
-        let is_there = goals.all(|(acked, goal)| now(acked) >= *goal);
-        (is_there || tasks.iter().any(JoinHandle::is_finished)).then_some(())
+        // A task that has finished hit an error, which awaiting the task will show.
+        let is_reached = goals.all(|(acked, goal)| current(acked) >= *goal);
+        (is_reached || tasks.iter().any(JoinHandle::is_finished)).then_some(())
     })
     .await;
 }
@@ -154,14 +161,18 @@ async fn progress(acked: &[Arc<AtomicU64>], tasks: &[JoinHandle<Counter>]) {
 async fn verify(cluster: &Cluster, counters: &[Counter]) {
     cluster.agree().await;
     let client = cluster.client_from(0);
+
     for counter in counters {
         let path = format!("/failover/{}", counter.name);
         let znode = client.get(&path, ReadOptions::Linearizable).await.unwrap();
         assert_eq!(znode.stat.version as u64, counter.count, "{}", counter.name);
     }
-    let given: BTreeSet<_> = counters.iter().flat_map(|counter| &counter.given).cloned().collect();
+
+    let created: BTreeSet<_> =
+        counters.iter().flat_map(|counter| &counter.given).cloned().collect();
     let count: usize = counters.iter().map(|counter| counter.given.len()).sum();
-    assert_eq!(given.len(), count, "a path was given twice");
+    assert_eq!(created.len(), count, "a path was given twice");
+
     let found = client.children("/failover/seq", false, false, ReadOptions::Linearizable).await;
     let found: BTreeSet<_> = found
         .unwrap()
@@ -169,5 +180,5 @@ async fn verify(cluster: &Cluster, counters: &[Counter]) {
         .into_iter()
         .map(|child| format!("/failover/seq/{}", child.name))
         .collect();
-    assert_eq!(found, given);
+    assert_eq!(found, created);
 }

@@ -1,4 +1,4 @@
-//! Each interface shows all fields of instances that its protocol has.
+//! Tests that each API exposes every instance field that its protocol supports.
 
 use reqwest::Client;
 use roost::client::model::Registration;
@@ -6,7 +6,8 @@ use serde_json::{Map, Value, json};
 
 use crate::harness::{Cluster, Node, Ports, eventually};
 
-/// The interfaces with what they are asked, and the fields that their protocols lack. Who adds a field decides about each of them here.
+/// Each API with its query, and the fields that its protocol lacks. A new field must either show up
+/// in an API or be listed here.
 const INTERFACES: [(&str, &str, &[&str]); 4] = [
     ("http", "/v1/services/web", &[]),
     ("eureka", "/eureka/apps/WEB", &["weight", "group", "metadata_revision", "removed_after_ms"]),
@@ -18,7 +19,7 @@ const INTERFACES: [(&str, &str, &[&str]); 4] = [
     ),
 ];
 
-/// Returns how interfaces may write the value of a field.
+/// Returns the ways in which an API may represent the value of `field`.
 fn written(field: &str, value: &Value) -> Vec<String> {
     let texts: &[&str] = match field {
         "weight" => &["\"weight\":700", "\"Passing\":7,", "\"weight\":7.0"],
@@ -30,7 +31,7 @@ fn written(field: &str, value: &Value) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_interface_shows_every_field_that_its_protocol_has() {
+async fn each_api_shows_every_field_that_its_protocol_has() {
     let with_all = |node: &mut Node, ports: &Ports| {
         let others = INTERFACES.iter().zip(1..).skip(1);
         let listen = others.map(|((name, ..), port)| {
@@ -40,7 +41,8 @@ async fn each_interface_shows_every_field_that_its_protocol_has() {
     };
     let cluster = Cluster::planned(1..=1, with_all).await;
     let (http, client) = (cluster.nodes[0].endpoint(), Client::new());
-    // All fields are listed: a new one needs a value here.
+
+    // Every field is listed explicitly, so that a new one must be given a value here.
     let registration = Registration {
         service: None,
         namespace: None,
@@ -56,6 +58,7 @@ async fn each_interface_shows_every_field_that_its_protocol_has() {
         metadata_revision: Some("revision-7".to_owned()),
         removed_after_ms: Some(77_777),
     };
+
     let opening = client.post(format!("http://{http}/v1/sessions"));
     let opened = opening.json(&json!({ "timeout_ms": 60_000 })).send().await.unwrap();
     let opened: Value = opened.json().await.unwrap();
@@ -66,21 +69,22 @@ async fn each_interface_shows_every_field_that_its_protocol_has() {
 
     let fields = serde_json::to_value(&registration).unwrap();
     for ((name, url, lacking), port) in INTERFACES.into_iter().zip(1..) {
-        let at = match name {
+        let addr = match name {
             "http" => http.clone(),
             _ => format!("127.0.0.1:{}", cluster.ports.get(port)),
         };
-        let shown = eventually(name, async || {
-            let asking =
-                client.get(format!("http://{at}{url}")).header("accept", "application/json");
-            let text = asking.send().await.ok()?.text().await.ok()?;
+        let body = eventually(name, async || {
+            let request =
+                client.get(format!("http://{addr}{url}")).header("accept", "application/json");
+            let text = request.send().await.ok()?.text().await.ok()?;
             text.contains("10.1.2.3").then_some(text)
         });
-        let shown = shown.await;
+        let body = body.await;
+
         for (field, value) in fields.as_object().unwrap() {
-            let is_shown = written(field, value).iter().any(|text| shown.contains(text));
+            let is_shown = written(field, value).iter().any(|text| body.contains(text));
             let is_lacking = lacking.contains(&field.as_str());
-            assert_eq!(is_shown, !is_lacking, "{name} and the field {field}: {shown}");
+            assert_eq!(is_shown, !is_lacking, "{name} and the field {field}: {body}");
         }
     }
 }
