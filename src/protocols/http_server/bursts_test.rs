@@ -24,11 +24,12 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const CANCEL: u32 = 8;
 
-/// A gRPC message with one byte.
+/// A framed gRPC message with a one-byte payload.
 const MESSAGE: [u8; 6] = [0, 0, 0, 0, 1, 7];
-/// This many messages fit into the initial flow control window.
+/// The number of messages in a burst. They all fit into the initial flow control window.
 const BURST: usize = 10_000;
 
+/// An HTTP/2 client that queues frames and then sends them in a single write.
 struct RawClient {
     socket: TcpStream,
     unsent: Vec<u8>,
@@ -63,6 +64,7 @@ impl RawClient {
             http2: Some(Http2 { requests_max: 100, is_in_handshake: true }),
             refuse: refused,
         };
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let stop = CancellationToken::new();
@@ -80,6 +82,7 @@ impl RawClient {
         self.unsent.extend(payload);
     }
 
+    /// Queues the HEADERS frame that starts a gRPC call of `path` on `stream`.
     fn open(&mut self, stream: u32, path: &str) {
         // In HPACK: POST, http, the path and the content type.
         let mut headers = vec![0x83, 0x86, 0x04, path.len() as u8];
@@ -107,6 +110,7 @@ impl RawClient {
 
             assert_ne!(kind, GOAWAY, "{}", payload.escape_ascii());
             if kind == DATA && id == stream {
+                // Skip the five-byte gRPC message header.
                 return String::from_utf8(payload.split_off(5)).unwrap();
             }
         }

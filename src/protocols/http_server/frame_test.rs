@@ -1,18 +1,21 @@
-//! Properties of the messages of a client, whatever it sends. The fuzz target `grpc` includes this file.
+//! Property checks for decoding the gRPC messages of a client, for arbitrary input. The fuzz target
+//! `grpc` includes this file.
 
 use bytes::{Bytes, BytesMut};
 
 use super::{Parts, take_message};
 use crate::limits::GRPC_MESSAGE_BYTES_MAX;
 
-/// Checks the messages of a stream that arrives in pieces. The first byte is the length of a piece.
+/// Decodes a stream that arrives in chunks, and checks that encoding the messages again reproduces
+/// it. The first byte of `stream` is the chunk size.
 pub(crate) fn check(stream: &[u8]) {
-    let Some((length, stream)) = stream.split_first() else { return };
-    let (mut arrived, mut messages) = (BytesMut::new(), Vec::new());
-    for piece in stream.chunks(usize::from(*length).max(1)) {
-        arrived.extend_from_slice(piece);
+    let Some((chunk_size, stream)) = stream.split_first() else { return };
+
+    let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
+    for chunk in stream.chunks(usize::from(*chunk_size).max(1)) {
+        buffer.extend_from_slice(chunk);
         loop {
-            match take_message(&mut arrived, GRPC_MESSAGE_BYTES_MAX) {
+            match take_message(&mut buffer, GRPC_MESSAGE_BYTES_MAX) {
                 Ok(Some(message)) if message.is_compressed => return,
                 Ok(Some(message)) => messages.push(message.bytes),
                 Ok(None) => break,
@@ -20,9 +23,10 @@ pub(crate) fn check(stream: &[u8]) {
             }
         }
     }
-    let read = messages.into_iter().flat_map(|message| Parts::from(message).framed());
-    let read: Vec<Bytes> = read.chain([arrived.freeze()]).collect();
-    assert_eq!(read.concat(), stream, "what was read differs from what was sent");
+
+    let reencoded = messages.into_iter().flat_map(|message| Parts::from(message).framed());
+    let reencoded: Vec<Bytes> = reencoded.chain([buffer.freeze()]).collect();
+    assert_eq!(reencoded.concat(), stream, "what was read differs from what was sent");
 }
 
 #[cfg(test)]
@@ -32,26 +36,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_message_leaves_its_memory_to_nobody() {
+    fn a_long_message_does_not_share_its_allocation_with_the_buffer() {
         let long = Parts::from(Bytes::from(vec![7; 100_000])).framed().concat();
         for rest in [&b""[..], b"rest"] {
-            let mut arrived = BytesMut::from(&[&long[..], rest].concat()[..]);
-            let message = take_message(&mut arrived, 100_000).unwrap().unwrap().bytes;
-            assert_eq!((message.len(), &arrived[..]), (100_000, rest));
+            let mut buffer = BytesMut::from(&[&long[..], rest].concat()[..]);
+            let message = take_message(&mut buffer, 100_000).unwrap().unwrap().bytes;
+            assert_eq!((message.len(), &buffer[..]), (100_000, rest));
             assert!(message.is_unique());
         }
     }
 
     proptest! {
         #[test]
-        fn messages_are_read_however_they_arrive(
+        fn messages_are_decoded_for_any_chunk_size(
             messages in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..50), 0..5),
-            length in any::<u8>(),
+            chunk_size in any::<u8>(),
             rest in prop::collection::vec(any::<u8>(), 0..9),
         ) {
-            let framed = messages.into_iter().flat_map(|it| Parts::from(Bytes::from(it)).framed());
+            let framed = messages.into_iter().flat_map(|m| Parts::from(Bytes::from(m)).framed());
             let stream: Vec<Bytes> = framed.chain([rest.into()]).collect();
-            check(&[&[length][..], &stream.concat()].concat());
+            check(&[&[chunk_size][..], &stream.concat()].concat());
         }
     }
 }

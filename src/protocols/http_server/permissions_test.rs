@@ -1,4 +1,5 @@
-//! Who may send which request to the interfaces for clients of other registries while logins are required. `permissions.txt` has all.
+//! Checks who may send which request to the compatibility APIs while authentication is required.
+//! `permissions.txt` lists every request with the permission that it needs.
 
 use axum::Router;
 use axum::body::HttpBody;
@@ -13,47 +14,58 @@ use crate::node::{Node, Request, testing};
 use crate::services::write;
 use crate::types::{CreateMode, Data, Op, SessionId};
 
-/// A user with permissions only for paths that no request concerns.
+/// The name of a user whose grants cover only paths that none of the requests touches.
 pub(crate) const STRANGER: &str = "stranger";
 
+/// A test user, with the permission that it has been granted.
 pub(crate) struct User {
     pub(crate) name: &'static str,
     pub(crate) right: Option<Right>,
     token: String,
 }
 
-/// Returns a node that requires logins, and a user for each permission.
+/// Starts a node that requires authentication, and returns it with its users: an anonymous one, one
+/// for each permission, and `STRANGER` last.
 pub(crate) async fn with_users() -> (Node, Vec<User>) {
     let node = Node::in_memory().await;
     let mut users = vec![User { name: "nobody", right: None, token: String::new() }];
     let mut records = Vec::new();
-    let all = Right::ALL.into_iter().map(|right| (right.name(), right, "/**"));
-    for (name, right, pattern) in all.chain([(STRANGER, Right::Write, "/other/**")]) {
-        let new = node.access().new_token();
+
+    let global_grants = Right::ALL.into_iter().map(|right| (right.name(), right, "/**"));
+    for (name, right, pattern) in global_grants.chain([(STRANGER, Right::Write, "/other/**")]) {
+        let credential = node.access().new_token();
         let grant =
             json!({"may": right.name(), "pattern": pattern, "to": [format!("user:{name}")]});
+
         records.push((format!("{USERS}/{name}"), json!({})));
         records.push((format!("{GRANTS}/{name}"), grant));
-        records.push((format!("{TOKENS}/{}", new.id), json!({"user": name, "hash": new.hash})));
-        users.push(User { name, right: Some(right), token: new.token });
+        records.push((
+            format!("{TOKENS}/{}", credential.id),
+            json!({"user": name, "hash": credential.hash}),
+        ));
+        users.push(User { name, right: Some(right), token: credential.token });
     }
     records.push((LOGINS.to_owned(), json!({"required": true})));
+
     for (path, data) in records {
         let data = Some(Data::new(data.to_string().as_bytes()));
         let ops = node.local().create_ops(&testing::path(&path), data, CreateMode::Persistent);
         submit(&node, write::together(ops)).await;
     }
+
     (node, users)
 }
 
+/// Submits `op` as the superuser and panics if it fails.
 async fn submit(node: &Node, op: Op) {
     let request = Request::new(SessionId::NONE, vec![superuser()], op);
     node.submit(request).await.unwrap().result.unwrap();
 }
 
-/// Returns the permissions and the patterns of the commands that a refusal recommends to an administrator.
-pub(crate) fn advice(refusal: &str) -> Vec<(&str, &str)> {
-    let commands = refusal.split("`roost access grant ").skip(1);
+/// Returns the permission and pattern of each `roost access grant` command that the error message
+/// `rejection` recommends.
+pub(crate) fn advice(rejection: &str) -> Vec<(&str, &str)> {
+    let commands = rejection.split("`roost access grant ").skip(1);
     let grants = commands.filter_map(|command| {
         let (right, rest) = command.split_once(" '")?;
         Some((right, rest.split_once('\'')?.0))
@@ -61,33 +73,42 @@ pub(crate) fn advice(refusal: &str) -> Vec<(&str, &str)> {
     grants.collect()
 }
 
-/// Returns the words of an answer that do not differ between two nodes with the same content.
+/// Reduces a response to the words without digits, which are the same on two nodes with the same
+/// content.
 pub(crate) fn words(text: &str) -> String {
     let words = text.split(|c: char| !c.is_alphanumeric());
-    let lasting = words.filter(|word| !word.is_empty() && !word.contains(|c: char| c.is_numeric()));
-    lasting.collect::<Vec<_>>().join(" ")
+    let stable = words.filter(|word| !word.is_empty() && !word.contains(|c: char| c.is_numeric()));
+    stable.collect::<Vec<_>>().join(" ")
 }
 
-/// Sends the request of a row. Returns the status and the text of the answer. A stream has none.
+/// Sends a request from `permissions.txt` as `user`, and returns the status and body of the
+/// response. The body of a streaming response is returned as empty.
 async fn ask(router: &Router, request: &str, user: &User) -> (u16, String) {
     let (method, rest) = request.split_once(' ').unwrap();
     let (uri, body) = rest.split_once(' ').unwrap_or((rest, ""));
-    let code = BASE64_STANDARD.encode(user.name);
-    let fill = |text: &str| text.replace("NAME", user.name).replace("CODE", &code);
-    let login = format!("Bearer {}", user.token);
-    let headers = [("authorization", &*login)];
+    let encoded_name = BASE64_STANDARD.encode(user.name);
+    let fill = |text: &str| text.replace("NAME", user.name).replace("CODE", &encoded_name);
+
+    let authorization = format!("Bearer {}", user.token);
+    let headers = [("authorization", &*authorization)];
     let headers = if user.token.is_empty() { &[][..] } else { &headers[..] };
-    let what = format!("{method} {}", fill(uri));
-    let answer = send(router, "10.0.0.7", &what, headers, fill(body)).await;
-    let status = answer.status().as_u16();
-    match answer.body().size_hint().exact() {
-        Some(_) => (status, Got::whole(answer).await.text().to_owned()),
+
+    let request_line = format!("{method} {}", fill(uri));
+    let response = send(router, "10.0.0.7", &request_line, headers, fill(body)).await;
+    let status = response.status().as_u16();
+
+    match response.body().size_hint().exact() {
+        Some(_) => (status, Got::whole(response).await.text().to_owned()),
         None => (status, String::new()),
     }
 }
 
-/// Checks the requests of an interface with so many `operations`: each needs the permission of its row, what others have registered changes no
-/// answer to a client without permissions for it, and the grants that a refusal recommends are enough.
+/// Checks the permissions of the API `interface`, which must have exactly `operations` rows in
+/// `permissions.txt`:
+///
+/// - Each request needs the permission that its row names.
+/// - Responses to a client do not depend on registrations that it has no permission to see.
+/// - The grants that a rejection recommends are sufficient.
 pub(crate) async fn check_permissions(
     interface: &str,
     operations: usize,
@@ -97,31 +118,39 @@ pub(crate) async fn check_permissions(
     let rows = rows.filter_map(|row| row.strip_prefix(interface)?.trim_start().split_once(' '));
     let rows: Vec<(&str, &str)> = rows.collect();
     assert_eq!(rows.len(), operations, "each operation has a row");
-    let ((node, users), (empty, others)) = (with_users().await, with_users().await);
+
+    let ((node, users), (empty, empty_users)) = (with_users().await, with_users().await);
     let (full, empty) = (router(&node), router(&empty));
-    let mut wrong = Vec::new();
-    for (least, request) in &rows {
-        let right = Right::parse(least).ok();
-        for user in users.iter().filter(|user| user.name != STRANGER && *least != "login") {
+    let mut failures = Vec::new();
+
+    for (required, request) in &rows {
+        let right = Right::parse(required).ok();
+        for user in users.iter().filter(|user| user.name != STRANGER && *required != "login") {
             let (status, text) = ask(&full, request, user).await;
-            let may = right.is_none_or(|right| user.right.is_some_and(|it| it.includes(right)));
-            // That is how etcd says that a login is required.
-            let is_refused = matches!(status, 401 | 403) || text.contains("user name is empty");
-            if may && is_refused || !may && status < 300 {
-                wrong.push(format!("{}: {request} is {status}: {text}", user.name));
+            let is_allowed =
+                right.is_none_or(|right| user.right.is_some_and(|granted| granted.includes(right)));
+            // etcd reports missing credentials as "user name is empty".
+            let is_rejected = matches!(status, 401 | 403) || text.contains("user name is empty");
+            if is_allowed && is_rejected || !is_allowed && status < 300 {
+                failures.push(format!("{}: {request} is {status}: {text}", user.name));
             }
         }
+
+        // The stranger must get the same response as from a node without registrations.
         let known = ask(&full, request, users.last().unwrap()).await;
-        let unknown = ask(&empty, request, others.last().unwrap()).await;
+        let unknown = ask(&empty, request, empty_users.last().unwrap()).await;
         if (known.0, words(&known.1)) != (unknown.0, words(&unknown.1)) {
-            wrong.push(format!("{request} tells {STRANGER} {known:?}, elsewhere {unknown:?}"));
+            failures.push(format!("{request} tells {STRANGER} {known:?}, elsewhere {unknown:?}"));
         }
     }
+
+    // Apply the grants that each rejection recommends, retry, and revoke them again.
     let stranger = users.last().unwrap();
     for (_, request) in &rows {
-        let (_, refusal) = ask(&full, request, stranger).await;
+        let (_, rejection) = ask(&full, request, stranger).await;
+
         let mut grants = Vec::new();
-        for (right, pattern) in advice(&refusal) {
+        for (right, pattern) in advice(&rejection) {
             let grant =
                 json!({"may": right, "pattern": pattern, "to": [format!("user:{STRANGER}")]});
             let path = testing::path(&format!("{GRANTS}/advice-{}", grants.len()));
@@ -129,13 +158,16 @@ pub(crate) async fn check_permissions(
             submit(&node, node.local().create_op(&path, data, CreateMode::Persistent)).await;
             grants.push(path);
         }
+
         let (status, text) = ask(&full, request, stranger).await;
         if !grants.is_empty() && matches!(status, 401 | 403) {
-            wrong.push(format!("{request} is {status} after {refusal}: {text}"));
+            failures.push(format!("{request} is {status} after {rejection}: {text}"));
         }
+
         for path in grants {
             submit(&node, Op::Delete { path, version: None }).await;
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+
+    assert!(failures.is_empty(), "{failures:#?}");
 }

@@ -1,4 +1,4 @@
-//! Sends requests to the router of an interface, in tests.
+//! Test helpers that send requests directly to an API's router, without a socket.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -21,38 +21,40 @@ use super::grpc::{Messages, Parts};
 use crate::fair_limit::FairLimit;
 use crate::identity::Peer;
 
-/// The largest message of an answer.
+/// The maximum size of a gRPC response message.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-/// How long an answer may take.
+/// How long to wait for a gRPC response.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Sends a request, such as `GET /v1/cluster`, as a client at this address.
+/// Sends a request as a client at the address `from`. `request_line` is the method and the URI,
+/// such as `GET /v1/cluster`.
 pub(crate) async fn send(
     router: &Router,
     from: &str,
-    what: &str,
+    request_line: &str,
     headers: &[(&str, &str)],
     body: impl Into<Body>,
 ) -> Response {
-    let (method, uri) = what.split_once(' ').unwrap();
+    let (method, uri) = request_line.split_once(' ').unwrap();
     let mut request = Request::builder().method(method).uri(uri);
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
+
     let mut request = request.body(body.into()).unwrap();
     request.extensions_mut().insert(Peer { address: from.into(), subjects: [].into() });
     TowerToHyperService::new(router.clone()).call(request).await.unwrap()
 }
 
 impl Connection {
-    /// Returns a connection without a socket.
+    /// Creates a connection that is not backed by a socket.
     pub(crate) fn lone(id: u64) -> Connection {
         let (leaving, introduction) = Default::default();
         Connection { id, messages: FairLimit::new(0), leaving, introduction }
     }
 }
 
-/// A complete answer.
+/// A response whose body has been read completely.
 pub(crate) struct Got {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
@@ -60,7 +62,7 @@ pub(crate) struct Got {
 }
 
 impl Got {
-    /// Reads an answer to its end.
+    /// Reads the whole body of `response`.
     pub(crate) async fn whole(response: Response) -> Got {
         let (parts, body) = response.into_parts();
         let body = to_bytes(body, usize::MAX).await.unwrap().to_vec();
@@ -73,24 +75,30 @@ impl Got {
 
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body)
-            .unwrap_or_else(|why| panic!("{why}: {:?}", self.body.escape_ascii().to_string()))
+            .unwrap_or_else(|err| panic!("{err}: {:?}", self.body.escape_ascii().to_string()))
     }
 }
 
-/// A call with gRPC on which a client sends messages and gets answers at any time.
+/// A bidirectional streaming gRPC call.
 pub(crate) struct Call {
     requests: mpsc::UnboundedSender<Vec<u8>>,
     responses: Messages,
 }
 
 impl Call {
-    /// Begins a call of a method, such as `/grpc.health.v1.Health/Check`, as a client at this address.
+    /// Starts a call of `method`, such as `/grpc.health.v1.Health/Check`, as a client at the
+    /// address `from`.
     pub(crate) async fn new(router: &Router, from: &str, method: &str) -> Call {
         let (requests, sent) = mpsc::unbounded::<Vec<u8>>();
         let body = Body::from_stream(sent.map(Ok::<_, Infallible>));
-        let (what, kind) = (format!("POST {method}"), (CONTENT_TYPE.as_str(), "application/grpc"));
-        let response = send(router, from, &what, &[kind], body).await;
-        let response = Request::builder().header(CONTENT_TYPE, kind.1).body(response.into_body());
+
+        let (request_line, content_type) =
+            (format!("POST {method}"), (CONTENT_TYPE.as_str(), "application/grpc"));
+        let response = send(router, from, &request_line, &[content_type], body).await;
+
+        // `Messages` decodes only requests, so wrap the response body in one.
+        let response =
+            Request::builder().header(CONTENT_TYPE, content_type.1).body(response.into_body());
         Call { requests, responses: Messages::of(response.unwrap()).up_to(ANSWER_BYTES_MAX) }
     }
 
@@ -99,7 +107,7 @@ impl Call {
         self.requests.unbounded_send(message.framed().concat()).unwrap();
     }
 
-    /// Returns the next answer. `None` at the end of the call.
+    /// Returns the next response, or `None` when the call has ended.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Option<A> {
         let message = tokio::time::timeout(PATIENCE, self.responses.next()).await.unwrap();
         message.unwrap().map(|message| A::decode(message).unwrap())

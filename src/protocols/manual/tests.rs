@@ -1,7 +1,8 @@
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::*;
 
+/// Builds the manual from small stand-ins for the generated command, request and error references.
 fn manual() -> Manual {
     let commands = || "## roost x\n\nDoes <x>.\n".to_owned();
     let requests = || {
@@ -15,6 +16,7 @@ fn manual() -> Manual {
         let meaning = "no such znode".to_owned();
         vec![ErrorCode { status: 404, name: "no_node", number: Some(-101), meaning }]
     };
+
     Manual::new(Sources { commands, requests, errors })
 }
 
@@ -23,7 +25,7 @@ fn page<'a>(site: &'a BTreeMap<String, Vec<u8>>, name: &str) -> &'a str {
 }
 
 #[test]
-fn every_page_of_the_folder_is_in_the_list() {
+fn every_file_in_the_docs_directory_is_listed() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
     for entry in std::fs::read_dir(folder).unwrap() {
         let file = format!("docs/{}", entry.unwrap().file_name().to_str().unwrap());
@@ -34,52 +36,61 @@ fn every_page_of_the_folder_is_in_the_list() {
 }
 
 #[test]
-fn the_build_of_the_container_has_all_pages() {
-    let left_out = include_str!("../../../packaging/container/Dockerfile.dockerignore").lines();
-    for folder in left_out.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let lost = PAGES.iter().find(|page| Path::new(page.file).starts_with(folder));
-        assert!(lost.is_none(), "without {folder}, the program does not compile");
+fn the_container_build_context_includes_all_pages() {
+    let ignored = include_str!("../../../packaging/container/Dockerfile.dockerignore").lines();
+    for folder in ignored.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let excluded = PAGES.iter().find(|page| Path::new(page.file).starts_with(folder));
+        assert!(excluded.is_none(), "without {folder}, the program does not compile");
     }
 }
 
-/// Returns the text of all files below a folder of the project.
+/// Returns the concatenated contents of all text files under `folder`.
 fn texts(folder: &Path) -> String {
-    let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let text = |path: PathBuf| match path.is_dir() {
-        true => texts(&path),
-        false => std::fs::read_to_string(path).unwrap_or_default(),
-    };
-    entries.map(text).collect()
+    let mut text = String::new();
+    for entry in std::fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            text += &texts(&path);
+        } else {
+            text += &std::fs::read_to_string(path).unwrap_or_default();
+        }
+    }
+    text
 }
 
 #[test]
-fn every_page_and_heading_that_a_message_names_exists() {
+fn every_page_and_heading_referenced_in_the_sources_exists() {
     let manual = manual();
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
-    let text: String =
-        ["config", "packaging", "src", "scripts"].iter().map(|it| texts(&root.join(it))).collect();
-    let is_part = |c: char| c.is_ascii_alphanumeric() || "-_.#".contains(c);
-    let mut seen = 0;
+    let text: String = ["config", "packaging", "src", "scripts"]
+        .iter()
+        .map(|dir| texts(&root.join(dir)))
+        .collect();
+
+    let is_link_char = |c: char| c.is_ascii_alphanumeric() || "-_.#".contains(c);
+    let mut references = 0;
     for rest in text.split("docs/").skip(1) {
-        let name: String = rest.chars().take_while(|c| is_part(*c)).collect();
+        let name: String = rest.chars().take_while(|c| is_link_char(*c)).collect();
         let Some((page, anchor)) = name.split_once(".md") else { continue };
         let anchor = anchor.trim_start_matches('#').trim_end_matches('.');
-        let is_name = page.chars().all(|c| c.is_ascii_uppercase());
-        if !is_name || ["NAME", "NOTHING"].contains(&page) {
-            continue; // An example.
+        let is_page_name = page.chars().all(|c| c.is_ascii_uppercase());
+        if !is_page_name || ["NAME", "NOTHING"].contains(&page) {
+            continue; // A placeholder, not a real page.
         }
-        seen += 1;
+
+        references += 1;
         let page = manual.site().get(&format!("{page}.html"));
         let page = page.unwrap_or_else(|| panic!("a message names docs/{name}"));
         let id = format!("id=\"{anchor}\"");
-        let has = anchor.is_empty() || std::str::from_utf8(page).unwrap().contains(&id);
-        assert!(has, "a message names docs/{name}");
+        let has_anchor = anchor.is_empty() || std::str::from_utf8(page).unwrap().contains(&id);
+        assert!(has_anchor, "a message names docs/{name}");
     }
-    assert!(seen > 20, "{seen}");
+
+    assert!(references > 20, "{references}");
 }
 
 #[test]
-fn a_link_names_the_page_and_only_text_is_left_of_one_to_a_file_that_the_site_lacks() {
+fn links_resolve_to_site_pages_or_become_plain_text() {
     let address = |from: &str, to: &str| target(from, to).map(|to| to.address);
     let to = |to| address("docs/INSTALL.md", to);
     assert_eq!(to("../README.md#five-minutes").unwrap(), "index.html#five-minutes");
@@ -87,6 +98,7 @@ fn a_link_names_the_page_and_only_text_is_left_of_one_to_a_file_that_the_site_la
     assert_eq!(to("../config/cluster-3/1.toml").unwrap(), "1.toml");
     assert_eq!(to("../scripts/package.sh"), None);
     assert_eq!(to("javascript:alert(1)"), None);
+
     let text = "[a](x) <b onclick=1> [DNS.md](DNS.md) [b.md](https://c)";
     let (html, _) = html::render(text, |to| target("docs/INSTALL.md", to));
     assert_eq!(
@@ -96,9 +108,9 @@ fn a_link_names_the_page_and_only_text_is_left_of_one_to_a_file_that_the_site_la
 }
 
 #[test]
-fn what_the_source_knows_is_in_the_pages() {
+fn reference_pages_contain_the_generated_content() {
     let manual = manual();
-    for (name, known) in [
+    for (name, expected) in [
         ("CONFIGURATION", "| `heartbeat_ms` | `100` | Interval of the leader's heartbeats, ms."),
         ("docs/configuration.md", "| `id` |  | 1 to 255, unique in the cluster."),
         ("limits", "| `DATA_BYTES_MAX` | 1,048,000 | Most data in one znode, in bytes"),
@@ -118,13 +130,14 @@ fn what_the_source_knows_is_in_the_pages() {
         ),
     ] {
         let text = manual.markdown(name).unwrap();
-        assert!(text.contains(known), "{name} lacks {known}:\n{text:.3000}");
+        assert!(text.contains(expected), "{name} lacks {expected}:\n{text:.3000}");
     }
+
     assert!(manual.markdown("nothing").is_none());
 }
 
 #[test]
-fn a_request_says_what_it_needs_and_which_values_there_are() {
+fn the_request_reference_lists_required_fields_and_allowed_values() {
     let text = |about: &str| serde_json::json!({ "type": "string", "description": about });
     let kind = |name: &str| {
         serde_json::json!({ "description": format!("It {name}s."), "required": ["op"],
@@ -141,6 +154,7 @@ fn a_request_says_what_it_needs_and_which_values_there_are() {
         } } },
         "c": { "enum": ["s", "ms"] },
     });
+
     let text = known::requests(&document.to_string(), "");
     let rows: Vec<&str> = text.lines().filter(|line| line.starts_with("| `")).collect();
     assert_eq!(
@@ -160,14 +174,15 @@ fn a_request_says_what_it_needs_and_which_values_there_are() {
 }
 
 #[test]
-fn the_search_knows_each_section_with_its_text() {
+fn the_search_index_contains_each_section_with_its_text() {
     let manual = manual();
     let script = page(manual.site(), SECTIONS);
     let text = script.strip_prefix("const SECTIONS = ").unwrap().trim_end().trim_end_matches(';');
     let sections: Vec<[String; 4]> = serde_json::from_str(text).unwrap();
-    let found = |anchor: &str| sections.iter().find(|section| section[0] == anchor).unwrap();
-    let [_, page, heading, text] = found("BACKUP.html#encrypt");
+
+    let find_section = |anchor: &str| sections.iter().find(|section| section[0] == anchor).unwrap();
+    let [_, page, heading, text] = find_section("BACKUP.html#encrypt");
     assert_eq!((&**page, &**heading), ("Back up and restore", "Encrypt"));
     assert!(text.contains("roost backup key"), "{text}");
-    assert_eq!(found("COMMANDS.html#roost-x")[3].trim(), "Does <x>.");
+    assert_eq!(find_section("COMMANDS.html#roost-x")[3].trim(), "Does <x>.");
 }

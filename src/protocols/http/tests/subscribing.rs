@@ -1,5 +1,7 @@
-//! Rules about who may subscribe hold on every port. Each operation of each port has a row here, in `permissions`, or in a list of those
-//! that show nothing. A new operation that is missing makes the test fail.
+//! Checks that admission rules for subscriptions are enforced on every listener.
+//!
+//! Every operation of every protocol must be listed: in this file, in `permissions`, or in one of
+//! the lists of operations that reveal nothing. The test fails if a new operation is missing.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -29,18 +31,20 @@ use crate::zk_client::Connection;
 use crate::{consul, dns, eureka, zk};
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// The list of the service.
+/// The znode whose children are the instances of the test service.
 const LIST: &str = "/services/web/providers";
-/// The id and the host of the instance. No request names them.
+/// The ID and host of the hidden instance. No request contains them, so a response that does has
+/// revealed the instance.
 const SECRETS: [&str; 2] = ["hidden-7f3a", "10.77.77.77"];
 
-/// Operations that show the instance although the client may not follow it, and why they may.
+/// Operations that may reveal the instance to a client that is not allowed to subscribe to it, each
+/// with the reason.
 const SHOWS: [(&str, &str); 2] = [
     ("get /v1/audit", "it names what was changed, and is for operators"),
     ("get /v1/access/clients", "it names what clients would lose, and is for administrators"),
 ];
 
-/// Routes of Consul's clients that read, each with an example.
+/// The read routes of the Consul API, each with an example URI.
 const CONSUL: [(&str, &str); 18] = [
     ("/v1/status/leader", "/v1/status/leader"),
     ("/v1/status/peers", "/v1/status/peers"),
@@ -61,7 +65,8 @@ const CONSUL: [(&str, &str); 18] = [
     ("/v1/agent/checks", "/v1/agent/checks"),
     ("/v1/agent/health/service/name/{*name}", "/v1/agent/health/service/name/web"),
 ];
-/// Routes by which clients change their own registrations, or read one by its id.
+
+/// The Consul routes with which clients modify their own registrations or read one by ID.
 const CONSUL_OWN: [&str; 11] = [
     "/v1/agent/service/{*id}",
     "/v1/agent/health/service/id/{*id}",
@@ -75,7 +80,8 @@ const CONSUL_OWN: [&str; 11] = [
     "/v1/agent/check/fail/{*id}",
     "/v1/agent/check/update/{*id}",
 ];
-/// What clients of Eureka read.
+
+/// The Eureka queries, each as the name of its `Query` variant and an example URI.
 const EUREKA: [(&str, &str); 6] = [
     ("All", "/eureka/apps"),
     ("Delta", "/eureka/apps/delta"),
@@ -84,7 +90,9 @@ const EUREKA: [(&str, &str); 6] = [
     ("Vip", "/eureka/vips/web"),
     ("SecureVip", "/eureka/svips/web"),
 ];
-/// Requests of ZooKeeper's clients that set no watch. Reading without one is not subscribing there.
+
+/// ZooKeeper requests that set no watch. In that protocol, a read without a watch does not count as
+/// a subscription.
 const WITHOUT_WATCH: [i32; 23] = [
     opcodes::CREATE,
     opcodes::DELETE,
@@ -111,7 +119,7 @@ const WITHOUT_WATCH: [i32; 23] = [
     opcodes::CLOSE_SESSION,
 ];
 
-/// The ports of a node.
+/// A node's HTTP API and the addresses of its other listeners.
 pub(super) struct Ports {
     pub(super) bed: Bed,
     pub(super) consul: SocketAddr,
@@ -120,21 +128,25 @@ pub(super) struct Ports {
     pub(super) zk: SocketAddr,
 }
 
+/// Binds a TCP listener to a free loopback port.
 async fn listener() -> (TcpListener, SocketAddr) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     (listener, address)
 }
 
+/// Starts the ZooKeeper, DNS, Consul, Eureka and HTTP servers for `node`.
 pub(super) async fn open(node: Node) -> Ports {
     let stop = CancellationToken::new();
     let [(zk_socket, zk), (consul_socket, consul), (eureka_socket, eureka), (tcp, _)] =
         [listener().await, listener().await, listener().await, listener().await];
     let zk_server = zk::ZkServer::new(node.clone(), zk::Section::default(), Common::default(), zk);
+
     let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let dns = udp.local_addr().unwrap();
     let dns_server = dns::DnsServer::new(node.clone(), dns::Section::default(), "dc1".to_owned());
     tokio::spawn(dns::serve(udp, tcp, dns_server, stop.clone()));
+
     let consul_server = consul::ConsulServer::new(node.clone(), "dc1".to_owned(), stop.clone());
     tokio::spawn(consul::serve(consul_socket.into(), consul_server, stop.clone()));
     tokio::spawn(eureka::serve(
@@ -143,6 +155,7 @@ pub(super) async fn open(node: Node) -> Ports {
         stop.clone(),
     ));
     tokio::spawn(zk::serve(zk_socket, zk_server.clone(), stop.clone()));
+
     let extras = HttpExtras { commands: Some(Box::new(zk_server)), ..HttpExtras::default() };
     let server = HttpServer::new(node.clone(), Arc::new(extras), stop.clone());
     Ports {
@@ -158,52 +171,64 @@ fn is_secret(text: &str) -> bool {
     SECRETS.iter().any(|secret| text.contains(secret))
 }
 
-/// Returns the answer to a request of the HTTP interface; of a stream, its first event.
-async fn answer(bed: &Bed, what: &str, token: &str, body: String) -> String {
-    let response = bed.raw(what, &[("roost-session", token)], body).await;
-    let mut pieces = response.into_body().into_data_stream();
+/// Sends a request to the HTTP API and returns the response body. A stream is read only up to its
+/// first event.
+async fn answer(api: &Bed, request_line: &str, token: &str, body: String) -> String {
+    let response = api.raw(request_line, &[("roost-session", token)], body).await;
+    let mut chunks = response.into_body().into_data_stream();
+
     let mut text = String::new();
     let has_event =
         |text: &str| text.split_once("event: ").is_some_and(|(_, event)| event.contains("\n\n"));
     while !has_event(&text)
-        && let Some(Ok(piece)) = pieces.next().await
+        && let Some(Ok(chunk)) = chunks.next().await
     {
-        text += &String::from_utf8_lossy(&piece);
+        text += &String::from_utf8_lossy(&chunk);
     }
     text
 }
 
-/// Returns the answer of another port to a GET.
+/// Sends a GET request to the listener at `address` and returns the raw response.
 pub(super) async fn get(address: SocketAddr, uri: &str) -> String {
     ask(address, &format!("GET {uri}"), "").await
 }
 
-/// Returns the answer of another port to a request with this body.
-pub(super) async fn ask(address: SocketAddr, what: &str, body: &str) -> String {
+/// Sends a request with a JSON `body` to the listener at `address` and returns the raw response.
+/// `request_line` is the method and the URI.
+pub(super) async fn ask(address: SocketAddr, request_line: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    let kind = format!("content-type: application/json\r\ncontent-length: {}", body.len());
-    let head = format!("{what} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{kind}\r\n\r\n");
+    let content_headers =
+        format!("content-type: application/json\r\ncontent-length: {}", body.len());
+    let head = format!(
+        "{request_line} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{content_headers}\r\n\r\n"
+    );
     stream.write_all((head + body).as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await.unwrap();
-    let answer = String::from_utf8_lossy(&answer).into_owned();
-    // Other pages cannot include it.
-    assert!(answer.contains("\r\nx-content-type-options: nosniff\r\n"), "{what}: {answer}");
-    answer
+
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await.unwrap();
+    let response = String::from_utf8_lossy(&response).into_owned();
+
+    // This header prevents other web pages from including the response as a script.
+    assert!(
+        response.contains("\r\nx-content-type-options: nosniff\r\n"),
+        "{request_line}: {response}"
+    );
+    response
 }
 
-/// Returns the number of addresses that DNS has for the service.
+/// Returns the number of addresses to which the DNS server resolves the test service.
 pub(super) async fn addresses(server: SocketAddr) -> usize {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut query = Message::query();
     query.add_query(Query::query(Name::from_ascii("web.service.consul.").unwrap(), RecordType::A));
     socket.send_to(&query.to_vec().unwrap(), server).await.unwrap();
+
     let mut bytes = [0; 4_096];
     let length = socket.recv(&mut bytes).await.unwrap();
     Message::from_vec(&bytes[..length]).unwrap().answers.len()
 }
 
-/// Returns the names of the variants of an enum in some source text.
+/// Returns the variant names of the enum `name` in the Rust code `source`.
 fn variants(source: &str, name: &str) -> BTreeSet<String> {
     let (_, rest) = source.split_once(&format!("enum {name} {{")).unwrap();
     let lines = rest.lines().skip(1).take_while(|line| *line != "}").map(str::trim);
@@ -211,74 +236,85 @@ fn variants(source: &str, name: &str) -> BTreeSet<String> {
     names.map(|line| line.split([',', '(']).next().unwrap().to_owned()).collect()
 }
 
-/// Opens a session that lasts longer than the test. Returns its id and token.
-pub(super) async fn session(bed: &Bed) -> [String; 2] {
-    let opened = bed.post("/v1/sessions", r#"{"timeout_ms":600000}"#).await.json();
-    ["session", "token"].map(|it| opened[it].as_str().unwrap().to_owned())
+/// Opens a session whose timeout is longer than the test, and returns its ID and token.
+pub(super) async fn session(api: &Bed) -> [String; 2] {
+    let opened = api.post("/v1/sessions", r#"{"timeout_ms":600000}"#).await.json();
+    ["session", "token"].map(|field| opened[field].as_str().unwrap().to_owned())
 }
 
-/// Returns the operations of all ports whose answers show the instance.
+/// Calls the operations of all protocols and returns those whose responses reveal the hidden
+/// instance. HTTP writes are included only if `with_writes` is set.
 async fn showing(ports: &Ports, session: &str, with_writes: bool) -> BTreeSet<String> {
-    let Ports { bed, consul, eureka, dns, .. } = ports;
-    let [own, token] = self::session(bed).await;
-    let document = bed.get("/openapi.json").await.json();
+    let Ports { bed: api, consul, eureka, dns, .. } = ports;
+    let [own_session, token] = self::session(api).await;
+    let document = api.get("/openapi.json").await.json();
+
     let mut rows = rows(session);
     let is_read = |request: &super::requests::Request| ["GET", "HEAD"].contains(&&*request.method);
-    // Logins are required last.
+    // Reads go first. The request that makes authentication mandatory goes last.
     rows.sort_by_key(|(request, _)| (!is_read(request), request.uri.ends_with("/logins")));
-    let mut shown = BTreeSet::new();
+
+    let mut revealing = BTreeSet::new();
     for (request, _) in rows.into_iter().filter(|row| with_writes || is_read(&row.0)) {
-        let fill = |text: &str| text.replace("ROLE", "own").replace("SESSION", &own);
+        let fill = |text: &str| text.replace("ROLE", "own").replace("SESSION", &own_session);
         let operation = request.operation(&document);
-        // The words of the rows find nothing of the instance.
+        // The search terms in the rows would not match the instance.
         let uri = match &*operation {
             "get /v1/search" => "/v1/search?text=hidden".to_owned(),
             "get /v1/search/znodes" => "/v1/search/znodes?text=hidden".to_owned(),
             _ => fill(&request.uri),
         };
-        let what = format!("{} {uri}", request.method);
-        let asked = answer(bed, &what, &token, fill(&request.body));
-        let text = tokio::time::timeout(PATIENCE, asked).await;
+
+        let request_line = format!("{} {uri}", request.method);
+        let pending = answer(api, &request_line, &token, fill(&request.body));
+        let text = tokio::time::timeout(PATIENCE, pending).await;
         if is_secret(&text.unwrap_or_else(|_| panic!("{operation} says nothing"))) {
-            shown.insert(operation);
+            revealing.insert(operation);
         }
     }
-    for (path, at) in
+
+    for (path, address) in
         CONSUL.map(|(_, uri)| (uri, consul)).into_iter().chain(EUREKA.map(|(_, uri)| (uri, eureka)))
     {
-        if is_secret(&get(*at, path).await) {
-            shown.insert(path.to_owned());
+        if is_secret(&get(*address, path).await) {
+            revealing.insert(path.to_owned());
         }
     }
+
     for name in ["dump", "watches", "watches_by_path"] {
-        let got = answer(bed, &format!("GET /commands/{name}"), &token, String::new()).await;
-        if is_secret(&got) {
-            shown.insert(name.to_owned());
+        let response = answer(api, &format!("GET /commands/{name}"), &token, String::new()).await;
+        if is_secret(&response) {
+            revealing.insert(name.to_owned());
         }
     }
+
     if addresses(*dns).await > 0 {
-        shown.insert("DNS".to_owned());
+        revealing.insert("DNS".to_owned());
     }
-    shown
+
+    revealing
 }
 
 #[tokio::test]
-async fn rules_about_who_may_subscribe_hold_for_every_operation_of_every_port() {
+async fn subscription_rules_apply_to_every_operation_of_every_protocol() {
     let ports = open(Node::in_memory().await).await;
-    let bed = &ports.bed;
-    assert_eq!(bed.post("/v1/znodes/a", "").await.status, 201);
-    let [session, token] = session(bed).await;
-    let own = r#"{"hostName":"h1","dataCenter":"MyOwn"}"#;
-    for (id, host) in [(SECRETS[0], SECRETS[1]), ("other", "10.0.0.9")] {
-        let instance =
-            json!({"id": id, "host": host, "port": 80, "metadata": {"eureka-instance": own}});
-        assert_eq!(bed.register(&token, "web", instance).await.status, 201);
-    }
-    let lighter = json!({"pattern": format!("{LIST}/*"), "weight": 7, "reason": "r"}).to_string();
-    assert!(bed.send("PUT /v1/policies/overrides/o", &[], lighter).await.status < 300);
-    let has_effects = || bed.node.local().get(EFFECTS).is_some_and(|all| all.num_children() == 2);
-    pass_until(&bed.node, "the override has an effect", has_effects).await;
+    let api = &ports.bed;
+    assert_eq!(api.post("/v1/znodes/a", "").await.status, 201);
+    let [session, token] = session(api).await;
 
+    let eureka_metadata = r#"{"hostName":"h1","dataCenter":"MyOwn"}"#;
+    for (id, host) in [(SECRETS[0], SECRETS[1]), ("other", "10.0.0.9")] {
+        let instance = json!({"id": id, "host": host, "port": 80, "metadata": {"eureka-instance": eureka_metadata}});
+        assert_eq!(api.register(&token, "web", instance).await.status, 201);
+    }
+
+    let weight_override =
+        json!({"pattern": format!("{LIST}/*"), "weight": 7, "reason": "r"}).to_string();
+    assert!(api.send("PUT /v1/policies/overrides/o", &[], weight_override).await.status < 300);
+    let has_effects = || api.node.local().get(EFFECTS).is_some_and(|all| all.num_children() == 2);
+    pass_until(&api.node, "the override has an effect", has_effects).await;
+
+    // Without a rule, many operations reveal the instance.
     let all = showing(&ports, &session, false).await;
     for operation in [
         "get /v1/services/{name}",
@@ -294,13 +330,15 @@ async fn rules_about_who_may_subscribe_hold_for_every_operation_of_every_port() 
     ] {
         assert!(all.contains(operation), "{operation} shows it to everybody else: {all:?}");
     }
-    let closed = json!({
+
+    let deny_rule = json!({
         "pattern": "/services/web/**", "reason": "r",
         "deny": [{"what": "subscribe", "who": ["127.0.0.0/8"]}],
     });
-    let set = bed.send("PUT /v1/policies/admission/closed", &[], closed.to_string()).await;
-    assert!(set.status < 300, "{}", set.text());
+    let response = api.send("PUT /v1/policies/admission/closed", &[], deny_rule.to_string()).await;
+    assert!(response.status < 300, "{}", response.text());
 
+    // No ZooKeeper request can set a watch on the service any more.
     let mut client = Connection::connect(
         ports.zk,
         &ConnectRequest {
@@ -314,33 +352,37 @@ async fn rules_about_who_may_subscribe_hold_for_every_operation_of_every_port() 
     )
     .await
     .unwrap();
+
     let watch = || PathWatch { path: LIST.to_owned(), watch: true };
-    let again = || {
+    let set_watches = || {
         let list = || vec![LIST.to_owned()];
         SetWatches { relative_zxid: i64::MAX, data: list(), exist: vec![], child: list() }
     };
     let persistent = vec![LIST.to_owned()];
-    let watching = [
+    let watch_requests = [
         Request::Exists(watch()),
         Request::GetChildren2(watch()),
         Request::Read(ReadOp::GetData(watch())),
         Request::Read(ReadOp::GetChildren(watch())),
         Request::AddWatch(AddWatch { path: "/services".to_owned(), mode: 1 }),
-        Request::SetWatches(again()),
+        Request::SetWatches(set_watches()),
         Request::SetWatches2(SetWatches2 {
-            one_shot: again(),
+            one_shot: set_watches(),
             persistent: persistent.clone(),
             persistent_recursive: persistent,
         }),
     ];
-    for request in &watching {
+
+    for request in &watch_requests {
         drop(client.ask(request).await.unwrap());
-        assert_eq!(bed.node.watching().watch_counts().2, 0, "{request:?} sets a watch");
+        assert_eq!(api.node.watching().watch_counts().2, 0, "{request:?} sets a watch");
     }
+
+    // The lists in this file must cover every operation of each protocol.
     let is_known = |opcode: &i32| {
         !matches!(Request::decode(*opcode, &[0; 64]), Err(DecodeError::UnknownOp(_)))
     };
-    let listed = watching.iter().map(Request::opcode).chain(WITHOUT_WATCH);
+    let listed = watch_requests.iter().map(Request::opcode).chain(WITHOUT_WATCH);
     let listed: BTreeSet<i32> = listed.collect();
     let known: BTreeSet<i32> = (-100..1_000).filter(is_known).collect();
     assert_eq!(known, listed, "of ZooKeeper's protocol");
@@ -350,13 +392,15 @@ async fn rules_about_who_may_subscribe_hold_for_every_operation_of_every_port() 
     let listed: BTreeSet<&str> =
         CONSUL.map(|(route, _)| route).into_iter().chain(CONSUL_OWN).collect();
     assert_eq!(routes, listed, "of Consul's clients");
+
     let listed = BTreeSet::from(EUREKA.map(|(name, _)| name.to_owned()));
     let source = include_str!("../../eureka/request.rs");
     assert_eq!(variants(source, "Query"), listed, "of Eureka's clients");
 
-    // The rows of the HTTP interface are complete: see `permissions`.
-    let mut still = showing(&ports, &session, true).await;
-    still.retain(|operation| !SHOWS.iter().any(|(known, _)| known == operation));
-    assert!(still.is_empty(), "{still:#?}");
+    // The tests in `permissions` check that the rows cover the whole HTTP API.
+    let mut revealing = showing(&ports, &session, true).await;
+    revealing.retain(|operation| !SHOWS.iter().any(|(known, _)| known == operation));
+    assert!(revealing.is_empty(), "{revealing:#?}");
+
     ports.bed.stop.cancel();
 }
