@@ -64,6 +64,8 @@ pub(crate) async fn run(node: Node, mut queue: mpsc::Receiver<Waiter>) {
     while let Ok(permit) = rounds.clone().acquire_owned().await
         && let Some(first) = queue.recv().await
     {
+        debug_assert!(rounds.available_permits() < ROUNDS_MAX, "every round holds a permit");
+
         // The batch is complete before its round starts. A read must never join a round that is
         // already in progress, because that round's index could miss an acknowledged write.
         let mut waiters = vec![first];

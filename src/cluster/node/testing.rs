@@ -1,4 +1,4 @@
-//! Helpers for tests: a whole node in memory, requests that arrive at the worst moment, and trees.
+//! Test helpers: in-memory nodes, requests that race with the next write, and tree fixtures.
 
 use std::io;
 use std::sync::Arc;
@@ -24,12 +24,13 @@ use crate::types::{
 use crate::watch::Bounds;
 
 impl Node {
-    /// Starts node 1 in memory. It belongs to no cluster.
+    /// Starts node 1 in memory, without a cluster.
     pub async fn lone() -> Node {
         Node::lone_at(&MemoryLinks::default(), 1).await
     }
 
-    /// Starts a node in memory that its peers reach at `"<id>:1"` of these links. The password of `super` is `test`.
+    /// Starts a node in memory without a cluster. Its peers reach it at `"<id>:1"` on `links`. The
+    /// password of `super` is `test`.
     pub async fn lone_at(links: &MemoryLinks, id: NodeId) -> Node {
         Node::lone_with(links, id, Tree::new(), None).await
     }
@@ -43,6 +44,7 @@ impl Node {
         let addr = format!("{id}:1");
         let net = links.at(&addr);
         let acceptor = net.listen(&addr).await.unwrap();
+
         let options = NodeOptions {
             node: id,
             secret: Secret::new(b"a secret of tests"),
@@ -65,7 +67,8 @@ impl Node {
             founder: None,
             snapshot_log_bytes: 64 << 20,
             watch_bounds: Bounds::default(),
-            // Without a prober, the node would take back what tests note.
+            // Without a prober, the health checker would revert the health records that tests
+            // write.
             ignores_health: prober.is_none(),
             prober,
             servers: None,
@@ -77,29 +80,32 @@ impl Node {
         Node::start(options).await.unwrap()
     }
 
-    /// Starts a cluster of one node, in memory, and waits until it leads.
+    /// Starts a single-node cluster in memory, and waits until the node is the leader.
     pub async fn in_memory() -> Node {
         Node::with_room_for(SESSIONS_MAX).await
     }
 
-    /// Like [`Node::in_memory`], with another limit for sessions.
+    /// Like [`Node::in_memory`], with a different session limit.
     pub async fn with_room_for(sessions_max: usize) -> Node {
         Node::holding(Tree::with_room_for(sessions_max)).await
     }
 
-    /// Like [`Node::in_memory`], with this initial state.
+    /// Like [`Node::in_memory`], with `tree` as the initial state.
     pub async fn holding(tree: Tree) -> Node {
         Node::probing(tree, None).await
     }
 
-    /// Like [`Node::holding`], with a prober.
+    /// Like [`Node::in_memory`], with an initial state and a prober.
     pub async fn probing(tree: Tree, prober: Option<Arc<dyn Prober>>) -> Node {
-        // Otherwise the leader would raise the level with an additional transaction.
+        // Enable all features up front, or the leader would raise the level in an extra
+        // transaction.
         let tree = tree.with_all_features();
         let zxid = tree.zxid();
         let node = Node::lone_with(&MemoryLinks::default(), 1, tree, prober).await;
-        // As after a restart, it does not know the changes that led to this state.
+
+        // As after a restart, the node does not know the changes that led to this state.
         node.inner.applier.inform(|subscribers| subscribers.hub.reset_all(zxid));
+
         let member =
             Member { node: 1, peer_addr: "1:1".into(), http_addr: "1:2".into(), zk_addr: None };
         node.cluster().init(vec![member]).await.unwrap();
@@ -107,46 +113,51 @@ impl Node {
         node
     }
 
-    /// Submits this op of a session directly before the next write, after earlier ones of this kind.
+    /// Queues `op` to be submitted just before the next write, so that it wins the race against
+    /// that write. Ops queued this way keep their order.
     pub fn before_next(&self, session: SessionId, op: Op) {
         self.inner.rivals.lock().push(Request::new(session, Vec::new(), op));
     }
 
-    /// Carries out an op of a session.
+    /// Submits `op` in `session` and returns its reply. Panics if it fails.
     pub async fn done(&self, session: SessionId, op: Op) -> Reply {
         self.submit(Request::new(session, Vec::new(), op)).await.unwrap().result.unwrap()
     }
 
-    /// Lets time pass without waiting for it. Before each step nothing is on its way to the disk, which time does not wait for.
+    /// Advances the clock by `ms` without really waiting.
+    ///
+    /// Each step first flushes pending writes, because the paused clock does not wait for the disk.
     pub async fn pass(&self, ms: u64) {
         for _ in 0..ms / 500 {
             self.done(SessionId::NONE, Op::NOOP).await;
             tokio::time::pause();
-            // Costs nothing while the clock is paused.
+            // This completes immediately while the clock is paused.
             tokio::time::sleep(Duration::from_millis(500)).await;
             tokio::time::resume();
         }
     }
 
     pub(super) fn let_rivals_go_first(&self) {
-        for mut rival in std::mem::take(&mut *self.inner.rivals.lock()) {
-            let (nobody, _) = tokio::sync::oneshot::channel();
-            self.enqueue(&mut rival, Waiter::Once(nobody)).unwrap();
+        for mut request in std::mem::take(&mut *self.inner.rivals.lock()) {
+            let (ignored, _) = tokio::sync::oneshot::channel();
+            self.enqueue(&mut request, Waiter::Once(ignored)).unwrap();
         }
     }
 }
 
-/// Returns the duration of the next commit.
+/// A function that returns how long the next commit takes.
 pub type CommitTime = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// A node's log and snapshots in memory, for tests that crash nodes without processes.
+/// In-memory storage for a node's log and snapshots, for tests that crash nodes without using
+/// processes.
 #[derive(Default)]
 pub struct Memory {
-    /// The log.
+    /// The disk that holds the log.
     pub disk: MemoryDisk,
-    /// The snapshots.
+    /// The disks that hold the snapshots.
     pub snapshots: MemoryDisks,
-    /// For simulations: the log has no thread, and each commit takes as long as this returns, in tokio's time.
+    /// For simulations. If set, the log writer runs as a task instead of a thread, and each commit
+    /// takes this long in tokio's time.
     pub commit_time: Option<CommitTime>,
 }
 
@@ -167,20 +178,23 @@ impl Storage for Memory {
     }
 }
 
-/// Starts a task that writes the log, each commit after a delay. It ends with the last handle of the log.
+/// Spawns a task that writes the log, delaying each commit. It exits when the last handle to the
+/// log is dropped.
 fn simulate_writer(log: Log, clock: storage::Clock, commit_time: CommitTime) -> WalHandle {
-    let bell = Arc::new(Notify::new());
-    let to_ring = bell.clone();
-    let (handle, mut writer) = storage::wal(log, clock, Box::new(move || to_ring.notify_one()));
+    let wakeup = Arc::new(Notify::new());
+    let notifier = wakeup.clone();
+    let (handle, mut writer) = storage::wal(log, clock, Box::new(move || notifier.notify_one()));
+
     tokio::spawn(async move {
         loop {
-            let is_rung =
-                tokio::time::timeout(storage::TEND_INTERVAL, bell.notified()).await.is_ok();
+            let has_work =
+                tokio::time::timeout(storage::TEND_INTERVAL, wakeup.notified()).await.is_ok();
             let closed = writer.is_closed();
-            if is_rung {
-                // The time that a disk takes.
+            if has_work {
+                // Simulate the latency of the disk.
                 tokio::time::sleep(commit_time()).await;
             }
+
             while writer.step() {}
             writer.tend();
             if closed {
@@ -191,18 +205,18 @@ fn simulate_writer(log: Log, clock: storage::Clock, commit_time: CommitTime) -> 
     handle
 }
 
-/// Applies an op without checking access control lists.
+/// Applies `op` to `tree`, bypassing ACLs. Panics if it fails.
 pub fn apply(tree: &mut Tree, session: SessionId, op: Op) -> Reply {
     let txn = Txn::new(session, vec![superuser()], op);
     match tree.apply(TxnTime::default(), &txn) {
         Outcome::Applied(applied) => {
-            applied.result.unwrap_or_else(|why| panic!("{why:?}: {:?}", txn.op))
+            applied.result.unwrap_or_else(|err| panic!("{err:?}: {:?}", txn.op))
         }
         other => panic!("{other:?}"),
     }
 }
 
-/// Returns a path.
+/// Parses a path. Panics if it is invalid.
 pub fn path(text: &str) -> ZnodePath {
     ZnodePath::parse(text).unwrap()
 }
@@ -219,7 +233,8 @@ pub fn create(path: &str, data: &str) -> Op {
     }
 }
 
-/// Creates a znode and its missing parents. It is ephemeral if there is a session.
+/// Creates a znode along with its missing parents. The znode is ephemeral unless `session` is
+/// `SessionId::NONE`.
 pub fn put(tree: &mut Tree, session: SessionId, at: &str, data: &str) {
     let mode = if session.is_none() { CreateMode::Persistent } else { CreateMode::Ephemeral };
     for op in tree.create_ops(&path(at), Some(Data::new(data.as_bytes())), mode) {
@@ -227,14 +242,14 @@ pub fn put(tree: &mut Tree, session: SessionId, at: &str, data: &str) {
     }
 }
 
-/// Opens a session.
+/// Opens a session in `tree`.
 pub fn open(tree: &mut Tree) -> SessionId {
     let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
     let Reply::Session { session, .. } = apply(tree, SessionId::NONE, open) else { panic!() };
     session
 }
 
-/// Returns a tree with a session.
+/// Returns a new tree with one open session.
 pub fn with_session() -> (Tree, SessionId) {
     let mut tree = Tree::new();
     let session = open(&mut tree);

@@ -1,3 +1,5 @@
+//! Collects the node's metrics for `/metrics`.
+
 use std::sync::atomic::Ordering;
 
 use crate::limits::{FILTERS_MAX, OUTBOX_TXNS_MAX, RENEWALS_MAX, SESSIONS_MAX, SUBSCRIPTIONS_MAX};
@@ -7,42 +9,48 @@ use crate::node::{Gauge, Inner, NodeMonitoring};
 use crate::storage::StorageStats;
 use crate::types::{Silence, Zxid};
 
-/// What a node has counted since its start.
+/// A node's statistics since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Measures {
-    /// Changes of leader, and the time without one before each.
+    /// Leader changes, and the time without a leader before each one.
     pub elections: Tasks,
-    /// Entries that it proposed as the leader, until they were applied here.
+    /// Entries that the node proposed as the leader, timed until they were applied locally.
     pub proposals: Tasks,
-    /// Durable commits of the log.
+    /// Durable commits to the log.
     pub log_commits: Tasks,
-    /// Snapshots of its state.
+    /// Snapshots that the node has taken.
     pub snapshots: Tasks,
-    /// The last transaction in the latest snapshot, and when it was complete, ms since 1970.
+    /// The zxid of the latest snapshot, and when it was completed, in milliseconds since the Unix
+    /// epoch.
     pub last_snapshot: Option<(Zxid, u64)>,
-    /// Sessions that it ended as the leader because they were silent.
+    /// The number of sessions that the node expired as the leader.
     pub expired: u64,
-    /// Linearizable reads that wait for a read index.
+    /// The number of linearizable reads that are waiting for a read index.
     pub reads_waiting: usize,
-    /// How long it has led, ms. `None` if it does not lead.
+    /// How long the node has been the leader, in milliseconds, or `None` if it is not the leader.
     pub leading_ms: Option<u64>,
 }
 
 impl Measures {
-    /// Returns the bytes of the last, the smallest and the largest proposed entry while the node leads; -1 if there is none yet.
+    /// Returns the last, smallest and largest size of the proposed entries in bytes, with -1 for
+    /// each if there has been none. Returns `None` unless the node is the leader.
     pub fn leading_proposal_bytes(&self) -> Option<(i64, i64, i64)> {
-        let signed = |(last, min, max): (u64, u64, u64)| (last as i64, min as i64, max as i64);
-        self.leading_ms.map(|_| self.proposals.bytes.map_or((-1, -1, -1), signed))
+        self.leading_ms?;
+        match self.proposals.bytes {
+            Some((last, min, max)) => Some((last as i64, min as i64, max as i64)),
+            None => Some((-1, -1, -1)),
+        }
     }
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns what this node has counted since its start.
+    /// Returns this node's statistics since it started.
     pub fn measures(self) -> Measures {
         let counters = &self.node.inner.applier.counters;
         let log = self.node.inner.wal.stats();
         let snapshots = self.node.inner.snapshots.stats();
-        let leads = self.node.is_leading();
+        let is_leader = self.node.is_leading();
+
         Measures {
             elections: *counters.elections.lock(),
             proposals: *counters.proposals.lock(),
@@ -51,41 +59,45 @@ impl NodeMonitoring<'_> {
             snapshots: Tasks { count: snapshots.count, us: snapshots.us, bytes: None },
             expired: counters.expired_as_leader.load(Ordering::Relaxed),
             reads_waiting: self.node.inner.barrier.waiting(),
-            leading_ms: leads.then(|| self.node.inner.cluster.membership.unchanged_ms()),
+            leading_ms: is_leader.then(|| self.node.inner.cluster.membership.unchanged_ms()),
         }
     }
 
-    /// Returns the number of writes from this node's clients that are not applied yet.
+    /// Returns the number of writes from this node's clients that have not been applied yet.
     pub fn writes_waiting(self) -> usize {
         self.node.inner.applier.outbox.lock().len()
     }
 
-    /// Returns how full the queues for writes and renewals are, in thousandths.
+    /// Returns how full the fuller of the write queue and the renewal queue is, in thousandths.
     pub fn pressure(self) -> u32 {
-        let share = |waiting: usize, max: usize| (waiting.min(max) * 1_000 / max) as u32;
-        let writes = share(self.writes_waiting(), OUTBOX_TXNS_MAX);
-        writes.max(share(self.node.inner.sessions.reports.renewals_waiting(), RENEWALS_MAX))
+        let per_mille = |waiting: usize, max: usize| (waiting.min(max) * 1_000 / max) as u32;
+        let writes = per_mille(self.writes_waiting(), OUTBOX_TXNS_MAX);
+        writes.max(per_mille(self.node.inner.sessions.reports.renewals_waiting(), RENEWALS_MAX))
     }
 
-    /// Returns the metrics of the node.
+    /// Returns the current values of the node's metrics.
     pub fn gauges(self) -> Vec<Gauge> {
         let Inner { applier, consensus, snapshots, wal, .. } = &*self.node.inner;
         let Inner { access, cluster, sessions, monitoring, .. } = &*self.node.inner;
         let (tree, status, now_ms) = (applier.root(), consensus.status(), applier.clock.now_ms());
-        let (watches, (lines, notices, lines_held), window_ms, events_per_s) = {
+
+        let (watches, (channels, notices, delayed_channels), window_ms, events_per_s) = {
             let mut subscribers = applier.subscribers.lock();
             let window_ms = subscribers.pacer.note(now_ms, 0);
             let events_per_s = subscribers.events.note(now_ms, 0);
             (subscribers.hub.counters(), subscribers.channels.counts(), window_ms, events_per_s)
         };
-        let (audited, unaudited) = applier.journal.line_counts();
+
+        let (audit_lines, audit_dropped) = applier.journal.line_counts();
         let exceeded = tree.quotas().filter(|(_, quota)| quota.is_exceeded());
         let age_s = consensus.age_ms().map_or(f64::NAN, |age_ms| age_ms as f64 / 1e3);
         let backup_s = tree.last_backup().map_or(0.0, |last| last.at_ms as f64 / 1e3);
         let (denied, observed) = (&applier.counters.denied, &applier.counters.observed);
         let sessions_tracked = applier.expiry.lock().count();
         let snapshots = snapshots.stats();
-        let copies_refused: u64 = cluster.copies.lock().values().map(|it| it.times).sum();
+        let copies_refused: u64 =
+            cluster.copies.lock().values().map(|rejection| rejection.times).sum();
+
         let mut gauges = vec![
             ("roost_zxid", tree.zxid().0 as f64),
             ("roost_znodes", tree.znode_count() as f64),
@@ -97,7 +109,7 @@ impl NodeMonitoring<'_> {
             ("roost_quotas", tree.quotas().count() as f64),
             ("roost_quotas_exceeded", exceeded.count() as f64),
             ("roost_members", status.members.len() as f64),
-            ("roost_voters", status.members.iter().filter(|one| one.voter).count() as f64),
+            ("roost_voters", status.members.iter().filter(|member| member.voter).count() as f64),
             ("roost_copies_refused", copies_refused as f64),
             ("roost_raft_term", status.term as f64),
             ("roost_raft_is_leader", flag(status.leader == Some(self.node.id()))),
@@ -116,16 +128,16 @@ impl NodeMonitoring<'_> {
             ("roost_renewals_waiting", sessions.reports.renewals_waiting() as f64),
             ("roost_subscriptions", watches.subscriptions as f64),
             ("roost_watched_paths", watches.filters as f64),
-            ("roost_lines", lines as f64),
+            ("roost_lines", channels as f64),
             ("roost_line_notices", notices as f64),
             ("roost_notify_window_seconds", window_ms as f64 / 1e3),
-            ("roost_notify_deferred", (lines_held + watches.held) as f64),
+            ("roost_notify_deferred", (delayed_channels + watches.held) as f64),
             ("roost_notify_active", spread::active(tree.policies(), events_per_s) as f64),
             ("roost_watch_changes", watches.published as f64),
             ("roost_watch_messages", watches.delivered as f64),
             ("roost_watch_overflows", watches.overflows as f64),
-            ("roost_audit_lines", audited as f64),
-            ("roost_audit_dropped", unaudited as f64),
+            ("roost_audit_lines", audit_lines as f64),
+            ("roost_audit_dropped", audit_dropped as f64),
             ("roost_policy_denied", denied.load(Ordering::Relaxed) as f64),
             ("roost_policy_observed", observed.load(Ordering::Relaxed) as f64),
             ("roost_backup_last_seconds", backup_s),
@@ -138,6 +150,7 @@ impl NodeMonitoring<'_> {
             ("roost_subscriptions_max", SUBSCRIPTIONS_MAX as f64),
             ("roost_watched_paths_max", FILTERS_MAX as f64),
         ];
+
         gauges.extend(expired(applier));
         gauges.extend(self.vital_gauges());
         gauges.extend(self.node.sessions().arrival_gauges());
@@ -147,15 +160,15 @@ impl NodeMonitoring<'_> {
     }
 }
 
-/// Returns 1 for true, as Prometheus does.
+/// Converts a boolean to 0 or 1, following the Prometheus convention.
 pub(super) fn flag(is_true: bool) -> f64 {
     f64::from(u8::from(is_true))
 }
 
-/// Returns the number of sessions that ended by silence since the start of this node, by the reason.
+/// Returns the number of sessions that have expired since this node started, by reason.
 fn expired(applier: &Applier) -> [Gauge; 3] {
-    let count = |why: Silence| applier.counters.expired[why as usize].load(Ordering::Relaxed);
-    // A session that was held before it ended counts as silent too.
+    let count = |reason: Silence| applier.counters.expired[reason as usize].load(Ordering::Relaxed);
+    // A session that was held before it expired counts as silent too.
     let silent = count(Silence::Silent) + count(Silence::Answers) + count(Silence::Disconnected);
     [
         ("roost_sessions_expired_silent", silent as f64),

@@ -1,12 +1,14 @@
+//! Keeps the last hour of selected metrics in memory.
+
 use std::time::Duration;
 
 use crate::blocking;
 use crate::limits::SAMPLES_KEPT_MAX;
 use crate::node::{Node, NodeMonitoring};
 
-/// The interval between two samples, ms.
+/// The interval between samples, in milliseconds.
 pub const SAMPLE_INTERVAL_MS: u64 = 10_000;
-/// The metrics.
+/// The names of the metrics that are sampled.
 pub const SAMPLED: [&str; 12] = [
     "roost_zxid",
     "roost_znodes",
@@ -22,12 +24,13 @@ pub const SAMPLED: [&str; 12] = [
     "process_resident_memory_bytes",
 ];
 
-/// The values of [`SAMPLED`] at one time. A metric that this system does not have is `None`.
+/// The values of [`SAMPLED`] at one point in time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Sample {
-    /// The time, ms since 1970.
+    /// When the sample was taken, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// The values.
+    /// The values, in the order of [`SAMPLED`]. A metric that is unavailable on this system is
+    /// `None`.
     pub values: [Option<f64>; SAMPLED.len()],
 }
 
@@ -41,10 +44,11 @@ impl NodeMonitoring<'_> {
         let gauges = self.gauges();
         let value = |name| gauges.iter().find(|gauge| gauge.0 == name).map(|gauge| gauge.1);
         let sample = Sample { at_ms: self.node.wall_ms(), values: SAMPLED.map(value) };
-        let mut kept = self.node.inner.monitoring.samples.lock();
-        kept.push_back(sample);
-        let surplus = kept.len().saturating_sub(SAMPLES_KEPT_MAX);
-        kept.drain(..surplus);
+
+        let mut samples = self.node.inner.monitoring.samples.lock();
+        samples.push_back(sample);
+        let surplus = samples.len().saturating_sub(SAMPLES_KEPT_MAX);
+        samples.drain(..surplus);
     }
 }
 
@@ -52,9 +56,9 @@ pub(crate) async fn run(node: Node) {
     let interval = Duration::from_millis(SAMPLE_INTERVAL_MS);
     loop {
         let sampled = node.clone();
-        // If the disk hangs, asking for its free space hangs too.
-        let taking = blocking::run(move || sampled.monitoring().take_sample());
-        drop(taking.await);
+        // Sample on a blocking thread, because querying the free space hangs if the disk does.
+        let sampling = blocking::run(move || sampled.monitoring().take_sample());
+        drop(sampling.await);
         tokio::time::sleep(interval).await;
     }
 }

@@ -1,3 +1,5 @@
+//! Monitors the node's own health: fatal errors, process stalls, and missing data files.
+
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,22 +13,24 @@ use crate::node::{Gauge, Node, NodeMonitoring};
 use crate::overload::LastMinute;
 use crate::process;
 
+/// How often the node checks that its files still exist.
 const FILES_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval of checks whether the process runs.
+/// How often the node checks for stalls.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// If a check is late by this time, ms, the process was not running.
+/// A check that is at least this many milliseconds late counts as a stall.
 const LATE_MS: u64 = 50;
-/// From this delay on, a warning is logged, ms.
+/// A stall of at least this many milliseconds is logged as a warning.
 const LOGGED_MS: u64 = 1_000;
 
 #[derive(Default)]
 pub(crate) struct Vitals {
-    /// The directory with the node's log, if it is on a disk.
+    /// The directory that holds the node's log, if it is on disk.
     data_dir: Option<PathBuf>,
-    /// What has happened to the node's data, if they have disappeared.
+    /// A description of the loss, set once the node's files have disappeared.
     lost_data: OnceLock<String>,
     stalls: Mutex<LastMinute>,
-    /// When the threads that serve clients last had time for a task, ms. 0 if that is not measured.
+    /// When the threads that serve clients last ran a task, in milliseconds. 0 if that is not
+    /// measured.
     time_for_clients_ms: AtomicU64,
 }
 
@@ -35,12 +39,15 @@ impl Vitals {
         Vitals { data_dir: data_dir.map(Path::to_path_buf), ..Vitals::default() }
     }
 
-    /// Refuses a message of consensus if the node's data have disappeared.
+    /// Fails if the node's files have disappeared, in which case it must reject consensus messages.
     pub(crate) fn check_data(&self) -> Result<(), String> {
-        self.lost_data.get().map_or(Ok(()), |why| Err(why.clone()))
+        match self.lost_data.get() {
+            Some(reason) => Err(reason.clone()),
+            None => Ok(()),
+        }
     }
 
-    /// Returns how long clients have waited for the threads that serve them, ms.
+    /// Returns how long the threads that serve clients have been unresponsive, in milliseconds.
     fn unheard_ms(&self, now_ms: u64) -> u64 {
         match self.time_for_clients_ms.load(Relaxed) {
             0 => 0,
@@ -50,27 +57,33 @@ impl Vitals {
 }
 
 impl Node {
-    /// Returns why the node cannot continue: its data have disappeared, consensus, the store or one of its tasks has ended, or the node must
-    /// not take part any more.
+    /// Returns why the node cannot continue, if it cannot: its files have disappeared, consensus
+    /// has stopped, it has been excluded from the cluster, its log is broken, or an essential task
+    /// has exited.
     pub fn fatal(&self) -> Option<String> {
-        let ended = |name| format!("{name} has ended");
+        let task_exited = |name| format!("{name} has ended");
         let lost_data = self.inner.monitoring.vitals.check_data().err();
         let consensus = || self.inner.consensus.fatal();
-        let out = || self.inner.cluster.participation.out();
-        // Consensus notices only its own writes. A leader without a majority may have none.
-        let broken = || self.inner.wal.broken().map(|why| format!("its log is broken: {why}"));
+        let excluded = || self.inner.cluster.participation.out();
+        // Consensus only notices failures of its own writes, and a leader without a quorum may not
+        // have any.
+        let broken =
+            || self.inner.wal.broken().map(|reason| format!("its log is broken: {reason}"));
+
         lost_data
             .or_else(consensus)
-            .or_else(out)
+            .or_else(excluded)
             .or_else(broken)
-            .or_else(|| self.inner.ended.get().map(ended))
+            .or_else(|| self.inner.ended.get().map(task_exited))
     }
 }
 
+/// Detects stalls of the process, and reports them so that they do not count against sessions.
 pub(crate) async fn watch_process(node: Node) {
     let interval_ms = INTERVAL.as_millis() as u64;
     let vitals = &node.inner.monitoring.vitals;
     let mut last_ms = node.now_ms();
+
     loop {
         tokio::time::sleep(INTERVAL).await;
         let now_ms = node.now_ms();
@@ -78,6 +91,7 @@ pub(crate) async fn watch_process(node: Node) {
         if late_ms >= LATE_MS {
             vitals.stalls.lock().note(now_ms, late_ms);
         }
+
         node.inner.sessions.reports.deaf(vitals.unheard_ms(now_ms).max(late_ms));
         if late_ms >= LOGGED_MS {
             tracing::warn!(late_ms, "this process stood still: it was frozen or got no CPU time");
@@ -86,54 +100,60 @@ pub(crate) async fn watch_process(node: Node) {
     }
 }
 
-/// Notices that the node's files have disappeared, for example because somebody has deleted them or unmounted their volume.
+/// Detects that the node's files have disappeared, for example because they were deleted or their
+/// volume was unmounted.
 ///
-/// The process still has them open, so all writes succeed, and would be gone after its end. So the node stops to take part. It does not
-/// end, because a new start would begin without data, and nobody could ask it for the reason.
+/// The process still has the files open, so writes keep succeeding but would be lost when it exits.
+/// The node therefore stops participating. It does not exit, because a restart would begin with no
+/// data, and operators could no longer ask it for the reason.
 pub(crate) async fn watch_files(node: Node) {
     loop {
         tokio::time::sleep(FILES_INTERVAL).await;
-        let looking = node.clone();
-        let looking = blocking::run(move || looking.monitoring().missing_file());
-        let Ok(Some(file)) = looking.await else { continue };
-        let why = format!("its data have disappeared: {file} is missing");
+        let checked = node.clone();
+        let check = blocking::run(move || checked.monitoring().missing_file());
+        let Ok(Some(file)) = check.await else { continue };
+
+        let reason = format!("its data have disappeared: {file} is missing");
         tracing::error!(
             file,
             "the data of this node have disappeared, so it acknowledges nothing more. Mount their volume again. If they are lost, replace the \
              node: docs/OPERATIONS.md#replace-a-dead-machine"
         );
-        // It happens once.
-        let _ = node.inner.monitoring.vitals.lost_data.set(why.clone());
-        node.inner.wal.fail(why);
+
+        // This is reached only once, so the cell is still empty.
+        let _ = node.inner.monitoring.vitals.lost_data.set(reason.clone());
+        node.inner.wal.fail(reason);
         node.consensus().shutdown().await;
         return std::future::pending().await;
     }
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns a file of the log or of the current snapshot that has disappeared from its place, if there is one.
+    /// Returns the name of a missing file of the log or of the current snapshot, if there is one.
     pub fn missing_file(self) -> Option<String> {
         self.node.inner.wal.missing().or_else(|| self.node.inner.snapshots.missing())
     }
 
-    /// Notes that the threads that serve clients have time for a task. If they are other threads than those of the node, they call this
-    /// at least every 100 ms. Time in which clients are not heard does not count as their silence.
+    /// Records that the threads that serve clients are responsive. If they are separate from the
+    /// node's threads, they must call this at least every 100 ms. Time during which clients cannot
+    /// be heard does not count against their sessions.
     pub fn note_time_for_clients(self) {
         let now_ms = self.node.now_ms();
         self.node.inner.monitoring.vitals.time_for_clients_ms.store(now_ms, Relaxed);
     }
 
-    /// Returns the share of the last minute in which this process did not run, percent. Its problems may have no other cause.
+    /// Returns the percentage of the last minute during which this process was stalled. Stalls may
+    /// be the sole cause of its other problems.
     pub fn stalled_percent(self) -> u64 {
         self.node.inner.monitoring.vitals.stalls.lock().percent(self.node.now_ms())
     }
 
-    /// Returns the resources of this process, and how much is left.
+    /// Returns the resource usage and limits of this process.
     pub(super) fn vital_gauges(self) -> Vec<Gauge> {
         let vitals = &self.node.inner.monitoring.vitals;
         let stalled_ms = vitals.stalls.lock().total_ms();
         let disk = vitals.data_dir.as_deref().and_then(process::disk_bytes);
-        let found = [
+        let resources = [
             ("process_open_fds", process::descriptors()),
             ("process_max_fds", process::descriptors_max()),
             ("roost_client_fds_max", process::descriptors_for(process::Holder::Client)),
@@ -142,10 +162,11 @@ impl NodeMonitoring<'_> {
             ("roost_disk_free_bytes", disk.map(|(free, _)| free)),
             ("roost_disk_size_bytes", disk.map(|(_, size)| size)),
         ];
-        let found = found.into_iter();
+
         let lost_data = ("roost_data_missing", flag(vitals.check_data().is_err()));
         let stalled = ("roost_stalled_seconds", stalled_ms as f64 / 1e3);
-        found
+        resources
+            .into_iter()
             .filter_map(|(name, value)| Some((name, value? as f64)))
             .chain([lost_data, stalled])
             .collect()
@@ -160,9 +181,10 @@ mod tests {
     use crate::storage::{LogRecord, Write};
 
     #[tokio::test]
-    async fn a_node_cannot_go_on_after_a_failed_write_that_is_not_of_consensus() {
+    async fn failed_write_outside_of_consensus_is_fatal() {
         let node = Node::lone().await;
         assert_eq!(node.fatal(), None);
+
         node.inner.wal.fail("the disk has gone".to_owned());
         node.inner.wal.write(vec![Write::Put(LogRecord::Identity, Bytes::new())]).unwrap_err();
         assert_eq!(node.fatal().unwrap(), "its log is broken: the disk has gone");

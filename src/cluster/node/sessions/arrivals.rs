@@ -1,3 +1,6 @@
+//! Admission control for new sessions and connections, which keeps a reconnect storm from
+//! overloading the node.
+
 use tokio::net::TcpListener;
 
 use crate::identity::address_of;
@@ -6,11 +9,12 @@ use crate::node::{Gauge, NodeSessions, Request};
 use crate::overload::{Acceptor, Gate, Load, NewestFirst, Turn};
 use crate::types::Error;
 
-/// When a client should retry if its address has too many sessions, ms.
+/// How long a client should wait before retrying if its address has too many sessions, in
+/// milliseconds.
 const RETRY_AFTER_MS: u64 = 1_000;
 
 impl NodeSessions<'_> {
-    /// Waits until this node has time to open or continue the session of a client of ZooKeeper's protocol.
+    /// Waits until this node has capacity to open or resume the session of a ZooKeeper client.
     pub async fn turn(self) -> Turn {
         let gate = &self.node.inner.sessions.zk_gate;
         let turn = gate.turn().await;
@@ -18,7 +22,8 @@ impl NodeSessions<'_> {
         turn
     }
 
-    /// If a request opens a session, waits until this node has time for it. Error: `Busy`.
+    /// If `request` opens a session, waits until this node has capacity for it. Fails with `Busy`
+    /// if the wait would be too long, or if the client's address has too many sessions.
     pub(crate) async fn turn_for(self, request: &Request) -> Result<Option<Turn>, Error> {
         if !request.op.opens_session() {
             return Ok(None);
@@ -27,6 +32,7 @@ impl NodeSessions<'_> {
             let what = "the share of all sessions that one address can have";
             return Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS });
         }
+
         let turn = self.node.inner.sessions.request_gate.turn_in_time().await;
         turn.map(Some).map_err(|retry_after_ms| Error::Busy {
             what: "the queue of clients that open sessions",
@@ -34,32 +40,36 @@ impl NodeSessions<'_> {
         })
     }
 
-    /// Returns the acceptor for a port.
+    /// Creates an acceptor for `listener`.
     pub fn acceptor(self, listener: TcpListener) -> Acceptor {
         Acceptor::new(self.node.inner.applier.clock.clone(), listener, Vec::new(), BACKLOG_MAX)
     }
 
-    /// Returns the acceptor for a port whose clients all wait for their [`Self::turn`], and maybe at another gate `first`.
+    /// Creates an acceptor for a listener whose clients all wait for their [`Self::turn`],
+    /// optionally after passing the gate `first`.
     pub fn acceptor_for_sessions(self, listener: TcpListener, first: Option<Gate>) -> Acceptor {
         let gates = first.into_iter().chain([self.node.inner.sessions.zk_gate.clone()]).collect();
         Acceptor::new(self.node.inner.applier.clock.clone(), listener, gates, BACKLOG_MAX)
     }
 
-    /// Returns the acceptor for a port for HTTP or gRPC. Before their first request, its clients may wait at a gate.
+    /// Creates an acceptor for an HTTP or gRPC listener. If there is a `gate`, clients wait at it
+    /// before their first request.
     pub fn http_acceptor(self, listener: TcpListener, gate: Option<Gate>) -> NewestFirst {
         NewestFirst::new(self.node.inner.applier.clock.clone(), listener, gate, BACKLOG_MAX)
     }
 
-    /// Excludes the time in which connections waited from the silence of sessions.
+    /// Reports that connections were kept waiting for `behind_ms`, so that this time does not count
+    /// against their sessions.
     pub fn note_backlog(self, behind_ms: u64) {
         self.node.inner.sessions.reports.deaf(behind_ms);
     }
 
     pub(crate) fn arrival_gauges(self) -> [Gauge; 5] {
-        let all = [&self.node.inner.sessions.zk_gate, &self.node.inner.sessions.request_gate]
+        let loads = [&self.node.inner.sessions.zk_gate, &self.node.inner.sessions.request_gate]
             .map(Gate::load);
-        let sum = |count: fn(&Load) -> u64| all.iter().map(count).sum::<u64>() as f64;
-        let busy = all.iter().map(|load| load.busy_percent).max().unwrap_or(0);
+        let sum = |count: fn(&Load) -> u64| loads.iter().map(count).sum::<u64>() as f64;
+        let busy = loads.iter().map(|load| load.busy_percent).max().unwrap_or(0);
+
         [
             ("roost_arrivals_waiting", sum(|load| load.waiting as u64)),
             ("roost_arrivals_served", sum(|load| load.running as u64)),
@@ -80,34 +90,39 @@ mod tests {
     use crate::types::{Op, SessionId};
 
     #[tokio::test]
-    async fn an_overloaded_node_refuses_new_sessions_and_serves_those_that_it_has() {
+    async fn overloaded_node_rejects_new_sessions_but_serves_other_requests() {
         let node = Node::in_memory().await;
         let submit = |op: Op| node.submit(Request::new(SessionId::NONE, Vec::new(), op));
         let open = || Op::OpenSession { timeout_ms: 5_000, password: [0; 16], owner: None };
+
         let mut turns = Vec::new();
         for _ in 0..SESSIONS_OPENING_MAX {
             turns.push(node.inner.sessions.request_gate.turn().await);
         }
+
         assert!(submit(create("/a", "")).await.unwrap().result.is_ok());
-        // What is waited for costs no time.
+
+        // Pause the clock, so that the timeout elapses instantly.
         tokio::time::pause();
-        let refused = submit(open()).await;
+        let rejected = submit(open()).await;
         tokio::time::resume();
-        assert!(matches!(refused, Err(Error::Busy { .. })), "{refused:?}");
+        assert!(matches!(rejected, Err(Error::Busy { .. })), "{rejected:?}");
         assert_eq!(node.local().session_count(), 0);
+
         drop(turns);
         assert!(submit(open()).await.unwrap().result.is_ok());
         node.stop().await;
     }
 
     #[tokio::test]
-    async fn an_address_that_has_its_share_of_the_sessions_gets_no_more() {
+    async fn address_cannot_exceed_its_share_of_sessions() {
         let node = Node::with_room_for(4).await;
         let open = async |address: [u8; 4]| {
             let op = Op::OpenSession { timeout_ms: 5_000, password: [0; 16], owner: None };
             let authority = vec![of_address(address.into())];
             node.submit(Request::new(SessionId::NONE, authority, op)).await
         };
+
         for _ in 0..3 {
             assert!(open([10, 0, 0, 1]).await.unwrap().result.is_ok());
         }

@@ -1,5 +1,5 @@
-//! Closed connections. They tell the leader that a provider has probably died, and with a `disconnect` policy they leave the
-//! session only a grace period.
+//! Handles closed client connections. They tell the leader that a provider has probably died, and
+//! under a `disconnect` policy they cut the session's timeout to a grace period.
 
 use std::net::IpAddr;
 
@@ -11,38 +11,46 @@ use crate::tree::Tree;
 use crate::types::{Owner, SessionId, ZnodePath};
 
 impl NodeSessions<'_> {
-    /// Notes that a connection from this address has ended, and to which session it belonged, if to one. The leader asks whether the
-    /// programs there are still alive.
+    /// Records that a connection from `host` has closed, with the `session` that it carried, if
+    /// any. The leader then probes the providers on that host.
     pub fn connection_ended(self, host: IpAddr, session: SessionId) {
         self.node.inner.sessions.reports.gone(host, session);
     }
 
-    /// Notes that the client has closed a connection. If its session provides a service and is silent for its timeout, the client
-    /// is dead. If the session belongs to the connection (it has this `owner`), and a `disconnect` policy applies to one of its znodes,
-    /// it ends after the policy's grace period. Ignored unless this node was healthy for that timeout, because clients also leave a
-    /// node with problems. Source: nothing in ZooKeeper does this.
+    /// Records that the client itself closed its connection. ZooKeeper has no equivalent of this.
+    ///
+    /// If the session provides a service and then stays silent for its timeout, the provider counts
+    /// as dead. If the session belongs to the connection (`owner`) and a `disconnect` policy covers
+    /// one of its znodes, it expires after the policy's grace period.
+    ///
+    /// This is ignored unless the node has been healthy for a full session timeout, because clients
+    /// also leave a node that has problems.
     pub fn client_left(self, session: SessionId, owner: Option<Owner>) {
         let root = self.node.local();
         let record = root.session(session).filter(|record| record.owner() == owner);
         let Some(timeout_ms) = record.map(|record| record.timeout_ms()) else { return };
+
         let shortest = |mode| owner.and_then(|_| shortest(&root, session, mode));
         let (enforced, observed) = (shortest(Mode::Enforce), shortest(Mode::Observe));
         let is_provider = root.provided_by(session).next().is_some();
         if enforced.is_none() && observed.is_none() && !is_provider {
             return;
         }
+
         let now_ms = self.node.inner.applier.clock.now_ms();
         let steady_ms = self.node.inner.sessions.reports.steady_ms(now_ms);
         if steady_ms < u64::from(timeout_ms) {
             tracing::debug!(%session, steady_ms, "a client closed its connection, but this node was not healthy: the session keeps its full timeout");
             return;
         }
+
         if let Some((grace_ms, policy, path)) = observed {
-            let why =
+            let reason =
                 format!("the session would expire {grace_ms} ms after its connection was closed");
-            let did = ("disconnect", path.as_str());
-            self.node.access().note_observed(session, did, policy, why);
+            let action = ("disconnect", path.as_str());
+            self.node.access().note_observed(session, action, policy, reason);
         }
+
         let grace_ms = enforced.map(|(grace_ms, ..)| grace_ms);
         if grace_ms.is_some() || is_provider {
             let grace_ms = grace_ms.unwrap_or(timeout_ms);
@@ -52,19 +60,22 @@ impl NodeSessions<'_> {
     }
 }
 
-/// Returns the shortest grace period, ms, of a policy for a znode of the session. `None` without a policy. Cost: O(its ephemeral
-/// znodes), bounded.
+/// Returns the shortest grace period that an enforced `disconnect` policy gives `session`, in
+/// milliseconds, or `None` if no policy applies. Cost: O(the session's ephemeral znodes), with an
+/// upper bound.
 pub fn grace_ms(tree: &Tree, session: SessionId) -> Option<u32> {
     shortest(tree, session, Mode::Enforce).map(|(grace_ms, ..)| grace_ms)
 }
 
-/// Returns the shortest grace period, ms, of policies in this mode for the session, with the policy and the znode.
+/// Returns the shortest grace period that a policy in `mode` gives `session`, along with the
+/// policy's name and the znode that it matched.
 fn shortest(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &str, &ZnodePath)> {
     let policies = tree.policies();
     if policies.has_none(Kind::Disconnect) {
         return None;
     }
-    let of_path = |path| {
+
+    let grace_for = |path| {
         let (name, policy) = policies.prevailing(Kind::Disconnect, ZnodePath::as_str(path))?;
         match policy.terms {
             Terms::Disconnect { grace_ms } if policy.mode == mode => {
@@ -76,10 +87,10 @@ fn shortest(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &str, &
 
     // The holder of a lock relies on its full timeout. A policy for its instances must not release
     // the lock early, so the lock needs a policy too.
-    if !tree.coordination_data(session).all(|path| of_path(path).is_some()) {
+    if !tree.coordination_data(session).all(|path| grace_for(path).is_some()) {
         return None;
     }
 
-    let graces = tree.ephemerals(session).take(EPHEMERALS_SEEN_MAX).filter_map(of_path);
+    let graces = tree.ephemerals(session).take(EPHEMERALS_SEEN_MAX).filter_map(grace_for);
     graces.min_by_key(|(grace_ms, ..)| *grace_ms)
 }

@@ -1,5 +1,6 @@
-//! Ends sessions that have timed out. The leader collects what it knows of each client and proposes `Expire`; the tree decides, see
-//! [`judge`](crate::policy::verdict::judge).
+//! Expires sessions that have timed out. The leader gathers what it knows about each client and
+//! proposes `Expire`, and the tree makes the decision (see
+//! [`judge`](crate::policy::verdict::judge)).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,67 +14,79 @@ use crate::peer::CallKind;
 use crate::tree::{Fate, Tree};
 use crate::types::{Error, Feature, Op, SessionId, Silence};
 
-/// How long a session is held until its program has answered, if a policy asks for its answer, ms.
+/// How long a session's expiry is postponed to await a probe that a policy requires, in
+/// milliseconds.
 const ANSWER_MS: u64 = 1_000;
-/// After so many ticks, all sessions were examined for late signs of life.
+/// The number of ticks over which all sessions are scanned for late heartbeats.
 const LATE_LOOKS: usize = 5;
-/// The least number of sessions that are examined in a tick.
+/// The minimum number of sessions to scan per tick.
 const LATE_SEEN_MIN: usize = 1_000;
 
-/// Proposes the end of the sessions that have timed out, as the leader of this term.
+/// Proposes to expire the sessions that have timed out, as the leader of `leading_term`.
 pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64>) {
     let Some(term) = leading_term else { return };
     let expired = node.inner.applier.expiry.lock().expired(now_ms, CLOSES_PER_TICK_MAX);
     if expired.is_empty() {
         return;
     }
+
     let root = node.local();
     let cluster_ms = node.cluster_ms();
-    let mut ending = Vec::new();
+    let mut expiring = Vec::new();
     for session in expired {
         let Some(record) = root.session(session) else {
             node.inner.applier.expiry.lock().remove(session);
             continue;
         };
+
         if has_to_answer(node, &root, session) {
             node.inner.instances.liveness_checks.raise([LivenessCheck::Session(session)]);
             node.inner.applier.expiry.lock().postpone(session, now_ms + ANSWER_MS);
             continue;
         }
-        let why = silence_of(node, &root, session);
-        let fate = root.fate(session, why, cluster_ms);
+
+        let silence = silence_of(node, &root, session);
+        let fate = root.fate(session, silence, cluster_ms);
         let mut expiry = node.inner.applier.expiry.lock();
         match fate {
-            Fate::Lives => drop(expiry.touch(session, record.timeout_ms(), now_ms)),
-            Fate::Stays(for_ms) => drop(expiry.postpone(session, now_ms + for_ms)),
-            fate => ending.push((session, record.owner(), why, fate)),
+            Fate::Lives => {
+                expiry.touch(session, record.timeout_ms(), now_ms);
+            }
+            Fate::Stays(for_ms) => {
+                expiry.postpone(session, now_ms + for_ms);
+            }
+            fate => expiring.push((session, record.owner(), silence, fate)),
         }
     }
-    protection::report(&root, &ending);
-    for (session, unless_moved_from, why, _) in ending {
-        // With the owner, a session that re-attaches elsewhere before this is applied stays. With the term, this does not end a
-        // session that the next leader has renewed.
-        propose(node, Op::Expire { session, unless_moved_from, why, term: Some(term) });
+
+    protection::report(&root, &expiring);
+    for (session, unless_moved_from, silence, _) in expiring {
+        // The owner protects a session that reattaches elsewhere before this is applied. The term
+        // protects one that the next leader has renewed.
+        propose(node, Op::Expire { session, unless_moved_from, why: silence, term: Some(term) });
     }
 }
 
-/// Returns whether a policy asks for the answer of a silent provider, and it is not known yet. It is waited for only once.
+/// Returns whether a policy requires a probe of the session's provider whose result is still
+/// unknown. The leader waits for it only once.
 fn has_to_answer(node: &Node, tree: &Tree, session: SessionId) -> bool {
     let is_known = || {
         let expiry = node.inner.applier.expiry.lock();
         expiry.is_postponed(session) || expiry.answers(session).is_some()
     };
+
     node.inner.instances.prober.is_some()
         && is_governed(tree, session)
         && !is_known()
         && !tree.must_end_on_time(session)
 }
 
-/// Returns what the leader knows of a silent session, the strongest evidence first.
+/// Classifies a silent session by the strongest evidence that the leader has.
 pub(super) fn silence_of(node: &Node, tree: &Tree, session: SessionId) -> Silence {
     if tree.is_dead(session) {
         return Silence::Refused;
     }
+
     let expiry = node.inner.applier.expiry.lock();
     if expiry.answers(session) == Some(true) {
         Silence::Answers
@@ -84,23 +97,26 @@ pub(super) fn silence_of(node: &Node, tree: &Tree, session: SessionId) -> Silenc
     }
 }
 
-/// Asks the leader to check the programs whose signs of life are late, and to list dead programs again that have sent one.
+/// Requests probes of the providers whose heartbeats are late, and the revival of dead providers
+/// that have sent one.
 pub(crate) fn request_liveness_checks(node: &Node, now_ms: u64) {
     let checks = &node.inner.instances.liveness_checks;
     let (late, returned) = {
         let mut expiry = node.inner.applier.expiry.lock();
-        let part = (expiry.count() / LATE_LOOKS).max(LATE_SEEN_MIN);
-        let knows_programs = checks.knows_programs.load(Relaxed);
-        let late = if knows_programs { expiry.late(now_ms, part) } else { Vec::new() };
+        let scan_count = (expiry.count() / LATE_LOOKS).max(LATE_SEEN_MIN);
+        let has_providers = checks.knows_programs.load(Relaxed);
+        let late = if has_providers { expiry.late(now_ms, scan_count) } else { Vec::new() };
         (late, expiry.take_returned())
     };
+
     let late = late.into_iter().map(LivenessCheck::Late);
     checks.raise(returned.into_iter().map(LivenessCheck::Returned).chain(late));
 }
 
 impl NodeSessions<'_> {
-    /// Returns when sessions expire unless they are heard from, ms of this node's monotonic clock, earliest first. Only the
-    /// leader knows. Cost: O(sessions).
+    /// Returns when each session will expire without a heartbeat, earliest first, in milliseconds
+    /// on this node's monotonic clock. The list is empty unless this node is the leader. Cost:
+    /// O(sessions).
     pub fn deadlines(self) -> Vec<(u64, SessionId)> {
         if !self.node.is_leading() {
             return Vec::new();
@@ -108,13 +124,16 @@ impl NodeSessions<'_> {
         self.node.inner.applier.expiry.lock().deadlines().collect()
     }
 
-    /// Returns how long a session goes on if nothing is heard from its client, ms. Error: `NoLeader` if the leader does not answer.
+    /// Returns how long `session` will live without another heartbeat, in milliseconds. Fails with
+    /// `NoLeader` if the leader does not respond.
     pub async fn left_ms(self, session: SessionId) -> Result<u64, Error> {
-        self.node.ask_leader(CallKind::TimeLeft, &session, |node, it| left_here_ms(node, *it)).await
+        self.node
+            .ask_leader(CallKind::TimeLeft, &session, |node, session| left_here_ms(node, *session))
+            .await
     }
 }
 
-/// Returns how long a session has left. `None` if this node does not lead.
+/// Returns the remaining lifetime of `session`, or `None` if this node is not the leader.
 pub(crate) fn left_here_ms(node: &Node, session: SessionId) -> Option<u64> {
     let applier = &node.inner.applier;
     applier.expiry.lock().left_ms(session, applier.clock.now_ms()).filter(|_| node.is_leading())
@@ -131,17 +150,17 @@ mod tests {
     const WEB: &str = "/services/web/providers";
     const TIMEOUT_MS: u32 = 5_000;
 
-    async fn make(node: &Node, session: SessionId, at: &str, data: &str, mode: CreateMode) {
-        let (at, data) = (path(at), Some(Data::new(data.as_bytes())));
-        let (parent, name) = (at.parent().unwrap(), at.name().to_owned());
+    async fn make(node: &Node, session: SessionId, znode: &str, data: &str, mode: CreateMode) {
+        let (znode, data) = (path(znode), Some(Data::new(data.as_bytes())));
+        let (parent, name) = (znode.parent().unwrap(), znode.name().to_owned());
         node.done(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
     }
 
     /// Returns a node that has been healthy for longer than the sessions' timeout.
     async fn healthy() -> Node {
         let node = Node::in_memory().await;
-        for at in ["/services", "/services/web", WEB] {
-            make(&node, SessionId::NONE, at, "", CreateMode::Persistent).await;
+        for parent in ["/services", "/services/web", WEB] {
+            make(&node, SessionId::NONE, parent, "", CreateMode::Persistent).await;
         }
         node.pass(u64::from(TIMEOUT_MS) + 1_000).await;
         node
@@ -152,12 +171,13 @@ mod tests {
         let Reply::Session { session, .. } = node.done(SessionId::NONE, open).await else {
             panic!("it opens")
         };
+
         let data = format!(r#"{{"host":"10.0.0.5","port":{port}}}"#);
         make(node, session, &format!("{WEB}/{port}"), &data, CreateMode::Ephemeral).await;
         session
     }
 
-    /// Closes the connection of a client, and returns once the leader knows.
+    /// Closes a client's connection, and waits until the leader knows about it.
     async fn disconnect(node: &Node, session: SessionId) {
         node.sessions().client_left(session, None);
         let is_known = || node.inner.applier.expiry.lock().has_lost_connection(session);
@@ -171,28 +191,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_crashes_again_and_again_leaves_no_dead_instances() {
+    async fn crash_looping_provider_leaves_no_dead_instances() {
         let node = healthy().await;
         for port in 1..=4 {
             let session = register(&node, port).await;
             disconnect(&node, session).await;
         }
         assert_eq!(providers(&node), 4, "none has been silent for its timeout");
+
         node.pass(u64::from(TIMEOUT_MS) + 2_000).await;
         assert_eq!((providers(&node), node.local().suspect_count()), (0, 0));
         node.stop().await;
     }
 
     #[tokio::test]
-    async fn a_restarted_program_replaces_its_dead_registration_and_has_not_left() {
+    async fn restarted_provider_replaces_its_dead_registration_without_a_departure() {
         let node = healthy().await;
         register(&node, 1).await;
-        let at = path(&format!("{WEB}/1"));
-        let czxid = node.local().get(at.as_str()).unwrap().stat().czxid;
-        let (instances, term) = (vec![(at, czxid, None)], node.leadership().term);
+
+        let instance = path(&format!("{WEB}/1"));
+        let czxid = node.local().get(instance.as_str()).unwrap().stat().czxid;
+        let (instances, term) = (vec![(instance, czxid, None)], node.leadership().term);
         node.done(SessionId::NONE, Op::SetDead { instances, dead: true, term }).await;
+
         register(&node, 1).await;
-        let history = node.monitoring().history().0.into_iter().rev().map(|it| it.what.name());
+        let history =
+            node.monitoring().history().0.into_iter().rev().map(|entry| entry.what.name());
         assert_eq!(history.collect::<Vec<_>>(), ["registered", "died", "registered"]);
         node.stop().await;
     }
@@ -204,9 +228,11 @@ mod tests {
         for port in 1..=4 {
             sessions.push(register(&node, port).await);
         }
+
         for session in sessions {
             disconnect(&node, session).await;
         }
+
         node.pass(u64::from(TIMEOUT_MS) + 2_000).await;
         assert_eq!((providers(&node), node.local().suspect_count()), (2, 2));
         node.stop().await;

@@ -1,13 +1,17 @@
-//! Reports of live sessions: each node tells the leader which sessions it has heard from.
+//! Session heartbeats: each node reports to the leader which sessions it has heard from.
 //!
-//! None of this is in the log; only the `Expire` of a session that has timed out is. A lost report does no harm: the next one
-//! follows within half a tick, and after a change of leader every session has its full timeout again.
+//! None of this goes through the log. Only the `Expire` of a timed-out session does. A lost report
+//! is harmless, because the next one follows within half a tick, and a leader change resets every
+//! session to its full timeout.
 //!
-//! A *touch* is reported without an answer to the client. If it can wait, it shares a report with others, because a report of many
-//! sessions costs little more than one of a single session. A *renewal* is answered once the leader has noted it, so the client
-//! knows that its session lives for another timeout, counted from its request. For that, a majority must confirm the leader *after*
-//! it has noted the report: any later leader then starts the timeouts after that moment. A node that only believes to lead cannot
-//! answer, and the report is kept for the real leader.
+//! A *touch* is reported without the client waiting for it. If it is not urgent it is batched with
+//! others, because a report of many sessions costs little more than a report of one.
+//!
+//! A *renewal* gets a response once the leader has recorded it, so the client knows that its
+//! session will live for another timeout, counted from its request. This requires a quorum to
+//! confirm the leader *after* it has recorded the report, so that any later leader starts its
+//! timeouts after that moment. A deposed leader therefore cannot respond, and the report is kept
+//! for the real one.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -31,40 +35,46 @@ use crate::session::Steadiness;
 use crate::tree::Tree;
 use crate::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
 
+/// The timeout for one report to the leader.
 const ATTEMPT: Duration = Duration::from_millis(500);
 /// How long a routine renewal may wait so that it can share a report with others.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
-/// If a node does nothing for this time, ms, its process was not running, and clients may have left for that reason.
+/// A gap of this many milliseconds means that the process was stalled, and clients may have left
+/// because of that.
 const STALL_MS: u64 = 1_000;
-/// If clients have to wait for this time, ms, their sessions may seem silent although they are alive.
+/// If clients are kept waiting for this many milliseconds, live sessions may appear silent.
 const DEAF_MS: u64 = 500;
 
+/// The heartbeats that have not been reported yet.
 #[derive(Default)]
 struct Heard {
     touched: BTreeSet<SessionId>,
-    /// When the leader has to learn of them, ms; `None` if there are none.
+    /// When the touches must be reported at the latest, or `None` if there are none.
     due_ms: Option<u64>,
     renewals: Vec<(SessionId, oneshot::Sender<bool>)>,
 }
 
-/// The owner of sessions that belong to no connection.
+/// Stands in for the owner of a session that is not tied to a connection.
 pub(super) const NO_OWNER: Owner = Owner { node: 0, generation: 0 };
 
-/// A session whose client has closed its connection, the owner that it had then, and how long it has left when the leader gets the report, ms.
+/// A session whose client closed its connection, its owner at that time, and the grace period in
+/// milliseconds, counted from when the leader receives the report.
 pub(crate) type Lost = (SessionId, Owner, u32);
 
-/// What this node has heard since its last report.
+/// Everything that this node has yet to report to the leader.
 pub(crate) struct Reports {
     heard: Mutex<Heard>,
-    /// Held while a report is on its way.
+    /// Held while a report is in flight.
     turn: tokio::sync::Mutex<()>,
+
+    /// Wakes the reporting task before its interval has elapsed.
     urgent: Notify,
     lost: Mutex<Vec<Lost>>,
-    /// The addresses of clients whose connections have ended, each with the session of the connection.
+    /// The client address and session of each connection that has closed.
     gone: Mutex<BTreeSet<(IpAddr, SessionId)>>,
     steadiness: Mutex<Steadiness>,
-    /// How long this node could not hear its clients, ms.
+    /// How long this node was unable to serve its clients, in milliseconds.
     deaf_ms: AtomicU64,
     /// Whether regular reports are so frequent that a renewal can wait for the next one.
     is_frequent: AtomicBool,
@@ -86,46 +96,48 @@ impl Default for Reports {
 }
 
 impl Reports {
-    /// Notes that a session was heard from, which the leader has to learn by this time, ms.
+    /// Records a heartbeat for `session` that must be reported by `due_ms`.
     pub(crate) fn touch(&self, session: SessionId, due_ms: u64) {
-        let mut heard = self.heard.lock();
-        heard.touched.insert(session);
-        heard.due_ms = Some(heard.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
+        let mut pending = self.heard.lock();
+        pending.touched.insert(session);
+        pending.due_ms = Some(pending.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
     }
 
-    /// Takes everything if something of it is due or `is_urgent`, otherwise nothing.
+    /// Takes all pending heartbeats if any of them is due or `is_urgent` is set, and otherwise
+    /// none.
     fn take(&self, now_ms: u64, is_urgent: bool) -> Heard {
-        let mut heard = self.heard.lock();
+        let mut pending = self.heard.lock();
         let is_due =
-            !heard.renewals.is_empty() || heard.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
-        if is_due || is_urgent { std::mem::take(&mut *heard) } else { Heard::default() }
+            !pending.renewals.is_empty() || pending.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        if is_due || is_urgent { std::mem::take(&mut *pending) } else { Heard::default() }
     }
 
-    /// Notes that a client has closed its connection. Beyond the limit this is ignored, and the session keeps its full timeout.
-    pub(crate) fn lose(&self, lost: Lost) {
-        let mut all = self.lost.lock();
-        if all.len() < LOST_CONNECTIONS_MAX {
-            all.push(lost);
+    /// Records that a client closed its connection. Beyond the limit this is dropped, and the
+    /// session keeps its full timeout.
+    pub(crate) fn lose(&self, disconnect: Lost) {
+        let mut disconnects = self.lost.lock();
+        if disconnects.len() < LOST_CONNECTIONS_MAX {
+            disconnects.push(disconnect);
             self.urgent.notify_one();
         }
     }
 
-    /// Notes that a connection of a session from this address has ended. Beyond the limit this is ignored.
+    /// Records that a connection from `host` has closed. Beyond the limit this is dropped.
     pub(crate) fn gone(&self, host: IpAddr, session: SessionId) {
-        let mut all = self.gone.lock();
-        if all.len() < LOST_CONNECTIONS_MAX && all.insert((host.to_canonical(), session)) {
+        let mut closed = self.gone.lock();
+        if closed.len() < LOST_CONNECTIONS_MAX && closed.insert((host.to_canonical(), session)) {
             self.urgent.notify_one();
         }
     }
 
-    /// Notes that clients have had to wait for this time, ms.
+    /// Records that clients were kept waiting for `ms`.
     pub(crate) fn deaf(&self, ms: u64) {
         if ms >= DEAF_MS {
             self.deaf_ms.fetch_max(ms, Relaxed);
         }
     }
 
-    /// Returns how long this node has been healthy, ms.
+    /// Returns how long this node has been continuously healthy, in milliseconds.
     pub(in crate::node) fn steady_ms(&self, now_ms: u64) -> u64 {
         self.steadiness.lock().steady_ms(now_ms)
     }
@@ -134,228 +146,260 @@ impl Reports {
         self.heard.lock().renewals.len()
     }
 
-    /// Keeps what could not be reported. Returns whether a client waits for it.
+    /// Requeues heartbeats that could not be delivered. Returns whether any client is waiting for a
+    /// renewal.
     fn put_back(
         &self,
         touched: BTreeSet<SessionId>,
         renewals: Vec<(SessionId, oneshot::Sender<bool>)>,
     ) -> bool {
-        let mut heard = self.heard.lock();
-        heard.touched.extend(touched);
+        let mut pending = self.heard.lock();
+        pending.touched.extend(touched);
         // A renewal is still a heartbeat if its client has stopped waiting for the response.
-        heard.touched.extend(renewals.iter().map(|(session, _)| *session));
-        heard.due_ms = Some(0);
-        heard.renewals.extend(renewals.into_iter().filter(|(_, waiter)| !waiter.is_closed()));
-        !heard.renewals.is_empty()
+        pending.touched.extend(renewals.iter().map(|(session, _)| *session));
+        pending.due_ms = Some(0);
+
+        pending.renewals.extend(renewals.into_iter().filter(|(_, waiter)| !waiter.is_closed()));
+        !pending.renewals.is_empty()
     }
 
-    /// Reports a session and returns whether the leader knows it. Unless the renewal `is_urgent`, it
-    /// waits for the next report. Waits while there is no leader, so the caller needs a time limit.
+    /// Reports a heartbeat for `session`, and returns whether the leader knows the session.
+    ///
+    /// Unless the renewal `is_urgent`, it may wait for the next regular report. Waits indefinitely
+    /// while there is no leader, so the caller must apply a timeout.
     pub(crate) async fn renew(&self, session: SessionId, is_urgent: bool) -> Result<bool, Error> {
-        let (waiter, known) = oneshot::channel();
+        let (waiter, is_known) = oneshot::channel();
         {
-            let mut heard = self.heard.lock();
-            if heard.renewals.len() >= RENEWALS_MAX {
+            let mut pending = self.heard.lock();
+            if pending.renewals.len() >= RENEWALS_MAX {
                 return Err(Error::Busy {
                     what: "the node's queue of session renewals",
                     retry_after_ms: 100,
                 });
             }
-            heard.renewals.push((session, waiter));
+            pending.renewals.push((session, waiter));
         }
+
         if is_urgent || !self.is_frequent.load(Relaxed) {
             self.urgent.notify_one();
         }
-        known.await.map_err(|_| Error::Stopping)
+        is_known.await.map_err(|_| Error::Stopping)
     }
 }
 
-/// Handles a report on the leader: restarts the timeout of each session. Returns the sessions that it does not know, or that are
-/// about to end, because an `Expire` in the log would break the promise of a renewal.
+/// Resets the timeout of each of `sessions` on the leader. Returns those that are unknown or
+/// already closing, since an `Expire` in the log would break the promise that a renewal makes.
 fn take_report(node: &Node, sessions: &[SessionId]) -> Vec<SessionId> {
     let applier = &node.inner.applier;
     let now_ms = applier.clock.now_ms();
     let root = applier.root();
     let mut expiry = applier.expiry.lock();
+
     let mut unknown = Vec::new();
     for session in sessions {
         let timeout_ms = root.session(*session).map(|record| record.timeout_ms());
-        let lives = !expiry.is_closing(*session)
+        let is_alive = !expiry.is_closing(*session)
             && timeout_ms.is_some_and(|timeout_ms| expiry.touch(*session, timeout_ms, now_ms));
-        if !lives {
+        if !is_alive {
             unknown.push(*session);
         }
     }
     unknown
 }
 
-/// Sends reports: every `interval`, and at once if a renewal is waiting. There is one report at a time, so
-/// renewals that arrive meanwhile share the next one.
+/// Sends reports every `interval`, and immediately when an urgent one is queued. Only one report is
+/// in flight at a time, so renewals that arrive in the meantime share the next one.
 pub(crate) async fn report(node: Node, interval: Duration) {
     let Inner { applier, consensus, .. } = &*node.inner;
     let reports = &node.inner.sessions.reports;
     reports.is_frequent.store(interval <= RENEWAL_DELAY_MAX, Relaxed);
+
     loop {
         drop(tokio::time::timeout(interval, reports.urgent.notified()).await);
         let leader = consensus.present_leadership().leader;
-        // With pre-vote, a node remembers a leader that it no longer hears.
+
+        // With pre-vote, a node keeps remembering a leader that it no longer hears from.
         let silence_ms_max = STALL_MS.max(node.cluster().lease_ms());
         let hears_leader = consensus.age_ms().is_some_and(|age_ms| age_ms <= silence_ms_max);
         reports.steadiness.lock().note(applier.clock.now_ms(), leader.is_some() && hears_leader);
-        let deaf_ms = leader.map_or(0, |_| reports.deaf_ms.swap(0, Relaxed));
-        if deaf_ms > 0 {
-            // The sessions of clients that it could not hear must not end for this reason.
-            tell(&node, leader, CallKind::Deaf, take_deaf, &deaf_ms).await;
+
+        let stall_ms = leader.map_or(0, |_| reports.deaf_ms.swap(0, Relaxed));
+        if stall_ms > 0 {
+            // Sessions must not expire because this node was unable to hear their clients.
+            tell(&node, leader, CallKind::Deaf, take_deaf, &stall_ms).await;
         }
-        // A leader that does not answer delays both.
-        let heard = leader.filter(|_| hears_leader);
-        tokio::join!(report_gone(&node, heard), report_heard(&node, leader, false));
+
+        // Send both reports concurrently, because an unresponsive leader would delay each of them.
+        let reachable_leader = leader.filter(|_| hears_leader);
+        tokio::join!(report_gone(&node, reachable_leader), report_heard(&node, leader, false));
     }
 }
 
-/// Reports the sessions that were heard from, and the sessions whose clients have closed their connections. `is_last`: also what could wait.
+/// Reports heartbeats, followed by the sessions whose clients have disconnected. With `is_last`,
+/// heartbeats that are not due yet are included.
 pub(super) async fn report_heard(node: &Node, leader: Option<NodeId>, is_last: bool) {
     let reports = &node.inner.sessions.reports;
-    let _turn = reports.turn.lock().await;
-    let lost = std::mem::take(&mut *reports.lost.lock());
-    let is_urgent = is_last || !lost.is_empty();
+    let _guard = reports.turn.lock().await;
+    let disconnects = std::mem::take(&mut *reports.lost.lock());
+    let is_urgent = is_last || !disconnects.is_empty();
     let Heard { touched, renewals, .. } = reports.take(node.now_ms(), is_urgent);
+
     let mut sessions = touched.clone();
     sessions.extend(renewals.iter().map(|(session, _)| *session));
     let sessions: Vec<SessionId> = sessions.into_iter().collect();
     if !sessions.is_empty() {
         let Some(unknown) = deliver(node, &sessions).await else {
-            let somebody_waits = reports.put_back(touched, renewals);
-            if somebody_waits {
+            let has_waiters = reports.put_back(touched, renewals);
+            if has_waiters {
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 reports.urgent.notify_one();
             }
             return;
         };
+
         for (session, waiter) in renewals {
-            // The client may have left.
+            // The client may have stopped waiting.
             let _ = waiter.send(unknown.binary_search(&session).is_err());
         }
     }
-    if !lost.is_empty() {
-        // After the signs of life of these sessions. If it fails, they have their full timeout.
-        tell(node, leader, CallKind::Lost, take_lost, &lost).await;
+
+    if !disconnects.is_empty() {
+        // This must follow the heartbeats, which would reset the grace period. If it fails, the
+        // sessions keep their full timeout.
+        tell(node, leader, CallKind::Lost, take_lost, &disconnects).await;
     }
 }
 
-/// Sends a report to the leader, which may be this node and then takes it. Returns whether it has arrived. Leaders with earlier versions do
-/// not know all kinds.
+/// Sends `report` to the leader, or passes it to `handle_locally` if this node is the leader.
+/// Returns whether it was delivered. Leaders that run older versions do not understand every kind
+/// of report.
 async fn tell<T: Serialize + Clone + Sync>(
     node: &Node,
     leader: Option<NodeId>,
     kind: CallKind,
-    take: fn(&Node, T),
+    handle_locally: fn(&Node, T),
     report: &T,
 ) -> bool {
     let Some(leader) = leader else { return false };
     if leader == node.id() {
-        take(node, report.clone());
+        handle_locally(node, report.clone());
         return true;
     }
-    let told = node.inner.peers.ask::<()>(leader, kind, report, ATTEMPT).await;
-    if let Err(why) = &told {
+
+    let result = node.inner.peers.ask::<()>(leader, kind, report, ATTEMPT).await;
+    if let Err(why) = &result {
         tracing::debug!(%why, ?kind, "the leader has not taken a report");
     }
-    told.is_ok()
+    result.is_ok()
 }
 
-/// Tells the leader from which hosts connections have ended, so that it asks whether their programs are still there.
+/// Tells the leader which hosts' connections have closed, so that it probes the providers there.
 async fn report_gone(node: &Node, leader: Option<NodeId>) {
     let (applier, reports) = (&node.inner.applier, &node.inner.sessions.reports);
-    let ended = std::mem::take(&mut *reports.gone.lock());
-    if ended.is_empty() || !applier.root().has(Feature::DeadPrograms) {
+    let closed = std::mem::take(&mut *reports.gone.lock());
+    if closed.is_empty() || !applier.root().has(Feature::DeadPrograms) {
         return;
     }
-    if !tell(node, leader, CallKind::Gone, take_gone, &ended).await {
-        // The next leader has to know it, or this one later.
-        let mut all = reports.gone.lock();
-        let room = LOST_CONNECTIONS_MAX.saturating_sub(all.len());
-        all.extend(ended.into_iter().take(room));
+
+    if !tell(node, leader, CallKind::Gone, take_gone, &closed).await {
+        // Requeue the report, for the next leader or a later attempt.
+        let mut pending = reports.gone.lock();
+        let capacity = LOST_CONNECTIONS_MAX.saturating_sub(pending.len());
+        pending.extend(closed.into_iter().take(capacity));
     }
 }
 
-pub(crate) fn take_deaf(node: &Node, deaf_ms: u64) {
+/// Handles a report, on the leader, that a node could not serve its clients for `stall_ms`.
+pub(crate) fn take_deaf(node: &Node, stall_ms: u64) {
     let applier = &node.inner.applier;
-    applier.expiry.lock().leave_out(applier.clock.now_ms(), deaf_ms);
+    applier.expiry.lock().leave_out(applier.clock.now_ms(), stall_ms);
 }
 
-pub(crate) fn take_gone(node: &Node, ended: BTreeSet<(IpAddr, SessionId)>) {
-    let doubts = ended.into_iter().flat_map(|(host, session)| {
+/// Handles a report of closed connections on the leader, by requesting liveness checks.
+pub(crate) fn take_gone(node: &Node, closed: BTreeSet<(IpAddr, SessionId)>) {
+    let checks = closed.into_iter().flat_map(|(host, session)| {
         let session = (!session.is_none()).then_some(LivenessCheck::Session(session));
         std::iter::once(LivenessCheck::Host(host)).chain(session)
     });
-    node.inner.instances.liveness_checks.raise(doubts);
+    node.inner.instances.liveness_checks.raise(checks);
 }
 
-/// Sends a report to the leader. Returns the sessions that it does not know, sorted, or `None` if it does not answer.
+/// Sends heartbeats to the leader. Returns the sessions that it does not know, sorted, or `None` if
+/// it does not respond.
 async fn deliver(node: &Node, sessions: &[SessionId]) -> Option<Vec<SessionId>> {
     let leader = node.leadership().leader?;
     if leader == node.id() {
         return take_confirmed(node, sessions).await.ok();
     }
+
     let mut unknown = Vec::new();
-    for part in sessions.chunks(TOUCHES_PER_REPORT_MAX) {
-        let asked = node.inner.peers.ask::<Vec<SessionId>>(leader, CallKind::Touch, &part, ATTEMPT);
-        unknown.extend(asked.await.ok()?);
+    for chunk in sessions.chunks(TOUCHES_PER_REPORT_MAX) {
+        let response =
+            node.inner.peers.ask::<Vec<SessionId>>(leader, CallKind::Touch, &chunk, ATTEMPT);
+        unknown.extend(response.await.ok()?);
     }
     Some(unknown)
 }
 
-/// Handles the report on the leader that clients have closed their connections: sessions that still belong to these get only their grace
-/// period. It also notes whether they were closed alone.
-pub(crate) fn take_lost(node: &Node, lost: Vec<Lost>) {
+/// Handles a report of client disconnects on the leader. A session that still belongs to the closed
+/// connection is cut down to its grace period. This also records whether other providers of the
+/// same services disconnected at the same time.
+pub(crate) fn take_lost(node: &Node, disconnects: Vec<Lost>) {
     let applier = &node.inner.applier;
     let now_ms = applier.clock.now_ms();
     let root = applier.root();
-    for (session, owner, grace_ms) in lost {
+
+    for (session, owner, grace_ms) in disconnects {
         let owner = Some(owner).filter(|owner| *owner != NO_OWNER);
-        let is_its_own = root.session(session).is_some_and(|it| it.owner() == owner);
-        if is_its_own && applier.expiry.lock().hasten(session, grace_ms, now_ms) {
-            let lately = applier.expiry.lock().lately_disconnected(now_ms);
-            let neighbours = neighbours(&root, session, &lately);
+        let is_same_owner = root.session(session).is_some_and(|record| record.owner() == owner);
+        if is_same_owner && applier.expiry.lock().hasten(session, grace_ms, now_ms) {
+            let recent = applier.expiry.lock().lately_disconnected(now_ms);
+            let neighbours = neighbours(&root, session, &recent);
             applier.expiry.lock().disconnect(session, neighbours, now_ms, root.zxid());
             tracing::debug!(%session, grace_ms, "the client closed its connection: its session ends unless it comes back");
         }
     }
 }
 
-/// Returns which of the others provide the same services as a session, each with the zxid of this session's registration there. Cost:
-/// O(ephemeral znodes · log services), because hundreds of programs with hundreds of services each can lose their connections at once.
+/// Returns those of `others` that provide one of the same services as `session`, each with the zxid
+/// of `session`'s registration in that service.
+///
+/// Cost: O(ephemeral znodes · log services). This matters because hundreds of providers with
+/// hundreds of services each can disconnect at once.
 fn neighbours(tree: &Tree, session: SessionId, others: &[SessionId]) -> Vec<(SessionId, Zxid)> {
     let provided: HashMap<ZnodePath, Zxid> = tree.provided_by(session).collect();
     let mut neighbours = Vec::new();
     for other in others.iter().filter(|other| **other != session && !provided.is_empty()) {
-        let own = tree.ephemerals(*other).take(EPHEMERALS_SEEN_MAX);
-        let same = own.filter_map(|path| provided.get(path.parent_str()?));
-        neighbours.extend(same.map(|registered| (*other, *registered)));
+        let ephemerals = tree.ephemerals(*other).take(EPHEMERALS_SEEN_MAX);
+        let shared = ephemerals.filter_map(|path| provided.get(path.parent_str()?));
+        neighbours.extend(shared.map(|registered| (*other, *registered)));
     }
     neighbours
 }
 
-/// Handles [`deliver`] on the leader: decodes the report and encodes the answer.
+/// Handles heartbeats from another node on the leader, and responds with the unknown sessions.
 pub(crate) async fn serve_report(node: &Node, payload: &[u8]) -> Result<Bytes, String> {
     let sessions: Vec<SessionId> = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
     let unknown = take_confirmed(node, &sessions).await?;
     Ok(codec::encode(&unknown).into())
 }
 
-/// Handles a report, and then confirms that this node was the leader at that time.
+/// Applies heartbeats, and then has a quorum confirm that this node was the leader when it did.
+/// Returns the sessions that were not renewed.
 async fn take_confirmed(node: &Node, sessions: &[SessionId]) -> Result<Vec<SessionId>, String> {
     let unknown = take_report(node, sessions);
+
     let confirming = async {
         let index = node.consensus().read_index().await?;
         node.inner.applier.reached(index).await
     };
     match tokio::time::timeout(ATTEMPT, confirming).await {
-        Ok(confirmed) => confirmed.map_err(|why| why.to_string())?,
+        Ok(confirmed) => confirmed.map_err(|err| err.to_string())?,
         Err(_) => return Err("no majority confirms that this node is the leader".into()),
     }
-    // The leader of an earlier term may have ended some of them in entries that were not applied yet when the report was handled.
+
+    // A previous leader may have expired some of the sessions in entries that were not applied yet
+    // when the heartbeats were.
     let root = node.local();
     let is_gone = |session: &SessionId| {
         unknown.binary_search(session).is_ok() || root.session(*session).is_none()
@@ -392,18 +436,22 @@ mod tests {
     }
 
     #[test]
-    fn signs_of_life_are_reported_together_when_the_first_is_due() {
+    fn heartbeats_are_reported_together_when_the_first_is_due() {
         let reports = Reports::default();
         let taken = |now_ms, is_urgent| reports.take(now_ms, is_urgent).touched.len();
+
         reports.touch(SessionId(1), 1_000);
         reports.touch(SessionId(2), 2_000);
         assert_eq!((taken(999, false), taken(1_000, false), taken(2_000, false)), (0, 2, 0));
+
         reports.touch(SessionId(1), 5_000);
         reports.touch(SessionId(2), 0);
         assert_eq!(taken(3_000, false), 2);
+
         reports.touch(SessionId(1), 5_000);
         assert_eq!(taken(3_000, true), 1);
-        // What could not be delivered is sent again at once.
+
+        // Heartbeats that could not be delivered are due again immediately.
         reports.put_back(BTreeSet::from([SessionId(3)]), Vec::new());
         assert_eq!(taken(3_000, false), 1);
     }

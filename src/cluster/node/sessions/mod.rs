@@ -1,13 +1,13 @@
-//! Sessions, from the client that wants one to the end of its ephemeral znodes.
+//! The lifecycle of sessions, from admitting a new client to deleting its ephemeral znodes.
 //!
 //! | file | task |
 //! |---|---|
-//! | `arrivals` | how many clients may open a session at a time |
-//! | `liveness` | reports to the leader which sessions this node has heard from |
+//! | `arrivals` | limits how many clients may open a session concurrently |
+//! | `liveness` | reports session heartbeats to the leader |
 //! | `disconnect` | reports closed connections |
-//! | `expiry` | lets the leader end the sessions that have timed out |
+//! | `expiry` | expires timed-out sessions on the leader |
 //! | `protection` | keeps providers listed when a service would lose too many at once |
-//! | `shares` | what the clients of all interfaces share |
+//! | `shares` | fairly divides the resources that the clients of all protocols share |
 
 pub(crate) mod arrivals;
 pub(crate) mod disconnect;
@@ -25,26 +25,31 @@ use crate::node::{Consistency, NodeSessions, REQUEST_PATIENCE, Request};
 use crate::overload::Gate;
 use crate::types::{AclId, Code, Error, Op, Password, SessionId, Zxid};
 
-/// With this many sessions, one report per renewal would take a noticeable share of the CPU.
+/// From this many sessions on, sending one report per renewal would use a noticeable share of the
+/// CPU.
 const MANY_SESSIONS: usize = 1_000;
 
 pub(super) struct SessionsState {
     pub(super) reports: liveness::Reports,
-    /// Shortest and longest session timeout.
+    /// The minimum and maximum session timeout.
     timeouts_ms: (u32, u32),
-    /// The queue of clients of ZooKeeper's protocol that want a session.
+    /// The queue of ZooKeeper clients that are waiting for a session.
     zk_gate: Gate,
-    /// The same for clients of HTTP, so that no kind delays the other.
+    /// A separate queue for HTTP clients, so that neither kind delays the other.
     request_gate: Gate,
     shares: shares::ClientShares,
 }
 
 impl SessionsState {
     pub(super) fn new(clock: &Clock, timeouts_ms: (u32, u32)) -> SessionsState {
-        let [zk_gate, request_gate] =
-            [(); 2].map(|()| Gate::paced("a session", clock.clone(), SESSIONS_OPENING_MAX));
-        let (reports, shares) = Default::default();
-        SessionsState { reports, timeouts_ms, zk_gate, request_gate, shares }
+        let new_gate = || Gate::paced("a session", clock.clone(), SESSIONS_OPENING_MAX);
+        SessionsState {
+            zk_gate: new_gate(),
+            request_gate: new_gate(),
+            reports: liveness::Reports::default(),
+            shares: shares::ClientShares::default(),
+            timeouts_ms,
+        }
     }
 }
 
@@ -54,23 +59,25 @@ impl NodeSessions<'_> {
         self.node.spawn_essential("the task that reports live sessions", reporting);
     }
 
-    /// Returns a secret for a new session.
+    /// Generates the password for a new session.
     pub fn new_password(self) -> Password {
         self.node.random_bytes()
     }
 
-    /// Returns the session timeout for a client that requests this one, ms.
-    pub fn negotiate_timeout_ms(self, wish: u32) -> u32 {
-        wish.clamp(self.node.inner.sessions.timeouts_ms.0, self.node.inner.sessions.timeouts_ms.1)
+    /// Returns the session timeout for a client that asks for `requested_ms`.
+    pub fn negotiate_timeout_ms(self, requested_ms: u32) -> u32 {
+        let (min_ms, max_ms) = self.node.inner.sessions.timeouts_ms;
+        requested_ms.clamp(min_ms, max_ms)
     }
 
-    /// Notes a sign of life of a session. The leader gets it within half a tick.
+    /// Records a heartbeat for `session`. It is reported to the leader within half a tick.
     pub fn touch(self, session: SessionId) {
         self.node.inner.sessions.reports.touch(session, 0);
     }
 
-    /// Like [`Self::touch`], for clients that renew their sessions several times per timeout: the leader gets it together with many
-    /// others, within a sixteenth of the timeout and a second.
+    /// Like [`Self::touch`], for clients that send several heartbeats per timeout. The heartbeat is
+    /// batched with others, and reported within a sixteenth of the timeout or one second, whichever
+    /// is shorter.
     pub fn touch_soon(self, session: SessionId, authority: &[AclId]) {
         self.node.access().note_client(session, authority);
         let timeout_ms = self.node.local().session(session).map_or(0, |record| record.timeout_ms());
@@ -78,13 +85,17 @@ impl NodeSessions<'_> {
         self.node.inner.sessions.reports.touch(session, due_ms);
     }
 
-    /// Reports all signs of life now, because the node is going to stop. Its clients have been told that their sessions go on.
+    /// Reports all pending heartbeats immediately. Call this before the node stops, because its
+    /// clients have been told that their sessions were renewed.
     pub async fn report_last(self) {
         liveness::report_heard(self.node, self.node.leadership().leader, true).await;
     }
 
-    /// Renews a session. True if the leader has noted it: then the session has its full timeout from this call on. False if the
-    /// session has ended and this node's state no longer has its ephemeral znodes.
+    /// Renews `session`.
+    ///
+    /// Returns `true` once the leader has recorded the renewal, which guarantees the full timeout
+    /// counted from this call. Returns `false` if the session has ended, in which case its
+    /// ephemeral znodes are already gone from this node's state.
     pub async fn renew(self, session: SessionId) -> Result<bool, Error> {
         self.renew_with(session, true).await
     }
@@ -100,28 +111,34 @@ impl NodeSessions<'_> {
         if self.node.cluster().is_isolated() {
             return Err(Error::NoLeader);
         }
+
         let renewing = async {
             loop {
                 if self.node.inner.sessions.reports.renew(session, is_urgent).await? {
                     return Ok(true);
                 }
-                // The leader may not have applied a new session yet.
+                // The leader may simply not have applied a new session yet, so check against a
+                // linearizable read.
                 let view = self.node.read(Consistency::Linearizable, Zxid(0)).await?;
                 if view.tree.session(session).is_none() {
                     return Ok(false);
                 }
             }
         };
+
         match tokio::time::timeout(REQUEST_PATIENCE, renewing).await {
             Ok(outcome) => outcome,
             Err(_) => Err(Error::NoLeader),
         }
     }
 
-    /// Ends a session from a backup if its client has seen later transactions, or does not report what it has seen: part of that
-    /// may be missing here. Returns whether the client has to open another session. Then its ephemeral znodes are deleted, except
-    /// its providers, which are replaced when it registers again. Call it after the client has proved that the session is its
-    /// own.
+    /// Closes a session that was restored from a backup, if its client has `seen` later
+    /// transactions than the backup or does not say what it has seen. Some of what the client knows
+    /// may be missing here.
+    ///
+    /// Returns whether the client must open a new session. If so, the session's ephemeral znodes
+    /// are deleted, except for its providers, which are replaced when the client registers again.
+    /// Call this only after the client has proved that it owns the session.
     pub async fn end_unless_current(
         self,
         session: SessionId,
@@ -133,29 +150,34 @@ impl NodeSessions<'_> {
         if seen.is_some_and(|seen| seen <= since) {
             return Ok(false);
         }
+
         let op = match root.without_providers(session) {
             Some(candidates) if candidates.is_empty() => return Ok(true),
             Some(candidates) => Op::Deregister { candidates },
             None => Op::CloseSession { session, unless_moved_from: Some(record.owner()) },
         };
         let request = Request::new(SessionId::NONE, vec![superuser()], op);
-        // If it has moved, its client has meanwhile returned through another connection.
-        let answer = self.node.submit(request).await?;
-        Ok(!matches!(answer.result, Err(failure) if failure.code == Code::SessionMoved))
+        // `SessionMoved` means that the client has returned through another connection in the
+        // meantime.
+        let response = self.node.submit(request).await?;
+        Ok(!matches!(response.result, Err(failure) if failure.code == Code::SessionMoved))
     }
 
-    /// Continues a session from a backup with this timeout, but no other session. Error: this node cannot keep a session alive now.
+    /// Resumes a session that was restored from a backup, with the given timeout. Does nothing for
+    /// any other session. Fails if this node cannot keep sessions alive at the moment.
     pub async fn resume(self, session: SessionId, timeout_ms: u32) -> Result<(), Error> {
         self.node.admit_writes()?;
+
         let root = self.node.local();
         let Some(record) = root.session(session) else { return Ok(()) };
         if record.awaited_since().is_none() {
             return Ok(());
         }
+
         let (password, owner) = (*record.password(), None);
         let op = Op::AttachSession { session, password, owner, timeout_ms };
         let request = Request::new(SessionId::NONE, Vec::new(), op);
-        // If the session has ended meanwhile, its client will notice.
+        // If the session has ended in the meantime, its client will find out by itself.
         self.node.submit(request).await.map(drop)
     }
 }

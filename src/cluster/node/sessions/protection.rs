@@ -1,5 +1,6 @@
-//! The leader's part in removal protection: it finds out which suspect sessions are heard from again, and which can end now. The
-//! tree decides when it applies the proposals.
+//! The leader's side of removal protection. It determines which suspect sessions have resumed their
+//! heartbeats, and which may expire now. The tree makes the final decision when it applies the
+//! proposals.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,27 +13,28 @@ use crate::traffic::Suspect;
 use crate::tree::{Fate, Tree};
 use crate::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
 
-/// Maximum number of sessions in one message of the log. `GET /v1/protection` has all that are held.
+/// The maximum number of sessions to log per tick. `GET /v1/protection` lists all held sessions.
 const REPORTED_PER_TICK_MAX: usize = 100;
 
-/// Suspect sessions that are still silent, as the leader knows it.
+/// The suspect sessions that are still silent, according to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StillSilent {
-    /// The sessions.
+    /// The ids of the sessions.
     pub sessions: Vec<SessionId>,
-    /// The leader's term, for which this is valid.
+    /// The leader's term. The list is only valid within it.
     pub term: u64,
 }
 
 impl NodeSessions<'_> {
-    /// Asks the leader which of these suspect sessions are still silent. Their notes are only removed at its next check. Error:
-    /// `NoLeader` if it does not answer.
+    /// Asks the leader which of the suspect `sessions` are still silent. The tree can be out of
+    /// date here, because suspect records are only removed at the leader's next check. Fails with
+    /// `NoLeader` if the leader does not respond.
     pub async fn still_silent(self, sessions: &[SessionId]) -> Result<StillSilent, Error> {
-        self.node.ask_leader(CallKind::Silent, &sessions, |node, it| silent_here(node, it)).await
+        self.node.ask_leader(CallKind::Silent, &sessions, |node, ids| silent_here(node, ids)).await
     }
 }
 
-/// Returns which of these sessions are still silent. `None` if this node does not lead.
+/// Returns which of `sessions` are still silent, or `None` if this node is not the leader.
 pub(crate) fn silent_here(node: &Node, sessions: &[SessionId]) -> Option<StillSilent> {
     let term = leading_term(node)?;
     let expiry = node.inner.applier.expiry.lock();
@@ -41,58 +43,69 @@ pub(crate) fn silent_here(node: &Node, sessions: &[SessionId]) -> Option<StillSi
     Some(StillSilent { sessions, term })
 }
 
-/// Checks the suspect sessions after the last checked note, whose path is empty at the beginning. Removes the note if the client was heard
-/// from, and ends the session if the limit has room. Returns the last note now.
+/// Checks one batch of suspect sessions, starting after the record path `after`, which is empty to
+/// start from the beginning.
+///
+/// Removes the record of a session whose heartbeats have resumed, and makes a session due for
+/// expiry once the removal limit allows it. Returns the value of `after` for the next call.
 pub(crate) fn look(node: &Node, after: &str, now_ms: u64) -> String {
     let root = node.local();
     if root.suspect_count() == 0 {
         return String::new();
     }
-    let notes = root.suspects_after(after).take(SUSPECTS_PER_LOOK_MAX);
-    // This runs between two ticks and reads the session's znodes. A late tick would count as a pause.
-    let mut seen = 0;
-    let within = notes.take_while(|(_, session)| {
-        let is_within = seen < SUSPECT_EPHEMERALS_PER_LOOK_MAX;
-        seen += root.session(*session).map_or(0, |record| record.num_ephemerals());
+
+    // Limit the batch by its number of ephemeral znodes too. This runs between two ticks, and a
+    // late tick would count as a pause.
+    let candidates = root.suspects_after(after).take(SUSPECTS_PER_LOOK_MAX);
+    let mut ephemerals = 0;
+    let within_budget = candidates.take_while(|(_, session)| {
+        let is_within = ephemerals < SUSPECT_EPHEMERALS_PER_LOOK_MAX;
+        ephemerals += root.session(*session).map_or(0, |record| record.num_ephemerals());
         is_within
     });
-    let notes: Vec<(ZnodePath, SessionId)> =
-        within.map(|(note, session)| (note.clone(), session)).collect();
-    let is_end =
-        notes.last().is_none_or(|(last, _)| root.suspects_after(last.as_str()).next().is_none());
-    let checked =
-        notes.last().filter(|_| !is_end).map_or_else(String::new, |(note, _)| note.to_string());
+    let batch: Vec<(ZnodePath, SessionId)> =
+        within_budget.map(|(path, session)| (path.clone(), session)).collect();
+    let cursor = match batch.last() {
+        Some((last, _)) if root.suspects_after(last.as_str()).next().is_some() => last.to_string(),
+        _ => String::new(),
+    };
+
     let cluster_ms = node.cluster_ms();
-    for (note, session) in notes {
-        // Only this note. A later one belongs to another silence.
-        let forget = |note: ZnodePath| {
-            let czxid = root.get(note.as_str()).map(|znode| znode.stat().czxid);
-            let candidates = czxid.map(|czxid| (note, czxid)).into_iter().collect();
-            propose_as_super(node, Op::Deregister { candidates });
-        };
+    for (path, session) in batch {
         if root.session(session).is_none() {
-            forget(note);
+            remove_suspect_record(node, &root, path);
             continue;
         }
+
         let (is_postponed, is_closing) = {
             let expiry = node.inner.applier.expiry.lock();
             (expiry.is_postponed(session), expiry.is_closing(session))
         };
         if !is_postponed && !is_closing {
             tracing::info!(%session, "a suspect session is heard from again and is no longer suspect");
-            forget(note);
+            remove_suspect_record(node, &root, path);
             continue;
         }
-        let why = silence_of(node, &root, session);
-        if !matches!(root.fate(session, why, cluster_ms), Fate::Held { .. }) {
+
+        let silence = silence_of(node, &root, session);
+        if !matches!(root.fate(session, silence, cluster_ms), Fate::Held { .. }) {
             node.inner.applier.expiry.lock().make_due(session, now_ms);
         }
     }
-    checked
+    cursor
 }
 
+/// Proposes to delete the suspect record at `path`. It is matched by zxid, because a later record
+/// at the same path would belong to a new period of silence.
+fn remove_suspect_record(node: &Node, root: &Tree, path: ZnodePath) {
+    let czxid = root.get(path.as_str()).map(|znode| znode.stat().czxid);
+    let candidates = czxid.map(|czxid| (path, czxid)).into_iter().collect();
+    propose_as_super(node, Op::Deregister { candidates });
+}
+
+/// Logs what happens to each timed-out session.
 pub(crate) fn report(tree: &Tree, silent: &[(SessionId, Option<Owner>, Silence, Fate)]) {
-    for (session, _, why, fate) in silent.iter().take(REPORTED_PER_TICK_MAX) {
+    for (session, _, silence, fate) in silent.iter().take(REPORTED_PER_TICK_MAX) {
         match fate {
             Fate::Ends(Some(service)) => tracing::warn!(
                 %session, %service,
@@ -103,12 +116,12 @@ pub(crate) fn report(tree: &Tree, silent: &[(SessionId, Option<Owner>, Silence, 
                     %session,
                     ?services,
                     policy,
-                    reason = Suspect::reason(*why == Silence::Answers),
+                    reason = Suspect::reason(*silence == Silence::Answers),
                     "removal protection holds a silent session: its providers stay registered. To remove them, run `roost protection confirm`"
                 )
             }
             Fate::Held { .. } => {}
-            _ => tracing::info!(%session, reason = why.reason(), "a session has timed out"),
+            _ => tracing::info!(%session, reason = silence.reason(), "a session has timed out"),
         }
     }
 }

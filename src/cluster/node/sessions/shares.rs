@@ -1,5 +1,6 @@
-//! What the clients of all interfaces share, so that no address can take all of it: file descriptors, and memory for answers that they have
-//! not read. Large answers take memory while they are made, too. Their size is known before.
+//! Resources that the clients of all protocols share, divided so that no single address can exhaust
+//! them: file descriptors, and memory for unread responses. Large responses also take memory while
+//! they are being built, and their size is known in advance.
 
 use std::net::IpAddr;
 use std::os::fd::AsRawFd;
@@ -13,93 +14,114 @@ use crate::node::{Gauge, NodeSessions};
 use crate::process::{Holder, descriptors_for, memory_part};
 use crate::watch::turn_of;
 
-/// The addresses are distributed over so many queues.
+/// The number of queues that client addresses are hashed onto.
 const QUEUES: usize = 64;
-/// One address gets so many parts of the memory.
+/// The maximum number of memory units that one address may hold.
 const SHARE: usize = LARGE_ANSWERS_MAX / (ADDRESS_SHARE + 1) * ADDRESS_SHARE;
-/// While an answer is made, it takes up to so many times its size: the values in it, and texts that are copied as they grow.
+/// Building a response takes up to this multiple of its size, for the values in it and for strings
+/// that are copied as they grow.
 const MAKING: usize = 5;
 
-/// The memory for these answers, in [`LARGE_ANSWERS_MAX`] parts.
+/// The memory for building large responses, divided into [`LARGE_ANSWERS_MAX`] units.
 struct LargeAnswers {
-    /// An answer of so many bytes needs one part.
+    /// The response size, in bytes, that one unit covers.
     part: usize,
     all: Arc<Semaphore>,
-    /// The requests of one address delay no other address.
+    /// Separate queues, so that the requests of one address do not delay other addresses.
     queues: [Arc<Semaphore>; QUEUES],
-    /// The memory for unread answers, in bytes.
+    /// The memory for responses that clients have not read yet, in bytes.
     unread: FairLimit,
 }
 
-/// The memory for one answer, until this is dropped.
+/// A reservation of memory for one response, which is released on drop.
 #[derive(Debug)]
 pub struct AnswerMemory {
     _parts: [OwnedSemaphorePermit; 2],
 }
 
 impl LargeAnswers {
-    /// Returns the memory to make answers of so many `bytes` at the same time.
+    /// Creates a budget for building responses of `bytes` in total concurrently.
     fn new(bytes: usize, unread: FairLimit) -> LargeAnswers {
-        let part = (bytes / LARGE_ANSWERS_MAX).max(1);
+        let unit_bytes = (bytes / LARGE_ANSWERS_MAX).max(1);
         let queues = std::array::from_fn(|_| Arc::new(Semaphore::new(SHARE)));
-        LargeAnswers { part, all: Arc::new(Semaphore::new(LARGE_ANSWERS_MAX)), queues, unread }
+        LargeAnswers {
+            part: unit_bytes,
+            all: Arc::new(Semaphore::new(LARGE_ANSWERS_MAX)),
+            queues,
+            unread,
+        }
     }
 
-    async fn memory(&self, site: ClientNetwork, bytes: usize) -> Option<AnswerMemory> {
+    async fn memory(&self, network: ClientNetwork, bytes: usize) -> Option<AnswerMemory> {
         if bytes > 0 {
-            // A larger one has to be made, too, but alone.
-            drop(self.unread.take(site, bytes.min(self.unread.share_max()))?);
+            // Fail early if the response could not be buffered. One that exceeds the address's
+            // whole share must still be possible, but only on its own.
+            drop(self.unread.take(network, bytes.min(self.unread.share_max()))?);
         }
-        let parts = bytes.div_ceil(self.part).clamp(1, SHARE) as u32;
-        let queue = &self.queues[turn_of(site.to_string().as_bytes()) as usize % QUEUES];
-        let own = queue.clone().acquire_many_owned(parts).await.ok()?;
-        Some(AnswerMemory { _parts: [own, self.all.clone().acquire_many_owned(parts).await.ok()?] })
+
+        let units = bytes.div_ceil(self.part).clamp(1, SHARE) as u32;
+        let queue = &self.queues[turn_of(network.to_string().as_bytes()) as usize % QUEUES];
+        let queue_permit = queue.clone().acquire_many_owned(units).await.ok()?;
+        let total_permit = self.all.clone().acquire_many_owned(units).await.ok()?;
+        Some(AnswerMemory { _parts: [queue_permit, total_permit] })
     }
 }
 
 pub(crate) struct ClientShares {
-    /// The descriptors of connections.
+    /// The file descriptors for client connections.
     connections: FairLimit,
-    /// Those of connections that are reserved for operators.
+    /// The file descriptors that are reserved for operators' connections.
     operators: FairLimit,
     large_answers: LargeAnswers,
 }
 
 impl Default for ClientShares {
     fn default() -> ClientShares {
-        let [connections, operators] = [(); 2].map(|()| FairLimit::new(usize::MAX));
         let unread = FairLimit::new(memory_part(UNREAD_BYTES_MAX));
-        let made = memory_part(UNREAD_BYTES_MAX * MAKING) / MAKING;
-        let large_answers = LargeAnswers::new(made, unread);
-        ClientShares { connections, operators, large_answers }
+        let build_bytes = memory_part(UNREAD_BYTES_MAX * MAKING) / MAKING;
+        ClientShares {
+            connections: FairLimit::new(usize::MAX),
+            operators: FairLimit::new(usize::MAX),
+            large_answers: LargeAnswers::new(build_bytes, unread),
+        }
     }
 }
 
 impl NodeSessions<'_> {
-    /// Returns for whom a connection can be kept that was just accepted, and its share of the descriptors. If the address has its share, or
-    /// too few are left, it can only be for an operator. `None`: drop it at once.
+    /// Decides whether a newly accepted connection may stay open, and returns its class and its
+    /// file descriptor permit.
+    ///
+    /// If `peer` has used up its share, or too few descriptors are left, the connection is kept
+    /// only for an operator. `None` means that it must be closed immediately.
     pub fn admit(self, peer: IpAddr, socket: &impl AsRawFd) -> Option<(Holder, Permit)> {
         let ClientShares { connections, operators, .. } = &self.node.inner.sessions.shares;
-        // An operator can change the limit of the process.
+
+        // Read the limits each time, because an operator can change those of a running process.
         let [client, operator] = [Holder::Client, Holder::Operator]
             .map(|holder| descriptors_for(holder).map_or(usize::MAX, |count| count as usize));
         connections.resize(client);
         operators.resize(operator - client);
+
         let holders = [(Holder::Client, connections), (Holder::Operator, operators)];
-        holders.into_iter().find_map(|(holder, shares)| {
-            let may_keep = holder.may_keep(socket);
-            let share = may_keep.then(|| shares.take(ClientNetwork::of(peer), 1))?;
-            Some((holder, share?))
-        })
+        for (holder, shares) in holders {
+            if holder.may_keep(socket)
+                && let Some(permit) = shares.take(ClientNetwork::of(peer), 1)
+            {
+                return Some((holder, permit));
+            }
+        }
+        None
     }
 
-    /// Waits until there is memory to make an answer of so many bytes for a client at this address. `None` if it would be refused, because
-    /// clients have not read their earlier ones. What has 0 bytes only takes its turn.
+    /// Waits for the memory to build a response of `bytes` for a client in the network `site`.
+    ///
+    /// Returns `None` if the response would be rejected because clients have not read their earlier
+    /// ones. With `bytes` set to 0, the caller only waits for its turn.
     pub async fn answer_memory(self, site: ClientNetwork, bytes: usize) -> Option<AnswerMemory> {
         self.node.inner.sessions.shares.large_answers.memory(site, bytes).await
     }
 
-    /// Returns the memory for answers that clients have not read, in bytes.
+    /// Returns the memory limit for responses that clients have not read yet, in bytes.
     pub fn unread_answers(self) -> FairLimit {
         self.node.inner.sessions.shares.large_answers.unread.clone()
     }
@@ -120,19 +142,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_take_memory_by_their_size_and_leave_some_to_other_addresses() {
+    fn responses_reserve_memory_by_size_and_leave_some_for_other_addresses() {
         const PART: usize = 1_000;
         let unread = FairLimit::new(LARGE_ANSWERS_MAX * PART);
-        let answers = LargeAnswers::new(LARGE_ANSWERS_MAX * PART, unread.clone());
+        let budget = LargeAnswers::new(LARGE_ANSWERS_MAX * PART, unread.clone());
         let [first, second] = ["10.0.0.1", "10.0.0.2"].map(ClientNetwork::named);
-        let make = |site, bytes| answers.memory(site, bytes).now_or_never();
+        let reserve = |network, bytes| budget.memory(network, bytes).now_or_never();
+
         for (bytes, count) in [(1, SHARE), (PART + 1, SHARE / 2), (usize::MAX, 1)] {
-            let made: Vec<_> = std::iter::from_fn(|| make(first, bytes)).collect();
-            assert_eq!(made.len(), count, "{bytes} bytes");
-            assert!(make(second, PART).is_some_and(|memory| memory.is_some()));
+            let reserved: Vec<_> = std::iter::from_fn(|| reserve(first, bytes)).collect();
+            assert_eq!(reserved.len(), count, "{bytes} bytes");
+            assert!(reserve(second, PART).is_some_and(|memory| memory.is_some()));
         }
+
         let _unread = unread.take(first, unread.share_max() - PART).unwrap();
-        assert!(make(first, 2 * PART).is_some_and(|memory| memory.is_none()), "it is refused");
-        assert!(make(first, PART).is_some_and(|memory| memory.is_some()));
+        assert!(reserve(first, 2 * PART).is_some_and(|memory| memory.is_none()), "it is refused");
+        assert!(reserve(first, PART).is_some_and(|memory| memory.is_some()));
     }
 }

@@ -1,5 +1,7 @@
-//! Connects the node with protocols that answer in order, such as ZooKeeper's. Each client connection has a channel. The connection submits
-//! requests without waiting, is woken once for each log entry that concerns it, and then [looks](Channel::look).
+//! The node's interface for protocols that respond in request order, such as ZooKeeper's.
+//!
+//! Each client connection has a channel. The connection submits requests without waiting, is woken
+//! once per log entry that concerns it, and then polls the channel for responses and notifications.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,7 +22,8 @@ use crate::tree::Tree;
 use crate::types::{AclId, Error, EventType, Op, Owner, SessionId, ZnodePath};
 use crate::watch::{WatchMode, WatcherId, Watches, WatchesFull};
 
-/// The channel of a connection. Dropping it removes its watches, but the session stays alive.
+/// The channel of one client connection. Dropping it removes its watches, but leaves the session
+/// alive.
 pub struct Channel {
     node: Node,
     id: WatcherId,
@@ -28,25 +31,25 @@ pub struct Channel {
     session: SessionId,
     authority: Vec<AclId>,
     bell: Arc<Notify>,
-    /// The memory for the paths that it watches.
+    /// The memory reserved for the paths that the channel watches.
     watched: Mutex<Permit>,
 }
 
-/// The watches of this channel, during a look.
+/// Access to a channel's watches while it is being polled.
 pub struct OwnWatches<'a> {
     watches: &'a mut Watches,
     id: WatcherId,
-    /// Whether the clients at its address have their share of the memory.
+    /// Whether the clients at this address have used up their share of the memory for watches.
     is_full: bool,
 }
 
 impl OwnWatches<'_> {
-    /// Sets a watch. Error: the node has reached its limit.
+    /// Sets a watch. Fails if the node or the client's address has reached its limit.
     pub fn add(&mut self, path: &ZnodePath, mode: WatchMode) -> Result<(), WatchesFull> {
-        match self.is_full && !self.has(path.as_str(), mode) {
-            true => Err(WatchesFull),
-            false => self.watches.add(self.id, path, mode),
+        if self.is_full && !self.has(path.as_str(), mode) {
+            return Err(WatchesFull);
         }
+        self.watches.add(self.id, path, mode)
     }
 
     /// Removes a watch. Returns whether it existed.
@@ -54,25 +57,28 @@ impl OwnWatches<'_> {
         self.watches.remove(self.id, path, mode)
     }
 
-    /// Returns whether a watch exists.
+    /// Returns whether the watch is set.
     pub fn has(&self, path: &str, mode: WatchMode) -> bool {
         self.watches.has(self.id, path, mode)
     }
 }
 
 impl Node {
-    /// Opens a channel for a client with these identities. Error: `Busy` if there are 2^30 connections.
+    /// Opens a channel for a client with the identities in `authority`. Fails with `Busy` if 2^30
+    /// channels are open.
     pub fn open_channel(&self, authority: Vec<AclId>) -> Result<Channel, Error> {
         let applier = &self.inner.applier;
         let connection = applier.connections.fetch_add(1, Ordering::Relaxed);
         let owner = channels::owner(applier.node, applier.incarnation, connection);
-        let bell = Arc::new(Notify::new());
+
+        let waker = Arc::new(Notify::new());
         let shared: Arc<[AclId]> = authority.clone().into();
-        let id = applier.subscribers.lock().channels.open(owner, shared, bell.clone())?;
-        let site = ClientNetwork::named(address_of(&authority));
-        let watched = Mutex::new(self.inner.watching.watched.none(site));
+        let id = applier.subscribers.lock().channels.open(owner, shared, waker.clone())?;
+
+        let network = ClientNetwork::named(address_of(&authority));
+        let watched = Mutex::new(self.inner.watching.watched.none(network));
         let (node, session) = (self.clone(), SessionId::NONE);
-        Ok(Channel { node, id, owner, session, authority, bell, watched })
+        Ok(Channel { node, id, owner, session, authority, bell: waker, watched })
     }
 }
 
@@ -82,54 +88,61 @@ impl Channel {
         self.owner
     }
 
-    /// Returns the session of this channel; [`SessionId::NONE`] before there is one.
+    /// Returns the channel's session, or [`SessionId::NONE`] if none is bound yet.
     pub fn session(&self) -> SessionId {
         self.session
     }
 
-    /// Returns the client's proved identities.
+    /// Returns the client's authenticated identities.
     pub fn authority(&self) -> &[AclId] {
         &self.authority
     }
 
-    /// Returns whether consumers that use Curator see the providers in roost's own layout if no policy decides: an argument of
-    /// [`Tree::client_view`].
+    /// Returns whether Curator consumers see the providers in roost's native layout when no policy
+    /// says otherwise. Pass this to [`Tree::client_view`].
     pub fn curator_by_default(&self) -> bool {
         self.node.inner.cluster.membership.shows_to_curator()
     }
 
-    /// Adds a proved identity, unless the client already has it.
-    pub fn prove(&mut self, who: AclId) {
-        if !self.authority.contains(&who) {
-            self.authority.push(who);
-            let shared: Arc<[AclId]> = self.authority.clone().into();
-            let applier = &self.node.inner.applier;
-            applier.inform(|subscribers| {
-                let root = applier.root();
-                subscribers.channels.set_authority(self.id, shared);
-                // The client itself repeats requests that were refused before its login.
-                subscribers.channels.readmit(self.id, root.zxid(), root.access());
-            });
+    /// Adds an authenticated identity, unless the client already has it.
+    pub fn prove(&mut self, identity: AclId) {
+        if self.authority.contains(&identity) {
+            return;
         }
+        self.authority.push(identity);
+
+        let shared: Arc<[AclId]> = self.authority.clone().into();
+        let applier = &self.node.inner.applier;
+        applier.inform(|subscribers| {
+            let root = applier.root();
+            subscribers.channels.set_authority(self.id, shared);
+            // No reconnect is needed: the client itself retries the requests that were rejected
+            // before it authenticated.
+            subscribers.channels.readmit(self.id, root.zxid(), root.access());
+        });
     }
 
-    /// Connects a session to this channel. If it has ended or moved meanwhile, the next look reports that.
+    /// Binds `session` to this channel. If the session has ended or moved in the meantime, the next
+    /// poll reports that.
     pub fn bind(&mut self, session: SessionId) {
         self.session = session;
         let applier = &self.node.inner.applier;
         applier.inform(|subscribers| subscribers.channels.bind(self.id, session, &applier.root()));
     }
 
-    /// Returns what has to be deleted before these ops because the client does not see it: the empty directories of services.
+    /// Returns the deletions that must precede `ops`, for znodes that the client cannot see: the
+    /// empty directories of services.
     fn directories(&self, ops: &[Op]) -> Vec<Op> {
         let tree = self.node.local();
         let by_default = self.curator_by_default();
+
         let hidden = ops.iter().filter_map(|op| {
             let Op::Delete { path, version } = op else { return None };
             match tree.deletion(path, *version, by_default) {
-                Ok(Some(Op::Multi(mut all))) => {
-                    all.pop();
-                    Some(all)
+                Ok(Some(Op::Multi(mut deletions))) => {
+                    // The last op is the client's own deletion.
+                    deletions.pop();
+                    Some(deletions)
                 }
                 _ => None,
             }
@@ -137,9 +150,10 @@ impl Channel {
         hidden.flatten().collect()
     }
 
-    /// Submits a write without waiting. Its answer follows those of earlier writes in the inbox. On an error nothing was done,
-    /// and the op is returned.
+    /// Submits a write without waiting for it. Its response arrives in the inbox after those of
+    /// earlier writes. On failure, nothing was submitted and the op is handed back.
     pub fn submit(&mut self, mut op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
+        // Translate deletions from the client's view of the tree to the real one.
         if let Op::Multi(ops) = &mut *op {
             let directories = self.directories(ops);
             ops.splice(0..0, directories);
@@ -149,95 +163,110 @@ impl Channel {
                 Ok(None) => {}
                 Ok(Some(deletion)) => *op = deletion,
                 Err(_) => {
-                    let (rule, why) =
+                    let (rule, reason) =
                         ("curator".to_owned(), format!("{path} only shows providers"));
-                    return Err((Error::Forbidden { rule, why, multi_index: None }, op));
+                    return Err((Error::Forbidden { rule, why: reason, multi_index: None }, op));
                 }
             }
         }
-        let who = (self.session, &self.authority[..]);
-        let admitted = self.node.admit_writes().and_then(|()| self.node.access().admit(who, &op));
-        if let Err(error) = admitted {
-            return Err((error, op));
+
+        let actor = (self.session, &self.authority[..]);
+        let admitted = self.node.admit_writes().and_then(|()| self.node.access().admit(actor, &op));
+        if let Err(err) = admitted {
+            return Err((err, op));
         }
+
         let mut request = Request::new(self.session, std::mem::take(&mut self.authority), *op);
         request.owner = (!self.session.is_none()).then_some(self.owner);
         let outcome = self.node.enqueue(&mut request, Waiter::Channel(self.id));
         self.authority = request.authority;
-        outcome.map_err(|error| (error, Box::new(request.op)))
+        outcome.map_err(|err| (err, Box::new(request.op)))
     }
 
-    /// Checks that the client may set this watch, and records a refusal by a policy. Errors: `NotPermitted` and `Forbidden`.
+    /// Checks that the client may set a watch, and records any denial by a policy. Fails with
+    /// `NotPermitted` or `Forbidden`.
     pub fn admit_watch(&self, path: &str, mode: WatchMode) -> Result<(), Error> {
         self.admit(path, mode, None)
     }
 
-    /// Returns whether the client may set a watch again that it had on an earlier connection. If it only lacks the permission, it
-    /// is notified as soon as it has it, because it may have missed changes.
+    /// Returns whether the client may restore a watch from an earlier connection. If it only lacks
+    /// the permission, the watch fires as soon as the permission is granted, because the client may
+    /// have missed changes.
     pub fn admit_watch_again(&self, path: &str, mode: WatchMode) -> bool {
         let missed = match mode {
             WatchMode::Data => Some(EventType::NodeDataChanged),
             WatchMode::Child => Some(EventType::NodeChildrenChanged),
-            // The client has to set it again.
+            // The client will have to set the watch again.
             WatchMode::Persistent | WatchMode::Recursive => None,
         };
         self.admit(path, mode, missed).is_ok()
     }
 
-    /// Without the permission for the watch, the node remembers what the client misses.
+    /// Checks a watch against the permissions and policies. If the client lacks permission, the
+    /// watch is recorded as withheld, along with the event that it may have `missed`.
     fn admit(&self, path: &str, mode: WatchMode, missed: Option<EventType>) -> Result<(), Error> {
         let (reach, access) = (reach_of_watch(mode), self.node.access());
         let permitted = access.permit_following(self.session, &self.authority, path, reach);
-        if let Err(error) = permitted {
+        if let Err(err) = permitted {
             let applier = &self.node.inner.applier;
             let mut subscribers = applier.subscribers.lock();
-            // The client may have got the permission meanwhile. Then nothing else would check this note.
+            // Check again under the lock. If the permission was granted in the meantime, nothing
+            // would ever revisit the withheld watch.
             if !may_follow(applier.root().access(), &self.authority, path, reach) {
                 if let Ok(path) = ZnodePath::parse(path) {
                     subscribers.channels.withhold(self.id, &path, missed);
                 }
-                return Err(error);
+                return Err(err);
             }
         }
+
         access.admit_subscription(self.session, &self.authority, path, reach)
     }
 
-    /// Waits until there is something to look at. Cancel safe.
+    /// Waits until there is something to poll. This method is cancel safe.
     pub async fn rung(&self) {
         self.bell.notified().await;
     }
 
-    /// Takes the answers since the last look, and calls `act` with the root to which they belong: no answer is newer than it.
-    /// Then it takes the notices up to that root if the caller wants them, and delayed notices only if `act` returns that the
-    /// next messages can show the state. Returns the result of `act`, and whether all notices up to the root were taken. `act`
-    /// runs under the lock that is needed to apply entries, so it may only set watches and read a few znodes.
+    /// Collects the channel's responses and notifications into `inbox`, consistently with one root.
+    ///
+    /// First takes the responses since the last poll, and calls `f` with a root that is at least as
+    /// new as all of them. `f` returns a result, and whether the next messages to the client could
+    /// reveal that root's state. If `wants_notices` is set, the notifications up to that root are
+    /// then taken too, but delayed ones only if the state could be revealed.
+    ///
+    /// Returns the result of `f`, and whether all notifications up to the root were taken. `f` runs
+    /// under the lock that applying entries needs, so it should only set watches and read a few
+    /// znodes.
     pub fn look<R>(
         &self,
         inbox: &mut Inbox,
         wants_notices: bool,
-        act: impl FnOnce(&Arc<Tree>, &Inbox, OwnWatches<'_>) -> (R, bool),
+        f: impl FnOnce(&Arc<Tree>, &Inbox, OwnWatches<'_>) -> (R, bool),
     ) -> (R, bool) {
         let applier = &self.node.inner.applier;
         let mut subscribers = applier.subscribers.lock();
         let root = applier.root();
         let Subscribers { channels, ahead, .. } = &mut *subscribers;
         channels.look(self.id, inbox);
+
         let mut watched = self.watched.lock();
         let is_full = !watched.has_room();
-        let (done, shows) =
-            act(&root, inbox, OwnWatches { watches: &mut channels.watches, id: self.id, is_full });
+        let (result, reveals_state) =
+            f(&root, inbox, OwnWatches { watches: &mut channels.watches, id: self.id, is_full });
         watched.set(channels.watches.path_bytes(self.id));
-        let at = || ahead.moment(applier.clock.now_ms());
-        let has_all = wants_notices && channels.take(self.id, shows, at, inbox);
-        (done, has_all)
+
+        let now = || ahead.moment(applier.clock.now_ms());
+        let has_all = wants_notices && channels.take(self.id, reveals_state, now, inbox);
+        (result, has_all)
     }
 }
 
 #[cfg(any(test, feature = "testing"))]
 impl Channel {
-    /// Ends the channel, as applying an entry can.
-    pub fn end(&self, why: channels::CloseReason) {
-        self.node.inner.applier.subscribers.lock().channels.end(self.id, why);
+    /// Tells the connection to close, as applying an entry can.
+    pub fn end(&self, reason: channels::CloseReason) {
+        self.node.inner.applier.subscribers.lock().channels.end(self.id, reason);
     }
 }
 
@@ -245,7 +274,9 @@ impl Drop for Channel {
     fn drop(&mut self) {
         let applier = &self.node.inner.applier;
         applier.subscribers.lock().channels.close(self.id);
-        // In steps, so that the lock is not held for a million watches.
+
+        // Remove the watches in batches, so that the lock is not held for a million of them at
+        // once.
         while !applier.subscribers.lock().channels.watches.leave(self.id, WATCHES_REMOVED_AT_ONCE) {
         }
     }

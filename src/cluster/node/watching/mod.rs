@@ -1,11 +1,11 @@
-//! Everything by which clients follow changes.
+//! The ways in which clients subscribe to changes.
 //!
 //! | file | task |
 //! |---|---|
-//! | `channel` | the connection of a protocol that answers in order, such as ZooKeeper's |
-//! | `recent` | the latest changes, for clients that ask for differences |
-//! | `subscription` | delivers changes to one subscriber, or a snapshot if it is too far behind |
-//! | `followers` | lists the clients on all nodes that follow a znode |
+//! | `channel` | a connection of a protocol that responds in request order, such as ZooKeeper's |
+//! | `recent` | the latest changes, for clients that poll for deltas |
+//! | `subscription` | delivers changes to one subscriber, or a snapshot if it has fallen too far behind |
+//! | `followers` | lists the subscribers of a znode across all nodes |
 
 pub(super) mod channel;
 pub(super) mod followers;
@@ -22,7 +22,7 @@ impl NodeWatching<'_> {
     }
 }
 
-/// Wakes clients whose notices were delayed, as soon as their time has come.
+/// Wakes clients with delayed notifications as soon as their delay has elapsed.
 async fn release(node: Node) {
     let applier = &node.inner.applier;
     loop {
@@ -31,6 +31,7 @@ async fn release(node: Node) {
             subscribers.release_until(now_ms, now_ms);
             subscribers.next_due_ms()
         });
+
         let wait = next_due_ms
             .map_or(Duration::MAX, |due_ms| Duration::from_millis(due_ms.saturating_sub(now_ms)));
         drop(tokio::time::timeout(wait, applier.due_sooner.notified()).await);

@@ -1,3 +1,6 @@
+//! Access to the recent changes that the node retains, for clients that poll for deltas or read
+//! past revisions.
+
 use std::sync::Arc;
 
 use crate::limits::DELTA_CHANGES_MAX;
@@ -10,17 +13,18 @@ use crate::watch::Change;
 /// A recently changed znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recent {
-    /// The transaction.
+    /// The transaction that changed the znode.
     pub zxid: Zxid,
-    /// The znode.
+    /// The path of the znode.
     pub path: ZnodePath,
-    /// Whether it was deleted because its session expired.
+    /// Whether the znode was deleted because its session expired.
     pub is_silent: bool,
 }
 
 impl NodeWatching<'_> {
-    /// Returns the znodes with matching events after this zxid, oldest first. `None` if the node no longer has all of them, or
-    /// they are too many for one answer.
+    /// Returns the events after `since` that satisfy `is_wanted`, oldest first. Returns `None` if
+    /// the node no longer retains all changes since then, or if there are too many for one
+    /// response.
     pub fn events_since(
         self,
         since: Zxid,
@@ -34,19 +38,20 @@ impl NodeWatching<'_> {
         if changes.len() > DELTA_CHANGES_MAX {
             return None;
         }
-        let mut found = Vec::new();
+
+        let mut events = Vec::new();
         for change in &changes {
             let wanted = change.events().iter().filter(|event| is_wanted(event));
-            found.extend(wanted.map(|event| Recent {
+            events.extend(wanted.map(|event| Recent {
                 zxid: change.zxid(),
                 path: event.path.clone(),
                 is_silent: event.is_silent,
             }));
         }
-        Some(found)
+        Some(events)
     }
 
-    /// Returns the retained transactions after one zxid and up to another, oldest first, together
+    /// Returns the retained transactions after `after` and up to `upto`, oldest first, together
     /// with the zxid after which they are complete. That is `after` unless some were evicted.
     pub fn retained_changes(self, after: Zxid, upto: Zxid) -> (Zxid, Vec<Arc<Change>>) {
         let subscribers = self.node.inner.applier.subscribers.lock();
@@ -58,8 +63,9 @@ impl NodeWatching<'_> {
         (start.min(upto), changes)
     }
 
-    /// Returns what a transaction that only reads keys would have found after this zxid, which this node has applied. `None` if the node no longer
-    /// has all changes since then. Cost: O(changes since then).
+    /// Evaluates a read-only etcd transaction as of the zxid `at`, which this node must have
+    /// applied. Returns `None` if the node no longer retains all changes since then. Cost:
+    /// O(changes since then).
     pub fn past_keys(
         self,
         at: Zxid,
@@ -68,29 +74,32 @@ impl NodeWatching<'_> {
     ) -> Option<Result<KeysDone, Code>> {
         let applier = &self.node.inner.applier;
         let (tree, changes) = {
-            // The root is published under this lock, too.
+            // The root is published under this lock, so it matches the changes.
             let subscribers = applier.subscribers.lock();
             let changes: Vec<Arc<Change>> = subscribers.hub.ring().since(at)?.cloned().collect();
             (applier.root(), changes)
         };
+
         let undone = changes.iter().rev().flat_map(|change| change.events().iter().rev());
         Some(tree.read_past_keys(txn, authority, undone))
     }
 
-    /// Returns the zxids of this node from now on.
+    /// Returns a stream of this node's zxids, starting with the current one.
     pub fn zxids(self) -> Zxids {
         Zxids { progress: self.node.inner.applier.progress(), last: Zxid(0) }
     }
 }
 
-/// The zxids of this node, beginning with the current one. A slow reader misses some.
+/// A stream of the zxids that this node has applied, starting with the current one. A slow reader
+/// skips some.
 pub struct Zxids {
     progress: ordered_watch::Receiver<Progress>,
     last: Zxid,
 }
 
 impl Zxids {
-    /// Waits for a greater zxid than the last one. `None` if the node has stopped. Cancel safe.
+    /// Waits for a zxid greater than the last one returned. Returns `None` if the node has stopped.
+    /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<Zxid> {
         loop {
             let zxid = self.progress.borrow_and_update().zxid;

@@ -1,3 +1,6 @@
+//! Stream subscriptions: delivers every change in order, or a snapshot if the subscriber has fallen
+//! too far behind.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,27 +20,29 @@ use crate::tree::Tree;
 use crate::types::{AclId, Error, ZnodePath, Zxid};
 use crate::watch::{Message, Start, SubscriberId, Watched};
 
-/// When a client should retry if its address has too many subscriptions, ms.
+/// How long a client should wait before retrying if its address has too many subscriptions, in
+/// milliseconds.
 const RETRY_AFTER_MS: u64 = 1_000;
-/// The minimum time in which a new subscription finds out whether its zxid exists.
+/// The minimum time that a resumed subscription gets to verify that its zxid exists.
 const AHEAD_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Why a subscriber gets a snapshot although it had a position.
+/// Why a subscriber receives a snapshot although it had a position in the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResetReason {
-    /// Changes after its zxid are no longer stored.
+    /// The changes after its zxid are no longer retained.
     TooOld,
-    /// The cluster has not reached its zxid: it is invented, or from another cluster.
+    /// The cluster has not reached its zxid, which is either made up or from another cluster.
     NotReached,
-    /// It was too slow, this node installed a snapshot, or a policy spreads the changes and the state is smaller than they are.
+    /// The subscriber was too slow, this node installed a snapshot, or a policy is spreading
+    /// changes that are larger than the state.
     Skipped,
 }
 
 /// The next delivery to a subscriber.
 pub enum Delivery {
-    /// A state to start from: at the beginning, and after skipped changes.
+    /// A state to start from. Sent initially, and after changes were skipped.
     Snapshot {
-        /// The state. Changes after its zxid follow.
+        /// The state. The changes after its zxid follow.
         tree: Arc<Tree>,
         /// Why changes were skipped, if they were.
         reset: Option<ResetReason>,
@@ -46,51 +51,59 @@ pub enum Delivery {
     Messages {
         /// The changes.
         messages: Vec<Message>,
-        /// After these, the subscriber has everything up to this zxid.
+        /// After these messages, the subscriber has everything up to this zxid.
         upto: Zxid,
-        /// The state at exactly this zxid, if there is nothing more to take.
+        /// The state at exactly `upto`, if no further changes are pending.
         tree: Option<Arc<Tree>>,
     },
-    /// Nothing happened within the time.
+    /// Nothing happened before the timeout.
     Idle {
         /// The subscriber has everything up to this zxid.
         upto: Zxid,
     },
 }
 
-/// A subscription. It ends when it is dropped.
+/// A subscription to changes, which is cancelled on drop.
 pub struct Subscription {
     node: Node,
     woken: Arc<Notify>,
-    /// Has nothing to take until it is woken.
+    /// Whether there is nothing to take until the subscription is woken.
     drained: bool,
-    /// The zxid to resume from, while it is unknown whether the cluster has reached it.
+    /// The zxid to resume from, as long as it is unknown whether the cluster has reached it.
     ahead: Option<Zxid>,
-    /// It has to begin with a snapshot.
+    /// Whether the first delivery must be a snapshot.
     takes_snapshot: bool,
-    /// Whether it gets each change that this node still has, even if the state is smaller.
+    /// Whether the subscriber wants every retained change, even if a snapshot would be smaller.
     takes_each: bool,
-    /// The reason for the next reset. For a new subscription it is the beginning, for a resumed one that it is too late.
+    /// The reason to report with the next snapshot. Initially `None` for a new subscription, and
+    /// `TooOld` for a resumed one.
     reset: Option<ResetReason>,
     list: WatchList,
-    /// What its client takes of the node's subscriptions.
+    /// The client's slot in the node's subscription budget.
     _place: Option<Permit>,
 }
 
-/// What a subscription watches. A clone is the same list, also while another task waits for changes.
+/// The set of things that a subscription watches. Clones refer to the same set, so it can be
+/// changed while another task waits for deliveries.
 #[derive(Clone)]
 pub struct WatchList {
     applier: Arc<Applier>,
     id: SubscriberId,
-    /// The places of what it watches, and what the client takes of those of the node.
-    share: Arc<Mutex<(usize, Option<Permit>)>>,
+    usage: Arc<Mutex<FilterUsage>>,
 }
 
-/// The subscriptions and the watched paths of a node, which its clients share.
+/// How much of the node's filter budget a subscription uses.
+struct FilterUsage {
+    slots: usize,
+    /// The reservation for `slots`, once the subscription has been attributed to a client.
+    permit: Option<Permit>,
+}
+
+/// The node's limits on subscriptions and watched paths, which all clients share.
 pub(crate) struct SubscriptionBudget {
     subscriptions: FairLimit,
     filters: FairLimit,
-    /// For the paths of ZooKeeper watches, in bytes.
+    /// The memory for the paths of ZooKeeper watches, in bytes.
     pub(super) watched: FairLimit,
 }
 
@@ -105,9 +118,12 @@ impl Default for SubscriptionBudget {
 }
 
 impl Node {
-    /// Subscribes to paths, beginning with a snapshot or after a zxid that the client has. `turn`
-    /// ([`turn_of`](crate::watch::turn_of)) selects its wave if a policy spreads the changes. Errors: `Busy` and `Refused` at the
-    /// limits of the hub, `NotInitialized` and `NoLeader` if this node has no state yet.
+    /// Subscribes to `watched`, starting after the zxid `since`, or with a snapshot if that is
+    /// `None`. `turn` (see [`turn_of`](crate::watch::turn_of)) selects the subscriber's wave if a
+    /// policy spreads the changes.
+    ///
+    /// Fails with `Busy` or `Refused` at the hub's limits, and with `NotInitialized` or `NoLeader`
+    /// if this node has no state yet.
     pub fn subscribe(
         &self,
         watched: Vec<impl Into<Watched>>,
@@ -117,8 +133,8 @@ impl Node {
         self.enter(watched, &[], |_| since, turn, false)
     }
 
-    /// Like [`Node::subscribe`] for services with these lists, but always begins with a snapshot. The client uses only what it has not
-    /// `seen`.
+    /// Like [`Node::subscribe`] for the services that have `lists`, but always starts with a
+    /// snapshot. The client uses only the parts that changed after `seen`.
     pub fn subscribe_by_snapshot(
         &self,
         watched: Vec<Watched>,
@@ -129,13 +145,14 @@ impl Node {
         self.enter(watched, lists, |_| seen, turn, true)
     }
 
-    /// Like [`Node::subscribe`], for changes from now on: the client reads the present state after this.
+    /// Like [`Node::subscribe`], but only for future changes. The caller reads the current state
+    /// after subscribing.
     pub fn subscribe_to_later(
         &self,
         watched: Vec<Watched>,
         turn: u64,
     ) -> Result<Subscription, Error> {
-        self.enter(watched, &[], |present| Some(present.zxid()), turn, false)
+        self.enter(watched, &[], |root| Some(root.zxid()), turn, false)
     }
 
     fn enter(
@@ -144,43 +161,49 @@ impl Node {
         lists: &[&ZnodePath],
         since: impl FnOnce(&Tree) -> Option<Zxid>,
         turn: u64,
-        takes_snapshot: bool,
+        needs_snapshot: bool,
     ) -> Result<Subscription, Error> {
         self.check_state()?;
+
         let watched: Vec<Watched> = watched.into_iter().map(Into::into).collect();
-        let woken = Arc::new(Notify::new());
+        let waker = Arc::new(Notify::new());
         let wake = {
-            let woken = woken.clone();
-            Box::new(move || woken.notify_one())
+            let waker = waker.clone();
+            Box::new(move || waker.notify_one())
         };
+
         let applier = &self.inner.applier;
         let now_ms = applier.clock.now_ms();
         let mut subscribers = applier.subscribers.lock();
-        // Under this lock, the root is the published state.
+        // While this lock is held, the root matches what the hub has published.
         let since = since(&applier.root());
-        // Missed changes can be spread. A request without a position is answered at once.
+
+        // Changes that the subscriber has missed may be spread. A request without a position is
+        // served immediately.
         let paths = paths_of(&watched).chain(lists.iter().copied());
         let wait = since.and_then(|_| subscribers.wait(&applier.root(), paths, turn, now_ms));
         let filters = watched.iter().map(Watched::places).sum();
         let (id, start) = subscribers.hub.subscribe(watched, since, turn, wake)?;
-        let is_held = wait.is_some_and(|wait| subscribers.hub.defer(id, wait, now_ms));
+        let is_deferred = wait.is_some_and(|wait| subscribers.hub.defer(id, wait, now_ms));
         drop(subscribers);
-        if is_held {
+
+        if is_deferred {
             applier.due_sooner.notify_one();
         }
-        let since = since.filter(|_| !takes_snapshot);
+
+        let since = since.filter(|_| !needs_snapshot);
         let ahead = since.filter(|_| start == Start::Ahead);
         let list = WatchList {
             applier: applier.clone(),
             id,
-            share: Arc::new(Mutex::new((filters, None))),
+            usage: Arc::new(Mutex::new(FilterUsage { slots: filters, permit: None })),
         };
         Ok(Subscription {
             node: self.clone(),
-            woken,
-            drained: ahead.is_some() || is_held,
+            woken: waker,
+            drained: ahead.is_some() || is_deferred,
             ahead,
-            takes_snapshot,
+            takes_snapshot: needs_snapshot,
             takes_each: false,
             reset: since.map(|_| ResetReason::TooOld),
             list,
@@ -190,21 +213,30 @@ impl Node {
 }
 
 impl Subscription {
-    /// Notes the address of the client, for operators. Error: the clients at this address have their share of all subscriptions.
+    /// Attributes the subscription to the client with `authority`, recording its address for
+    /// operators. Fails if the clients at that address have used up their share of subscriptions.
     pub fn of(mut self, authority: &[AclId]) -> Result<Subscription, Error> {
         let address = address_of(authority);
-        let (site, room) = (ClientNetwork::named(address), &self.node.inner.watching);
+        let network = ClientNetwork::named(address);
+        let budget = &self.node.inner.watching;
+
         {
-            let mut share = self.list.share.lock();
-            let places = room.subscriptions.take(site, 1).zip(room.filters.take(site, share.0));
-            let (place, filters) = places.ok_or_else(share_taken)?;
-            (self._place, share.1) = (Some(place), Some(filters));
+            let mut usage = self.list.usage.lock();
+            let permits = budget
+                .subscriptions
+                .take(network, 1)
+                .zip(budget.filters.take(network, usage.slots));
+            let (subscription_permit, filter_permit) = permits.ok_or_else(share_taken)?;
+            self._place = Some(subscription_permit);
+            usage.permit = Some(filter_permit);
         }
+
         self.list.applier.subscribers.lock().hub.note_address(self.list.id, address);
         Ok(self)
     }
 
-    /// Returns the same subscription, which gets each change as long as this node has them all. A policy can otherwise send the state instead.
+    /// Makes the subscription receive every change, as long as this node retains them. Otherwise a
+    /// policy may substitute a snapshot.
     pub fn of_each_change(mut self) -> Subscription {
         self.takes_each = true;
         self
@@ -219,53 +251,61 @@ impl Subscription {
         start.is_some_and(|start| start != Start::Reset)
     }
 
-    /// Returns the list of what it watches.
+    /// Returns a handle to the set of things that the subscription watches.
     pub fn list(&self) -> WatchList {
         self.list.clone()
     }
 
-    /// Waits for the next delivery, at most `wait`. `None` if the node is stopping. Cancel safe.
+    /// Waits up to `wait` for the next delivery. Returns `None` if the node is stopping. This
+    /// method is cancel safe.
     pub async fn next(&mut self, wait: Duration) -> Option<Delivery> {
+        // A position ahead of this node is verified first, with a linearizable read.
         if let Some(since) = self.ahead {
-            let asked = self.node.read(Consistency::Linearizable, Zxid(0));
-            match tokio::time::timeout(wait.max(AHEAD_PATIENCE), asked).await {
+            let read = self.node.read(Consistency::Linearizable, Zxid(0));
+            match tokio::time::timeout(wait.max(AHEAD_PATIENCE), read).await {
                 Ok(Ok(_)) => self.ahead = None,
-                // There is no answer at present. The next call asks again.
+                // The read has not completed yet. The next call tries again.
                 Err(_) => return Some(Delivery::Idle { upto: since }),
                 Ok(Err(_)) => {
                     self.node.inner.stop.run_until_cancelled(tokio::time::sleep(wait)).await?;
                     return Some(Delivery::Idle { upto: since });
                 }
             }
+
             if let Some(snapshot) = self.begin_again_unless_reached(since) {
                 return snapshot;
             }
         }
-        let mut patience = std::pin::pin!(tokio::time::sleep(wait));
+
+        let mut timeout = std::pin::pin!(tokio::time::sleep(wait));
         loop {
             if self.drained {
                 tokio::select! {
                     biased;
                     () = self.node.inner.stop.cancelled() => return None,
                     () = self.woken.notified() => {}
-                    () = patience.as_mut() => {
+                    () = timeout.as_mut() => {
                         let upto = self.list.applier.subscribers.lock().hub.upto(self.list.id)?;
                         return Some(Delivery::Idle { upto });
                     }
                 }
             }
+
             if let Some(delivery) = self.take()? {
                 return Some(delivery);
             }
-            // There can be many steps through the ring without a change for this subscriber.
+            // Yield, because it can take many steps through the ring to find a change for this
+            // subscriber.
             tokio::task::yield_now().await;
         }
     }
 
-    /// Takes the next delivery: `Some(None)` if there is none, `None` if the subscription has ended.
+    /// Takes the next delivery. Returns `Some(None)` if there is none, and `None` if the
+    /// subscription has ended.
     fn take(&mut self) -> Option<Option<Delivery>> {
         let now_ms = self.list.applier.clock.now_ms();
         let mut subscribers = self.list.applier.subscribers.lock();
+
         if std::mem::take(&mut self.takes_snapshot) {
             subscribers.hub.skip(self.list.id);
         } else if !self.takes_each
@@ -274,33 +314,38 @@ impl Subscription {
             subscribers.hub.skip(self.list.id);
             self.reset = Some(ResetReason::Skipped);
         }
+
         let hub = &mut subscribers.hub;
         let taken = hub.take(self.list.id, MESSAGES_PER_DELIVERY_MAX)?;
         if taken.lost {
-            // Under the hub's lock, the root is exactly the published state.
+            // While the hub's lock is held, the root is exactly the published state.
             let tree = self.list.applier.root();
             hub.restart(self.list.id, tree.zxid())?;
-            // Nothing is waiting, and the next change may have to wait for its wave.
+            // Nothing is pending, and the next change may have to wait for its wave.
             self.drained = hub.ring().last() == tree.zxid();
             let reset = self.reset.replace(ResetReason::Skipped);
             return Some(Some(Delivery::Snapshot { tree, reset }));
         }
+
         self.reset = Some(ResetReason::Skipped);
         self.drained = !taken.more;
-        Some(match taken.messages.is_empty() {
-            false => {
-                // Under the hub's lock, the root is the published state. A subscriber that has seen more on another node, or has
-                // more to take, is at another state.
-                let tree = Some(self.list.applier.root());
-                let tree = tree.filter(|tree| self.drained && tree.zxid() == taken.upto);
-                Some(Delivery::Messages { messages: taken.messages, upto: taken.upto, tree })
-            }
-            true => None,
-        })
+        if taken.messages.is_empty() {
+            return Some(None);
+        }
+
+        // The root is the published state. It does not match a subscriber that has more to take, or
+        // that has seen more on another node.
+        let root = self.list.applier.root();
+        let tree = if self.drained && root.zxid() == taken.upto { Some(root) } else { None };
+        Some(Some(Delivery::Messages { messages: taken.messages, upto: taken.upto, tree }))
     }
 
-    /// A zxid that a client has seen was committed, and this node has just confirmed that it has all committed entries. So if the
-    /// zxid is greater, it does not exist. Waiting for it would silently skip all changes up to it.
+    /// Restarts the subscription with a snapshot if the zxid `since` does not exist, and returns
+    /// what `next` should return. Returns `None` if the zxid exists.
+    ///
+    /// Any zxid that a client has seen was committed, and this node has just confirmed that it has
+    /// all committed entries. A greater zxid is therefore bogus, and waiting for it would silently
+    /// skip all changes up to it.
     fn begin_again_unless_reached(&mut self, since: Zxid) -> Option<Option<Delivery>> {
         let mut subscribers = self.list.applier.subscribers.lock();
         let hub = &mut subscribers.hub;
@@ -308,38 +353,49 @@ impl Subscription {
         if tree.zxid() >= since {
             return None;
         }
+
         self.drained = false;
         self.reset = Some(ResetReason::Skipped);
-        let begun = hub.restart(self.list.id, tree.zxid());
-        Some(begun.map(|_| Delivery::Snapshot { tree, reset: Some(ResetReason::NotReached) }))
+        let restarted = hub.restart(self.list.id, tree.zxid());
+        Some(restarted.map(|_| Delivery::Snapshot { tree, reset: Some(ResetReason::NotReached) }))
     }
 }
 
 impl WatchList {
-    /// Watches more from now on. Errors: `Busy` and `Refused` at the limits of the hub, or of the clients at this address.
+    /// Starts watching `more`. Fails with `Busy` or `Refused` at the limits of the hub or of the
+    /// client's address.
     pub fn add(&self, more: Vec<Watched>) -> Result<(), Error> {
         let wanted: usize = more.iter().map(Watched::places).sum();
-        let mut share = self.share.lock();
-        if share.1.as_mut().is_some_and(|filters| !filters.grow(wanted)) {
+        let mut usage = self.usage.lock();
+        if let Some(permit) = &mut usage.permit
+            && !permit.grow(wanted)
+        {
             return Err(share_taken());
         }
-        let added = self.applier.subscribers.lock().hub.watch(self.id, more);
-        let new = *added.as_ref().unwrap_or(&0);
-        share.0 += new;
-        share.1.iter_mut().for_each(|filters| filters.shrink(wanted - new));
-        added.map(drop)
+
+        // Release the part of the reservation that turns out not to be needed.
+        let result = self.applier.subscribers.lock().hub.watch(self.id, more);
+        let added = *result.as_ref().unwrap_or(&0);
+        usage.slots += added;
+        if let Some(permit) = &mut usage.permit {
+            permit.shrink(wanted - added);
+        }
+        result.map(drop)
     }
 
-    /// Watches less from now on.
+    /// Stops watching `less`.
     pub fn remove(&self, less: &[Watched]) {
-        let mut share = self.share.lock();
+        let mut usage = self.usage.lock();
         let removed: usize = {
             let mut subscribers = self.applier.subscribers.lock();
-            let removed = less.iter().filter(|one| subscribers.hub.unwatch(self.id, one));
+            let removed = less.iter().filter(|watched| subscribers.hub.unwatch(self.id, watched));
             removed.map(Watched::places).sum()
         };
-        share.0 -= removed;
-        share.1.iter_mut().for_each(|filters| filters.shrink(removed));
+
+        usage.slots -= removed;
+        if let Some(permit) = &mut usage.permit {
+            permit.shrink(removed);
+        }
     }
 }
 

@@ -1,13 +1,16 @@
-//! The leader's side of writing: puts all waiting transactions into one Raft entry as soon as that entry may be proposed.
+//! Group commit on the leader: combines all waiting transactions into one Raft entry as soon as
+//! that entry may be proposed.
 //!
-//! There is no timer. An idle leader proposes a single transaction at once. While an entry is in flight, the next one is
-//! proposed when it is full or carries about as many transactions as usual. So under load two entries of equal size are under way,
-//! one being written while the other is answered, and as many transactions as possible share the cost of an entry (a commit on
-//! each node, two round trips). [`BATCHES_IN_FLIGHT_MAX`] is the limit.
+//! There is no timer. An idle leader proposes a single transaction immediately. While an entry is
+//! in flight, the next one is proposed once it is full or about as large as recent entries. Under
+//! load, two entries of similar size are thus in flight, one being written while the other is
+//! acknowledged, and as many transactions as possible share the cost of an entry (a commit on each
+//! node and two round trips). [`BATCHES_IN_FLIGHT_MAX`] is the upper limit.
 //!
-//! Transactions arrive in lanes: one for each origin's stream, and one for this node. Each lane keeps its order. If an entry is
-//! refused, its lanes are broken: nothing more is taken from them. Each origin then opens a new lane and sends again what is
-//! not applied yet. The tree ignores what a broken lane still has in flight, because it is out of sequence.
+//! Transactions arrive in lanes: one for each origin's stream, and one for this node. Order is
+//! preserved within a lane. If an entry is rejected, its lanes are broken, and nothing more is
+//! taken from them. Each origin then opens a new lane and resends whatever has not been applied.
+//! The tree ignores anything that a broken lane still has in flight, because it is out of sequence.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -18,17 +21,20 @@ use crate::batch;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_TXNS_MAX, BATCHES_IN_FLIGHT_MAX};
 use crate::node::{Inner, Node};
 
-/// Transactions of a lane, in order. The token of the lane is cancelled when one of them may have been lost.
+/// Consecutive transactions from one lane. The `lane` token is cancelled if any of its transactions
+/// may have been lost.
 pub(crate) struct Chunk {
     pub(crate) lane: CancellationToken,
     pub(crate) txns: Vec<Bytes>,
 }
 
+/// Batches the incoming chunks and proposes them, until the channel closes.
 pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
     let Inner { applier, consensus, .. } = &*node.inner;
     let mut in_flight = JoinSet::new();
     let mut pending = Pending::default();
-    let mut usual_txns: usize = 0;
+    let mut typical_txns: usize = 0;
+
     loop {
         while pending.has_room() {
             match chunks.try_recv() {
@@ -36,12 +42,13 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
                 Err(_) => break,
             }
         }
-        let may_go = match in_flight.len() {
+
+        let is_ready = match in_flight.len() {
             0 => !pending.is_empty(),
             BATCHES_IN_FLIGHT_MAX.. => false,
-            _ => pending.txns >= usual_txns || !pending.has_room(),
+            _ => pending.txns >= typical_txns || !pending.has_room(),
         };
-        if !may_go {
+        if !is_ready {
             tokio::select! {
                 biased;
                 chunk = chunks.recv(), if pending.has_room() => match chunk {
@@ -52,28 +59,39 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
             }
             continue;
         }
+
         let (txns, lanes) = pending.take_batch();
         if txns.is_empty() {
             continue;
         }
-        // One small entry must not make the next ones small, too.
-        usual_txns = txns.len().max(usual_txns - usual_txns.div_ceil(8));
+
+        // Let the typical size decay slowly, so that one small entry does not make the following
+        // ones small too.
+        typical_txns = txns.len().max(typical_txns - typical_txns.div_ceil(8));
+
         let encoded = batch::encode(node.batch_time(), &txns);
         applier.counters.proposals.lock().size(encoded.len() as u64);
-        let (applier, began_us) = (applier.clone(), applier.clock.now_micros());
+        let (applier, started_us) = (applier.clone(), applier.clock.now_micros());
+
+        debug_assert!(
+            in_flight.len() < BATCHES_IN_FLIGHT_MAX,
+            "an entry is proposed only while the number in flight is below the limit"
+        );
         let outcome = consensus.propose(encoded).await;
         in_flight.spawn(async move {
             if outcome.await.is_ok() {
-                let took_us = applier.clock.now_micros().saturating_sub(began_us);
+                let took_us = applier.clock.now_micros().saturating_sub(started_us);
                 applier.counters.proposals.lock().took(took_us);
             } else {
-                lanes.iter().for_each(CancellationToken::cancel);
+                for lane in &lanes {
+                    lane.cancel();
+                }
             }
         });
     }
 }
 
-/// Transactions from the queue that are not proposed yet, in order.
+/// The transactions that have been received but not proposed yet, in order.
 #[derive(Default)]
 struct Pending {
     chunks: std::collections::VecDeque<Chunk>,
@@ -99,29 +117,33 @@ impl Pending {
         self.chunks.push_back(chunk);
     }
 
-    /// Takes the first transactions for one entry, at least one, without those of broken lanes.
+    /// Takes the transactions for one entry from the front, and returns them with their lanes. The
+    /// first one is taken whatever its size. Transactions of broken lanes are discarded.
     fn take_batch(&mut self) -> (Vec<Bytes>, Vec<CancellationToken>) {
         let mut batch = Vec::new();
         let mut bytes = 0;
         let mut lanes = Vec::new();
+
         while let Some(chunk) = self.chunks.front_mut() {
-            let dropped = chunk.lane.is_cancelled();
-            let room =
+            let is_broken = chunk.lane.is_cancelled();
+            let fits =
                 |bytes: usize, txn: &Bytes| bytes == 0 || bytes + txn.len() <= BATCH_BYTES_MAX;
+
             let mut taken = 0;
             for txn in &chunk.txns {
-                if !dropped && (batch.len() == BATCH_TXNS_MAX || !room(bytes, txn)) {
+                if !is_broken && (batch.len() == BATCH_TXNS_MAX || !fits(bytes, txn)) {
                     break;
                 }
                 self.txns -= 1;
                 self.bytes -= txn.len();
                 taken += 1;
-                if !dropped {
+                if !is_broken {
                     bytes += txn.len();
                     batch.push(txn.clone());
                 }
             }
-            if taken > 0 && !dropped {
+
+            if taken > 0 && !is_broken {
                 lanes.push(chunk.lane.clone());
             }
             if taken < chunk.txns.len() {
@@ -130,6 +152,11 @@ impl Pending {
             }
             self.chunks.pop_front();
         }
+
+        debug_assert!(
+            !self.chunks.is_empty() || (self.txns == 0 && self.bytes == 0),
+            "the counters cover exactly the pending transactions"
+        );
         (batch, lanes)
     }
 }
@@ -151,6 +178,7 @@ mod tests {
         let mut pending = Pending::default();
         pending.add(chunk(&lane, &vec![1; BATCH_TXNS_MAX - 1]));
         pending.add(chunk(&lane, &[2, 3, 4]));
+
         assert_eq!(pending.take_batch().0.len(), BATCH_TXNS_MAX);
         let rest: Vec<usize> = pending.take_batch().0.iter().map(Bytes::len).collect();
         assert_eq!(rest, [3, 4]);
@@ -168,12 +196,13 @@ mod tests {
 
     #[test]
     fn nothing_is_taken_from_a_broken_lane() {
-        let (broken, whole) = (CancellationToken::new(), CancellationToken::new());
+        let (broken, intact) = (CancellationToken::new(), CancellationToken::new());
         let mut pending = Pending::default();
         pending.add(chunk(&broken, &[1, 1]));
-        pending.add(chunk(&whole, &[7]));
+        pending.add(chunk(&intact, &[7]));
         broken.cancel();
         pending.add(chunk(&broken, &[1]));
+
         let (txns, lanes) = pending.take_batch();
         assert_eq!((txns.len(), txns[0].len(), lanes.len()), (1, 7, 1));
         assert!(pending.is_empty() && pending.txns == 0 && pending.bytes == 0);

@@ -1,7 +1,9 @@
-//! Sends this node's outbox to the leader: over one stream, or directly to its own batcher if this node leads.
+//! Sends this node's outbox to the leader: over a single stream, or directly to the local batcher
+//! if this node is the leader.
 //!
-//! If something may have been lost (another leader or term, a broken lane, a closed stream, a gap in the sequence), it starts
-//! again from the first transaction that is not applied here. The tree ignores what it has already applied.
+//! Whenever something may have been lost (a new leader or term, a broken lane, a closed stream, or
+//! a gap in the sequence), sending restarts from the first transaction that this node has not
+//! applied. The tree ignores those that it has already applied.
 
 use std::time::Duration;
 
@@ -17,16 +19,21 @@ use crate::node::{Inner, Node};
 use crate::peer::{CallKind, StreamReceiver, StreamSender};
 use crate::raft::Leadership;
 
-/// The pause after a refusal before the same leader is tried again. A new leader refuses until a quorum has confirmed it.
+/// The delay before the same leader is tried again after a rejection. A new leader rejects writes
+/// until a quorum has confirmed it.
 const RETRY: Duration = Duration::from_millis(10);
-/// The pause before a stream is closed because this node does not understand a transaction.
+/// The delay before closing a stream that carries a transaction that this node cannot decode.
 const UNKNOWN_RETRY: Duration = Duration::from_secs(1);
 
-/// Sends once the node takes part: if it has lost its last incarnation, its transactions would have the numbers of earlier ones.
+/// Forwards the outbox to whichever node is the leader.
+///
+/// Nothing is sent until the node participates. If its disk had lost the latest incarnation, its
+/// transactions would reuse the sequence numbers of earlier ones.
 pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
     let Inner { applier, consensus, peers, .. } = &*node.inner;
     let mut leadership = consensus.leadership();
     node.cluster().takes_part().await;
+
     loop {
         let Leadership { leader, .. } = *leadership.borrow_and_update();
         let sending = async {
@@ -45,6 +52,7 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
             }
             tokio::time::sleep(RETRY).await;
         };
+
         tokio::select! {
             biased;
             changed = leadership.changed() => if changed.is_err() { return },
@@ -53,67 +61,79 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
     }
 }
 
-/// Passes transactions to this node's batcher until the lane breaks or there is a gap.
+/// Passes transactions to the local batcher until the lane breaks or there is a gap.
 async fn feed(applier: &Applier, batcher: &mpsc::Sender<Chunk>) {
     let lane = CancellationToken::new();
     let send = |txns| batcher.send(Chunk { lane: lane.clone(), txns });
     send_until(applier, lane.cancelled(), send).await;
 }
 
-/// Sends over a stream until it ends or there is a gap. The leader never answers; it only closes the stream.
+/// Sends transactions over a stream until it closes or there is a gap. The leader never responds.
+/// It only closes the stream.
 async fn send(applier: &Applier, sender: StreamSender, mut receiver: StreamReceiver) {
     let send = |txns: Vec<Bytes>| sender.send(encode_chunk(&txns));
     send_until(applier, receiver.next(), send).await;
 }
 
+/// Rewinds the outbox and passes its chunks to `send`, until that fails, `closed` resolves, or the
+/// outbox is rewound again.
 async fn send_until<E, S: Future<Output = Result<(), E>>>(
     applier: &Applier,
-    ended: impl Future,
+    closed: impl Future,
     send: impl Fn(Vec<Bytes>) -> S,
 ) {
     let sending = async { while send(next_chunk(applier).await).await.is_ok() {} };
     applier.outbox.lock().rewind();
     tokio::select! {
         biased;
-        _ = ended => {}
+        _ = closed => {}
         () = applier.outbox_rewound.notified() => {}
         () = sending => {}
     }
 }
 
+/// Waits for unsent transactions, and returns the next chunk of them.
 async fn next_chunk(applier: &Applier) -> Vec<Bytes> {
     loop {
         let chunk = applier.outbox.lock().take_unsent(CHUNK_TXNS_MAX, CHUNK_BYTES_MAX);
         if !chunk.is_empty() {
             return chunk;
         }
+
         applier.outbox_grew.notified().await;
-        // Meanwhile other clients can add writes to this chunk.
+        // Yield, so that other clients can add their writes to this chunk.
         tokio::task::yield_now().await;
     }
 }
 
-/// Receives a stream of writes on the leader, for a lane of its batcher. Returns, which closes the stream, if the lane is broken,
-/// the other node has left, or the input is invalid. Transactions that this node does not understand never enter the log, where
-/// they would stop every node with this version. They wait in the outbox until a node leads that understands them.
+/// Feeds a stream of writes from another node into a lane of the leader's batcher. Returns, and
+/// thereby closes the stream, if the lane breaks, the other node disconnects or the input is
+/// invalid.
+///
+/// Transactions that this node cannot decode never enter the log, where they would halt every node
+/// of this version. They stay in the sender's outbox until a node that understands them becomes the
+/// leader.
 pub(crate) async fn receive(batcher: mpsc::Sender<Chunk>, mut receiver: StreamReceiver) {
     let lane = CancellationToken::new();
     let feeding = async {
         while let Some(Ok(payload)) = receiver.next().await {
-            let Some((txns, are_all)) = decode_known(payload) else { return };
+            let Some((txns, is_complete)) = decode_known(payload) else { return };
             if batcher.send(Chunk { lane: lane.clone(), txns }).await.is_err() {
                 return;
             }
-            if !are_all {
+
+            if !is_complete {
                 tracing::warn!(
                     "refused writes from a node that runs a newer version of roost: upgrade this node"
                 );
-                // The other node sends the same again at once.
+                // Slow down the other node, which will immediately send the same transactions
+                // again.
                 tokio::time::sleep(UNKNOWN_RETRY).await;
                 return;
             }
         }
     };
+
     tokio::select! {
         biased;
         () = lane.cancelled() => {}
@@ -121,6 +141,7 @@ pub(crate) async fn receive(batcher: mpsc::Sender<Chunk>, mut receiver: StreamRe
     }
 }
 
+/// Encodes transactions for the stream, each prefixed with its length as a little-endian `u32`.
 fn encode_chunk(txns: &[Bytes]) -> Bytes {
     let mut out = BytesMut::with_capacity(txns.iter().map(|txn| 4 + txn.len()).sum());
     for txn in txns {
@@ -130,7 +151,8 @@ fn encode_chunk(txns: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
-/// Returns the transactions of a chunk before the first one that this node does not understand, and whether these are all.
+/// Returns the transactions of a chunk up to the first one that this node cannot decode, and
+/// whether that is all of them. Returns `None` if the chunk is malformed.
 fn decode_known(payload: Bytes) -> Option<(Vec<Bytes>, bool)> {
     let mut txns = decode_chunk(payload)?;
     let unknown = txns.iter().position(|txn| batch::decode_txn(txn).is_err());
@@ -159,7 +181,7 @@ mod tests {
     use crate::types::{Op, SessionId, Txn};
 
     #[test]
-    fn what_a_newer_version_writes_stays_out_of_the_log_with_all_after_it() {
+    fn chunk_is_cut_at_the_first_unknown_transaction() {
         let known =
             Bytes::from(batch::encode_txn(&Txn::new(SessionId::NONE, Vec::new(), Op::NOOP)));
         let newer = Bytes::from([&known[..], &[0]].concat());
@@ -169,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_survives_the_wire_and_a_broken_one_is_refused() {
+    fn chunk_round_trips_and_malformed_input_is_rejected() {
         let txns = vec![Bytes::from_static(b"one"), Bytes::new(), Bytes::from_static(b"three")];
         let encoded = encode_chunk(&txns);
         assert_eq!(decode_chunk(encoded.clone()), Some(txns));

@@ -1,6 +1,9 @@
-//! Idempotency keys. A client may repeat a request with the same key, but not send another request with it: the answer to the first one
-//! would confirm a write that never happened. So the HTTP interface adds a hash of the request, its *print*, to the key, and the cluster
-//! stores the result for both.
+//! Idempotency keys.
+//!
+//! A client may repeat a request with the same key, but must not use that key for a different
+//! request, because the stored response would confirm a write that never happened. The HTTP API
+//! therefore appends a fingerprint of the request to the key, and the cluster stores the result
+//! under both.
 
 use sha2::{Digest, Sha256};
 
@@ -9,33 +12,42 @@ use crate::node::{Node, Request};
 use crate::tree::PRINT_MARK;
 use crate::types::{Error, Feature};
 
-/// The length of a print. The number of an attempt can follow.
+/// The length of a fingerprint. It may be followed by an attempt number.
 const PRINT_BYTES: usize = 16;
 
 impl Node {
-    /// Changes the key of a request into the form in which the cluster stores the result. Error: it was used for another request.
+    /// Rewrites the request's idempotency key into the form under which the cluster stores the
+    /// result. Fails if the key was already used for a different request.
     pub(crate) fn settle_key(&self, request: &mut Request) -> Result<(), Error> {
         let parts = request.idempotency_key.as_deref().and_then(|key| key.split_once(PRINT_MARK));
         let Some((key, rest)) = parts else { return Ok(()) };
-        let (print, attempt) = rest.split_at_checked(PRINT_BYTES).unwrap_or((rest, ""));
+        let (fingerprint, attempt) = rest.split_at_checked(PRINT_BYTES).unwrap_or((rest, ""));
         let key = format!("{key}{attempt}");
+
+        // Use the bare key until fingerprints are active, and for results that were stored before
+        // that.
         let (tree, session) = (self.local(), request.session);
         if !tree.has(Feature::KeysWithPrints) || tree.kept_result(session, &key).is_some() {
             request.idempotency_key = Some(key);
             return Ok(());
         }
-        let is_long = key.len() + PRINT_MARK.len_utf8() + print.len() > IDEMPOTENCY_KEY_BYTES_MAX;
-        let begin = match is_long {
+
+        let is_too_long =
+            key.len() + PRINT_MARK.len_utf8() + fingerprint.len() > IDEMPOTENCY_KEY_BYTES_MAX;
+        let prefix = match is_too_long {
             true => format!("{:x}{PRINT_MARK}", Sha256::digest(&key)),
             false => format!("{key}{PRINT_MARK}"),
         };
-        let whole = format!("{begin}{print}");
-        if tree.kept_result(session, &whole).is_none() && tree.has_kept_result(session, &begin) {
-            let why =
+        let stored_key = format!("{prefix}{fingerprint}");
+
+        if tree.kept_result(session, &stored_key).is_none()
+            && tree.has_kept_result(session, &prefix)
+        {
+            let reason =
                 "this Idempotency-Key was used for another request: use a new key for each request";
-            return Err(Error::Invalid { why: why.to_owned(), multi_index: None });
+            return Err(Error::Invalid { why: reason.to_owned(), multi_index: None });
         }
-        request.idempotency_key = Some(whole);
+        request.idempotency_key = Some(stored_key);
         Ok(())
     }
 }
@@ -47,28 +59,35 @@ mod tests {
     use crate::types::SessionId;
 
     #[tokio::test]
-    async fn a_key_stands_for_one_request_however_long_it_is() {
+    async fn key_of_any_length_is_bound_to_one_request() {
         let node = Node::in_memory().await;
         assert!(node.cluster().comes_into_force(Feature::KeysWithPrints).await);
-        let ask = async |key: String, path: &str| {
+        let submit = async |key: String, path: &str| {
             let request = Request::new(SessionId::NONE, Vec::new(), create(path, ""));
             let request = Request { idempotency_key: Some(key), ..request };
-            node.submit(request).await.map(|answer| answer.result.map_err(|refused| refused.code))
+            node.submit(request).await.map(|response| response.result.map_err(|err| err.code))
         };
-        for (at, key) in ["k".to_owned(), "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX)].iter().enumerate()
+
+        for (index, key) in
+            ["k".to_owned(), "k".repeat(IDEMPOTENCY_KEY_BYTES_MAX)].iter().enumerate()
         {
-            let (one, other) = (format!("/{at}"), format!("/{at}-other"));
-            let print = |print: &str| format!("{key}{PRINT_MARK}{print}");
-            let first = ask(print("0123456789abcdef"), &one).await.unwrap();
+            let (first_path, other_path) = (format!("/{index}"), format!("/{index}-other"));
+            let key_with = |fingerprint: &str| format!("{key}{PRINT_MARK}{fingerprint}");
+            let first = submit(key_with("0123456789abcdef"), &first_path).await.unwrap();
             assert!(first.is_ok(), "{first:?}");
-            assert_eq!(ask(print("0123456789abcdef"), &one).await.unwrap(), first);
-            let refused = ask(print("fedcba9876543210"), &other).await.unwrap_err();
-            assert!(refused.to_string().contains("another request"), "{refused}");
-            assert!(node.local().get(&other).is_none());
+            assert_eq!(submit(key_with("0123456789abcdef"), &first_path).await.unwrap(), first);
+
+            let err = submit(key_with("fedcba9876543210"), &other_path).await.unwrap_err();
+            assert!(err.to_string().contains("another request"), "{err}");
+            assert!(node.local().get(&other_path).is_none());
         }
-        // Results from before the feature was active have no print.
-        let first = ask("old".to_owned(), "/old").await.unwrap();
-        assert_eq!(ask(format!("old{PRINT_MARK}0123456789abcdef"), "/old").await.unwrap(), first);
+
+        // Results from before the feature was active have no fingerprint.
+        let first = submit("old".to_owned(), "/old").await.unwrap();
+        assert_eq!(
+            submit(format!("old{PRINT_MARK}0123456789abcdef"), "/old").await.unwrap(),
+            first
+        );
         node.stop().await;
     }
 }

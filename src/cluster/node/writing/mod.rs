@@ -1,11 +1,11 @@
-//! The way of a write from the client's node into the log.
+//! The path of a write from the client's node into the log.
 //!
 //! | file | task |
 //! |---|---|
-//! | `keys` | refuses an idempotency key that was used for another request |
+//! | `keys` | rejects an idempotency key that was already used for a different request |
 //! | `forward` | sends the outbox to the leader |
-//! | `batcher` | puts all waiting transactions into one entry on the leader |
-//! | `propose` | lets the leader write on its own |
+//! | `batcher` | combines the waiting transactions into one log entry on the leader |
+//! | `propose` | submits the leader's own writes |
 
 pub(crate) mod batcher;
 pub(crate) mod forward;

@@ -11,13 +11,14 @@ use crate::tree::Tree;
 
 const PASSWORD: &str = "correct horse";
 
-/// Starts a node whose cluster has a user `ann`.
+/// Starts a node whose cluster has the user `ann`.
 async fn node() -> Node {
     let salt = SaltString::encode_b64(&[7; 16]).unwrap();
     let hash = slow_hash().hash_password(PASSWORD.as_bytes(), &salt).unwrap().to_string();
     let mut tree = Tree::new();
     let user = serde_json::json!({ "password": hash }).to_string();
     testing::put(&mut tree, SessionId::NONE, &format!("{USERS}/ann"), &user);
+
     let node = Node::holding(tree).await;
     while node.local().access().user("ann").is_none() {
         tokio::task::yield_now().await;
@@ -29,17 +30,17 @@ fn hashes(node: &Node) -> u64 {
     node.inner.access.logins.memory.guesses_checked()
 }
 
-/// Returns what this gives, and how many tenths of a second it took.
-async fn timed<T>(what: impl Future<Output = T>) -> (T, u64) {
-    let begun = Instant::now();
-    let outcome = what.await;
-    (outcome, (begun.elapsed().as_millis() as u64 + 50) / 100)
+/// Returns the output of `future`, and how long it took in tenths of a second.
+async fn timed<T>(future: impl Future<Output = T>) -> (T, u64) {
+    let started = Instant::now();
+    let outcome = future.await;
+    (outcome, (started.elapsed().as_millis() as u64 + 50) / 100)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_address_that_keeps_trying_names_delays_nobody_elsewhere() {
+async fn guessing_from_one_address_does_not_delay_other_addresses() {
     let node = node().await;
-    let tries: Vec<_> = (0..2 * LOGINS_WAITING_PER_ADDRESS_MAX)
+    let attempts: Vec<_> = (0..2 * LOGINS_WAITING_PER_ADDRESS_MAX)
         .map(|number| {
             let node = node.clone();
             tokio::spawn(async move {
@@ -50,12 +51,17 @@ async fn one_address_that_keeps_trying_names_delays_nobody_elsewhere() {
     while node.inner.access.logins.queue.waiting() < LOGINS_WAITING_PER_ADDRESS_MAX {
         tokio::task::yield_now().await;
     }
+
     let before = hashes(&node);
     assert_eq!(node.access().log_in("10.0.0.2", "ann", PASSWORD).await, Ok(true));
-    // The one that was computed, the next one, its own, and what began before this was counted.
+    // At most the hash in progress, the next one, its own, and one that started before `before` was
+    // read.
     assert!(hashes(&node) - before <= 4, "it waited for {} hashes", hashes(&node) - before);
-    tries.iter().for_each(|one| one.abort());
-    join_all(tries).await;
+
+    for attempt in &attempts {
+        attempt.abort();
+    }
+    join_all(attempts).await;
     while node.inner.access.logins.queue.waiting() > 0 {
         tokio::task::yield_now().await;
     }
@@ -65,11 +71,12 @@ async fn one_address_that_keeps_trying_names_delays_nobody_elsewhere() {
 async fn ten_thousand_clients_of_one_user_cost_one_hash() {
     let node = node().await;
     let logins = (0..10_000).map(|number| {
-        // Half of them are behind one address.
+        // Half of the clients share one address.
         let address = if number % 2 == 0 { 0 } else { number };
         let (node, peer) = (node.clone(), format!("10.0.{}.{}", address / 250, address % 250));
         tokio::spawn(async move { node.access().log_in(&peer, "ann", PASSWORD).await })
     });
+
     for login in join_all(logins).await {
         assert_eq!(login.unwrap(), Ok(true));
     }
@@ -78,20 +85,24 @@ async fn ten_thousand_clients_of_one_user_cost_one_hash() {
 }
 
 #[tokio::test]
-async fn each_wrong_guess_doubles_the_time_until_the_next_from_there() {
+async fn backoff_doubles_with_each_failed_attempt_from_an_address() {
     let node = node().await;
     tokio::time::pause();
+
     let mut waited = Vec::new();
     for number in 0..6 {
         let guess = format!("guess {number}");
-        let (is_right, took) = timed(node.access().log_in("10.0.0.1", "ann", &guess)).await;
-        assert_eq!(is_right, Ok(false));
+        let (result, took) = timed(node.access().log_in("10.0.0.1", "ann", &guess)).await;
+        assert_eq!(result, Ok(false));
         waited.push(took);
     }
     assert_eq!(waited, [0, 2, 4, 8, 16, 30]);
-    // The same password again is no guess.
+
+    // Repeating a wrong password does not count as another guess.
     assert_eq!(timed(node.access().log_in("10.0.0.1", "ann", "guess 0")).await, (Ok(false), 0));
-    // Elsewhere nothing is delayed. From there a right password waits once, though it is known.
+
+    // Other addresses are not delayed. From the guessing address, the correct password waits once,
+    // even though it is cached.
     for (peer, expected) in [("10.0.0.2", 0), ("10.0.0.1", 30), ("10.0.0.1", 0)] {
         let login = timed(node.access().log_in(peer, "ann", PASSWORD)).await;
         assert_eq!(login, (Ok(true), expected), "{peer}");
@@ -99,55 +110,61 @@ async fn each_wrong_guess_doubles_the_time_until_the_next_from_there() {
 }
 
 #[tokio::test]
-async fn a_login_that_is_checked_elsewhere_is_slowed_down_in_the_same_way() {
+async fn externally_verified_attempts_get_the_same_backoff() {
     let node = node().await;
     tokio::time::pause();
-    let login = async |peer: &str, is_right| {
-        let (outcome, took) = timed(node.access().slow_down(peer, "ann", is_right)).await;
+
+    let login = async |peer: &str, is_valid| {
+        let (outcome, took) = timed(node.access().slow_down(peer, "ann", is_valid)).await;
         assert_eq!(outcome, Ok(()));
         took
     };
+
     assert_eq!(login("10.0.0.3", true).await, 0);
     for peer in ["10.0.0.3", "10.0.0.1"] {
         for expected in [0, 2, 4, 8, 16, 30, 30] {
             assert_eq!(login(peer, false).await, expected, "{peer}");
         }
     }
-    // Clients that have logged in before are not locked out. Others are locked out for a short time.
+
+    // Clients that have authenticated before are not locked out. Others are, but only briefly.
     assert_eq!(login("10.0.0.3", true).await, 0);
     assert_eq!(login("10.0.0.2", true).await, 0);
     assert_eq!(login("10.0.0.1", true).await, 30);
     assert_eq!(login("10.0.0.1", true).await, 0);
 
-    // Many at the same time do not get more of them checked.
+    // Sending many attempts concurrently does not get more of them checked.
     let guesses = (0..100).map(|_| node.access().slow_down("10.0.0.4", "ann", false));
-    let refused = join_all(guesses).await.into_iter().filter(Result::is_err).count();
-    assert_eq!(refused, 100 - 1 - LOGINS_WAITING_PER_USER_MAX);
-    // None of this says anything about passwords.
+    let rejected = join_all(guesses).await.into_iter().filter(Result::is_err).count();
+    assert_eq!(rejected, 100 - 1 - LOGINS_WAITING_PER_USER_MAX);
+
+    // None of these attempts has made any password valid.
     for password in ["", "ann"] {
         assert_eq!(node.access().log_in("10.0.0.2", "ann", password).await, Ok(false));
     }
 }
 
 #[test]
-fn clients_with_the_same_password_share_a_place_and_one_address_has_not_all_of_them() {
+fn equal_passwords_share_a_slot_and_clients_per_address_are_limited() {
     let queue = Arc::new(Queue::default());
-    let who = Guesser::new("10.0.0.1", "ann");
-    let enter = |password| queue.enter(&who, [password; 32]);
-    let mut places: Vec<_> = (0..LOGINS_CLIENTS_PER_ADDRESS_MAX).map(|_| enter(1)).collect();
-    assert!(places.iter().all(Option::is_some) && enter(1).is_none() && enter(2).is_none());
+    let source = Guesser::new("10.0.0.1", "ann");
+    let enter = |password| queue.enter(&source, [password; 32]);
+
+    let mut slots: Vec<_> = (0..LOGINS_CLIENTS_PER_ADDRESS_MAX).map(|_| enter(1)).collect();
+    assert!(slots.iter().all(Option::is_some) && enter(1).is_none() && enter(2).is_none());
     assert!(queue.enter(&Guesser::new("10.0.0.2", "ann"), [1; 32]).is_some());
     assert_eq!(queue.waiting(), 1);
-    places.truncate(1);
+
+    slots.truncate(1);
     assert!(enter(2).is_some());
-    drop(places);
+    drop(slots);
     assert_eq!(queue.waiting(), 0);
 }
 
 #[test]
 fn an_ipv6_network_counts_as_one_address() {
-    let site = |peer: &str| Guesser::new(peer, "ann").address;
-    assert_eq!(site("2001:db8:1:2:3:4:5:6"), site("2001:db8:1:2::1"));
-    assert_ne!(site("2001:db8:1:2::1"), site("2001:db8:1:3::1"));
-    assert_ne!(site("10.0.0.1"), site("10.0.0.2"));
+    let network = |peer: &str| Guesser::new(peer, "ann").address;
+    assert_eq!(network("2001:db8:1:2:3:4:5:6"), network("2001:db8:1:2::1"));
+    assert_ne!(network("2001:db8:1:2::1"), network("2001:db8:1:3::1"));
+    assert_ne!(network("10.0.0.1"), network("10.0.0.2"));
 }
