@@ -1,5 +1,6 @@
-//! Processes, ports and clusters for the tests. Nothing outlives a test: each process is killed, by its own pid, when
-//! its [`Process`] is dropped.
+//! Processes, ports and clusters for the tests.
+//!
+//! Nothing outlives a test: each process is killed by its PID when its [`Process`] is dropped.
 
 use std::fs::{self, File, OpenOptions};
 use std::net::TcpListener;
@@ -17,44 +18,45 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-/// How long anything that must come about may take; a test that waits so long has failed.
+/// How long a test waits for anything that must eventually happen, before it fails.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SECRET: &str = "a secret of the tests";
 
-/// The program under test.
+/// The path of the binary under test.
 pub(crate) const ROOST: &str = env!("CARGO_BIN_EXE_roost");
 
-/// A command for `roost run` that lasts as long as its parent, however that ends.
+/// A command for `roost run` that keeps running until its parent exits, for whatever reason.
 pub(crate) const LASTING: [&str; 3] = ["sh", "-c", "exec tail --pid=$PPID -f /dev/null"];
 
-/// Asks until there is an answer, and returns it.
+/// Polls `probe` until it returns a value. Panics with `what` on timeout.
 pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {
-        if let Some(answer) = probe().await {
-            return answer;
+        if let Some(value) = probe().await {
+            return value;
         }
         assert!(Instant::now() < deadline, "this never came about: {what}");
-        // Until the next look at the condition.
         sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Returns a number from the environment, or the one for the normal form of a test.
-pub(crate) fn from_env(name: &str, normal: u64) -> u64 {
-    std::env::var(name).map_or(normal, |text| text.parse().expect("a number"))
+/// Parses the environment variable `name` as a number, or returns `default` if it is not set.
+pub(crate) fn from_env(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Returns the seed of a test and prints it: `ROOST_SEED`, or a new one.
+/// Returns the seed for a test, which is `ROOST_SEED` or else random, and prints it.
 pub(crate) fn seed() -> u64 {
     let seed = from_env("ROOST_SEED", rand::random());
     println!("ROOST_SEED={seed}");
     seed
 }
 
-/// A range of ports that no other test has, in this process or another. They are lower than the ports that the system gives to
-/// outgoing connections, so that none is taken while the node that listens on it is down.
+/// A block of ports that no other test uses, in this process or any other.
+///
+/// The ports lie below the system's ephemeral range, so an outgoing connection cannot take one
+/// while its node is down.
 pub(crate) struct Ports {
     base: u16,
     _lock: TcpListener,
@@ -63,7 +65,8 @@ pub(crate) struct Ports {
 impl Ports {
     const BLOCK: u16 = 100;
     const FIRST: u16 = 12_000;
-    /// Clients of Nacos also use the port that lies this much above the given one. So each group of blocks leaves as many ports free.
+    /// Nacos clients also use the port that is this much higher than the configured one, so each
+    /// group of blocks is followed by a gap of the same size.
     const GROUP: u16 = 1_000;
     const GROUPS: u16 = 8;
 
@@ -71,7 +74,8 @@ impl Ports {
         for _ in 0..1_000 {
             let group = Ports::FIRST + 2 * Ports::GROUP * rand::random_range(0..Ports::GROUPS);
             let base = group + Ports::BLOCK * rand::random_range(0..Ports::GROUP / Ports::BLOCK);
-            // The first port of a block is its lock.
+
+            // Binding the first port of a block locks the block.
             let Ok(lock) = TcpListener::bind(("127.0.0.1", base)) else { continue };
             let is_free = |offset| TcpListener::bind(("127.0.0.1", base + offset)).is_ok();
             if (1..Ports::BLOCK).all(is_free) {
@@ -81,21 +85,21 @@ impl Ports {
         panic!("no free ports");
     }
 
-    /// Returns one of 99 ports.
+    /// Returns one of the block's 99 usable ports.
     pub(crate) fn get(&self, index: u16) -> u16 {
         assert!(index + 1 < Ports::BLOCK);
         self.base + 1 + index
     }
 }
 
-/// A child process whose output goes to a file, and which ends with the test.
+/// A child process that logs to a file and is killed when it is dropped.
 pub(crate) struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
-    /// Starts `roost` with these arguments.
+    /// Starts `roost` with `args`.
     pub(crate) fn roost(args: &[&str], endpoints: &str, log: &Path) -> Process {
         let mut command = Command::new(ROOST);
         command.args(args).env("ROOST_ENDPOINTS", endpoints);
@@ -117,18 +121,18 @@ impl Process {
         send(self.pid(), signal);
     }
 
-    /// Kills it and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(crate) fn kill9(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// Returns how it ended, if it has.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
-    /// Waits until it ends by itself.
+    /// Waits for the process to exit on its own.
     pub(crate) async fn exit(&mut self) -> ExitStatus {
         let what = format!("the end of process {}", self.pid());
         eventually(&what, async || self.ended()).await
@@ -138,12 +142,12 @@ impl Process {
         fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Waits until its output contains a text.
+    /// Waits until the output contains `text`. Panics if the process exits first.
     pub(crate) async fn says(&mut self, text: &str) {
         eventually(&format!("{text:?} in {}", self.log.display()), async || {
-            let is_there = self.output().contains(text);
-            assert!(is_there || self.ended().is_none(), "it ended: {}", self.output());
-            is_there.then_some(())
+            let is_found = self.output().contains(text);
+            assert!(is_found || self.ended().is_none(), "it ended: {}", self.output());
+            is_found.then_some(())
         })
         .await;
     }
@@ -153,6 +157,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
+
         if std::thread::panicking() {
             let output = fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<&str> = output.lines().collect();
@@ -167,14 +172,14 @@ pub(crate) fn send(pid: u32, signal: Signal) {
     kill(Pid::from_raw(i32::try_from(pid).unwrap()), signal).unwrap();
 }
 
-/// Returns whether a process runs; one that has ended and was not waited for does not.
+/// Returns whether a process is running. A zombie does not count.
 pub(crate) fn is_running(pid: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // The state follows the name, which is in parentheses.
+    // The state follows the process name, which is in parentheses.
     stat.rsplit(") ").next().is_some_and(|rest| !rest.is_empty() && !rest.starts_with(['Z', 'X']))
 }
 
-/// What a command that ran to its end gave.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub(crate) struct Ran {
     pub(crate) code: i32,
@@ -183,7 +188,8 @@ pub(crate) struct Ran {
 }
 
 impl Ran {
-    /// Checks the error: this exit code, nothing on stdout, and one line that contains all these texts.
+    /// Asserts that the command exited with `code`, printed nothing to stdout, and printed a single
+    /// error line that contains all `texts`.
     #[track_caller]
     pub(crate) fn fails_in_one_line(&self, code: i32, texts: &[&str]) {
         let lines = self.err.lines().count();
@@ -195,24 +201,26 @@ impl Ran {
     }
 }
 
-/// Runs `roost` with these arguments to its end.
+/// Runs `roost` with `args` to completion.
 pub(crate) async fn roost(endpoints: &str, args: &[&str]) -> Ran {
     roost_with(endpoints, &[], args).await
 }
 
-/// The same with more environment variables.
+/// Like `roost`, with additional environment variables.
 pub(crate) async fn roost_with(endpoints: &str, env: &[(&str, &str)], args: &[&str]) -> Ran {
     let mut command = tokio::process::Command::new(ROOST);
     command.args(args).env("ROOST_ENDPOINTS", endpoints).env_remove("RUST_LOG");
     command.envs(env.iter().copied());
     command.stdin(Stdio::null()).kill_on_drop(true);
+
     let output = tokio::time::timeout(PATIENCE, command.output());
     let output = output.await.unwrap_or_else(|_| panic!("{args:?} did not end")).unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     Ran { code: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
 }
 
-/// Runs lines for `roost`. Spaces separate the words. A word in single quotes can contain spaces.
+/// Runs `roost` command lines. Words are separated by spaces, and a word in single quotes can
+/// contain spaces.
 pub(crate) struct Shell {
     pub(crate) endpoints: String,
 }
@@ -224,67 +232,65 @@ impl Shell {
         roost(&self.endpoints, &words).await
     }
 
-    /// Runs a command that must work, and returns its output.
+    /// Runs a command that must succeed, and returns its stdout.
     pub(crate) async fn ok(&self, line: &str) -> String {
-        let ran = self.run(line).await;
-        assert!(ran.code == 0 && ran.err.is_empty(), "{line}: {ran:?}");
-        ran.out
+        let output = self.run(line).await;
+        assert!(output.code == 0 && output.err.is_empty(), "{line}: {output:?}");
+        output.out
     }
 
-    /// Runs a command that must work, and returns the one line of JSON that it prints.
+    /// Runs a command that must succeed with `--json`, and parses the single line that it prints.
     pub(crate) async fn json(&self, line: &str) -> Value {
         let out = self.ok(&format!("--json {line}")).await;
         assert_eq!(out.lines().count(), 1, "{line}: {out}");
         serde_json::from_str(&out).unwrap()
     }
 
-    /// Runs a command that must fail with this exit code and one line that contains all these texts.
+    /// Runs a command that must fail with exit status `code` and a single error line that contains
+    /// all `texts`.
     pub(crate) async fn fails(&self, code: i32, line: &str, texts: &[&str]) {
-        let ran = self.run(line).await;
+        let output = self.run(line).await;
         println!("{line}");
-        ran.fails_in_one_line(code, texts);
+        output.fails_in_one_line(code, texts);
     }
 }
 
-/// A node: its configuration, and its process while it runs.
+/// A node's configuration, and its process while it is running.
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) dir: PathBuf,
     pub(crate) http: u16,
     pub(crate) peer: u16,
     pub(crate) secret: String,
-    /// More keys of the section `[http]`.
+    /// Additional keys for the `[http]` section.
     pub(crate) http_keys: String,
-    /// More keys of the section `[peer]`.
+    /// Additional keys for the `[peer]` section.
     pub(crate) peer_keys: String,
-    /// More sections of its configuration.
+    /// Additional configuration sections.
     pub(crate) more: String,
-    /// How many files and sockets it may have open, if that is not up to the machine; it begins with the half.
+    /// The hard limit on open files, if any. The soft limit is set to half of it.
     pub(crate) open_files: Option<u64>,
-    /// How much memory it may take, if that is not up to the machine, in bytes.
+    /// The limit on the process's data segment, in bytes, if any.
     pub(crate) memory: Option<u64>,
     pub(crate) process: Option<Process>,
 }
 
 impl Node {
-    /// Plans a node below `dir` with two of the ports.
+    /// Configures a node with a directory under `dir` and two of `ports`, without starting it.
     pub(crate) fn new(id: u64, dir: &Path, ports: &Ports) -> Node {
-        let (dir, index) = (dir.join(id.to_string()), u16::try_from(id).unwrap() * 2 - 2);
-        let (http, peer) = (ports.get(index), ports.get(index + 1));
-        let [http_keys, peer_keys, more] = [(); 3].map(|()| String::new());
-        let (secret, open_files, memory, process) = (SECRET.into(), None, None, None);
+        let index = u16::try_from(id).unwrap() * 2 - 2;
         Node {
             id,
-            dir,
-            http,
-            peer,
-            secret,
-            http_keys,
-            peer_keys,
-            more,
-            open_files,
-            memory,
-            process,
+            dir: dir.join(id.to_string()),
+            http: ports.get(index),
+            peer: ports.get(index + 1),
+            secret: SECRET.into(),
+            http_keys: String::new(),
+            peer_keys: String::new(),
+            more: String::new(),
+            open_files: None,
+            memory: None,
+            process: None,
         }
     }
 
@@ -301,7 +307,7 @@ impl Node {
         )
     }
 
-    /// Writes its configuration and returns the file.
+    /// Writes `text` as the node's configuration file and returns its path.
     pub(crate) fn write_config(&self, text: &str) -> String {
         fs::create_dir_all(&self.dir).unwrap();
         let file = self.dir.join("node.toml");
@@ -309,15 +315,19 @@ impl Node {
         file.display().to_string()
     }
 
-    /// Starts it; does not wait for anything.
+    /// Starts the node without waiting for it.
     pub(crate) fn spawn(&mut self) {
         let config = self.write_config(&self.config());
         let (args, log) = (["serve", "--config", &config], self.dir.join("log"));
+
         let mut limits = Vec::new();
         if let Some(limit) = self.open_files {
             limits.extend([format!("-Sn {}", limit / 2), format!("-Hn {limit}")]);
         }
-        limits.extend(self.memory.map(|limit| format!("-d {}", limit >> 10)));
+        if let Some(limit) = self.memory {
+            limits.push(format!("-d {}", limit >> 10));
+        }
+
         self.process = Some(if limits.is_empty() {
             Process::roost(&args, "", &log)
         } else {
@@ -329,7 +339,7 @@ impl Node {
         });
     }
 
-    /// Runs it where it is expected to refuse.
+    /// Runs the node with `config` to completion, for tests that expect it not to start.
     pub(crate) async fn refuses(&self, config: &str) -> Ran {
         let config = self.write_config(config);
         roost("", &["serve", "--config", &config]).await
@@ -344,7 +354,7 @@ impl Node {
         self.process = None;
     }
 
-    /// Stops it as an operator does.
+    /// Stops the node gracefully with SIGTERM, and asserts that it exits successfully.
     pub(crate) async fn stop(&mut self) {
         self.process().signal(Signal::SIGTERM);
         let status = self.process().exit().await;
@@ -364,7 +374,7 @@ impl Node {
         Client::new(vec![self.endpoint()]).unwrap()
     }
 
-    /// Waits until the node answers requests.
+    /// Waits until the node responds to requests.
     pub(crate) async fn up(&mut self) {
         let probe = self.client().impatient();
         eventually("a node that answers", async || {
@@ -375,7 +385,7 @@ impl Node {
         .await;
     }
 
-    /// Waits until the node can serve.
+    /// Waits until the node is ready to serve clients.
     pub(crate) async fn ready(&mut self) {
         let probe = self.client().impatient();
         eventually("a node that is ready", async || {
@@ -387,7 +397,7 @@ impl Node {
     }
 }
 
-/// A cluster of processes on this machine.
+/// A cluster of processes on the local machine.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) dir: TempDir,
@@ -395,17 +405,17 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a new cluster with this many voters, and returns when all are ready.
+    /// Starts a new cluster of `count` voters, and waits until all are ready.
     pub(crate) async fn start(count: u64) -> Cluster {
         Cluster::of(1..=count).await
     }
 
-    /// Starts a new cluster of these voters.
+    /// Starts a new cluster of voters with the given `ids`.
     pub(crate) async fn of(ids: RangeInclusive<u64>) -> Cluster {
         Cluster::planned(ids, |_, _| {}).await
     }
 
-    /// The same, of nodes that this changes before they start.
+    /// Like `start_with_ids`, but calls `change` on each node before it starts.
     pub(crate) async fn planned(
         ids: RangeInclusive<u64>,
         change: impl Fn(&mut Node, &Ports),
@@ -413,10 +423,15 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let mut nodes: Vec<Node> = ids.map(|id| Node::new(id, dir.path(), &ports)).collect();
-        nodes.iter_mut().for_each(|node| change(node, &ports));
+        for node in &mut nodes {
+            change(node, &ports);
+        }
+
         let mut cluster = Cluster { nodes, dir, ports };
         cluster.found().await;
-        // The leader writes this by itself, which must not come between what a test compares.
+
+        // The leader raises the feature level on its own. Wait for that write, so that it cannot
+        // land between two states that a test compares.
         eventually("the feature level is in force", async || {
             let state = cluster.client_from(0).cluster().await.ok()?;
             (state.feature_level == FEATURE_LEVEL_MAX).then_some(())
@@ -425,7 +440,8 @@ impl Cluster {
         cluster
     }
 
-    /// Starts the nodes as the voters of a new cluster; returns when all are ready.
+    /// Starts the nodes, initializes a new cluster with them as voters, and waits until all are
+    /// ready.
     pub(crate) async fn found(&mut self) {
         for node in &mut self.nodes {
             node.spawn();
@@ -433,6 +449,7 @@ impl Cluster {
         for node in &mut self.nodes {
             node.up().await;
         }
+
         let members: Vec<String> = self
             .nodes
             .iter()
@@ -440,8 +457,9 @@ impl Cluster {
             .collect();
         let mut args = vec!["init"];
         args.extend(members.iter().map(String::as_str));
-        let ran = roost(&self.nodes[0].endpoint(), &args).await;
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let output = roost(&self.nodes[0].endpoint(), &args).await;
+        assert_eq!(output.code, 0, "{output:?}");
+
         self.all_ready().await;
     }
 
@@ -451,18 +469,18 @@ impl Cluster {
         }
     }
 
-    /// Returns all endpoints, beginning with this node's.
+    /// Returns all endpoints, starting with that of the node at index `first`.
     pub(crate) fn endpoints_from(&self, first: usize) -> Vec<String> {
         let count = self.nodes.len();
         (0..count).map(|index| self.nodes[(first + index) % count].endpoint()).collect()
     }
 
-    /// Returns all endpoints as the command line takes them.
+    /// Returns all endpoints in the format of the command line.
     pub(crate) fn endpoints(&self) -> String {
         self.endpoints_from(0).join(",")
     }
 
-    /// Returns a client of all nodes that begins with this one.
+    /// Returns a client for all nodes that tries the node at index `first` first.
     pub(crate) fn client_from(&self, first: usize) -> Client {
         Client::new(self.endpoints_from(first)).unwrap()
     }
@@ -470,12 +488,12 @@ impl Cluster {
     /// Returns the index of the running node that reports itself as the leader.
     pub(crate) async fn leader(&self) -> usize {
         eventually("a leader", async || {
-            for (place, node) in self.nodes.iter().enumerate() {
+            for (index, node) in self.nodes.iter().enumerate() {
                 if node.process.is_some()
                     && let Ok(cluster) = node.client().impatient().cluster().await
                     && cluster.leader == Some(node.id)
                 {
-                    return Some(place);
+                    return Some(index);
                 }
             }
             None
@@ -483,26 +501,29 @@ impl Cluster {
         .await
     }
 
-    /// Waits until all nodes have the same zxid, checks that their states are equal, and returns the state.
+    /// Waits until all nodes are at the same zxid, asserts that their digests are equal, and
+    /// returns that state.
     pub(crate) async fn agree(&self) -> DigestAnswer {
         eventually("all nodes at one zxid", async || {
-            let mut answers = Vec::new();
+            let mut states = Vec::new();
             for node in &self.nodes {
-                answers.push(node.client().digest().await.ok()?);
+                states.push(node.client().digest().await.ok()?);
             }
-            let first = answers[0].clone();
-            if answers.iter().any(|answer| answer.zxid != first.zxid) {
+
+            let first = states[0].clone();
+            if states.iter().any(|state| state.zxid != first.zxid) {
                 return None;
             }
-            let is_same = |answer: &DigestAnswer| answer.digest == first.digest;
-            assert!(answers.iter().all(is_same), "the nodes disagree: {answers:?}");
+
+            let is_same = |state: &DigestAnswer| state.digest == first.digest;
+            assert!(states.iter().all(is_same), "the nodes disagree: {states:?}");
             Some(first)
         })
         .await
     }
 }
 
-/// Creates an empty file for the output of a process and returns its path.
+/// Creates an empty log file in `dir` for a process's output, and returns its path.
 pub(crate) fn log_in(dir: &Path, name: &str) -> PathBuf {
     let path = dir.join(name);
     File::create(&path).unwrap();

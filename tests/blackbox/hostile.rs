@@ -1,4 +1,4 @@
-//! Input that no well-meaning client sends: each gets a clear error, and nothing is harmed.
+//! Input that no well-behaved client sends. Each case must get a clear error and cause no damage.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -18,13 +18,20 @@ struct Interface {
 }
 
 impl Interface {
-    /// Sends a request that the node must refuse with this status, this code and a message that contains this text.
-    async fn refuses(&self, request: (&str, &str, Vec<u8>), status: u16, code: &str, says: &str) {
+    /// Sends a request, and asserts that the node rejects it with `status`, `code` and a message
+    /// that contains `expected`.
+    async fn refuses(
+        &self,
+        request: (&str, &str, Vec<u8>),
+        status: u16,
+        code: &str,
+        expected: &str,
+    ) {
         let (method, path, body) = request;
         let method: Method = method.parse().unwrap();
         let request = self.http.request(method.clone(), format!("{}{path}", self.url)).body(body);
         let response = request.send().await.unwrap();
-        self.expect(response, status, code, says, &format!("{method} {path}")).await;
+        self.expect(response, status, code, expected, &format!("{method} {path}")).await;
     }
 
     async fn expect(
@@ -32,16 +39,18 @@ impl Interface {
         response: reqwest::Response,
         status: u16,
         code: &str,
-        says: &str,
-        what: &str,
+        expected: &str,
+        context: &str,
     ) {
-        let found = response.status().as_u16();
+        let actual = response.status().as_u16();
         let text = response.text().await.unwrap();
-        assert_eq!(found, status, "{what}: {text}");
-        let error: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{what}: {text}"));
-        assert_eq!(error["code"], code, "{what}: {text}");
+        assert_eq!(actual, status, "{context}: {text}");
+
+        let error: Value =
+            serde_json::from_str(&text).unwrap_or_else(|_| panic!("{context}: {text}"));
+        assert_eq!(error["code"], code, "{context}: {text}");
         let message = error["message"].as_str().unwrap();
-        assert!(message.contains(says) && !message.contains('\n'), "{what}: {text}");
+        assert!(message.contains(expected) && !message.contains('\n'), "{context}: {text}");
     }
 }
 
@@ -55,7 +64,7 @@ async fn bad_requests_get_clear_errors_and_change_nothing() {
     let server = Interface { http, url: cluster.nodes[0].url("") };
 
     let text = |text: &str| text.as_bytes().to_vec();
-    for (method, path, body, status, code, says) in [
+    for (method, path, body, status, code, expected) in [
         ("POST", "/v1/sessions", "{\"timeout_ms\":", 400, "bad_request", "line 1"),
         ("POST", "/v1/sessions", "[1,2", 400, "bad_request", ""),
         ("POST", "/v1/sessions", "{\"timeout\":1}", 400, "bad_request", "timeout"),
@@ -93,8 +102,9 @@ async fn bad_requests_get_clear_errors_and_change_nothing() {
         ("DELETE", "/v1/znodes/", "", 400, "bad_arguments", ""),
         ("DELETE", "/v1/znodes/none", "", 404, "no_node", ""),
     ] {
-        server.refuses((method, path, text(body)), status, code, says).await;
+        server.refuses((method, path, text(body)), status, code, expected).await;
     }
+
     let too_large = vec![b'x'; 1_048_001];
     server.refuses(("PUT", "/v1/znodes/kept", too_large), 413, "too_large", "").await;
     let too_large = vec![b' '; (12 << 20) + 1];
@@ -107,13 +117,13 @@ async fn bad_requests_get_clear_errors_and_change_nothing() {
     client.create(&Create { path: "/more".into(), ..Create::default() }).await.unwrap();
 }
 
-/// Returns what is in the tree at its top, with the stats of all.
+/// Returns the root's stat and its children, with their data and stats.
 async fn contents(client: &roost::client::Client) -> (Stat, Vec<Child>) {
     let children = client.children("/", true, true, Default::default()).await.unwrap();
     (children.stat, children.children)
 }
 
-/// Invalid headers, and invalid tokens of sessions.
+/// Checks that invalid headers and invalid session tokens are rejected.
 async fn headers(cluster: &Cluster, server: &Interface) {
     let url = format!("{}/v1/znodes/kept", server.url);
     for (name, value, status, code) in [
@@ -132,12 +142,14 @@ async fn headers(cluster: &Cluster, server: &Interface) {
         let what = format!("{name}: {value}");
         server.expect(request.send().await.unwrap(), status, code, "", &what).await;
     }
-    // A living session under another secret, and one that has ended.
+
+    // Try a live session with a wrong password, and then a closed session.
     let client = cluster.client_from(0);
     let session = client.open_session(60_000).await.unwrap();
     let forged = format!("{}.{}", session.session, "0".repeat(32));
     let request = server.http.put(&url).header("Roost-Session", forged).body("x");
     server.expect(request.send().await.unwrap(), 401, "auth_failed", "", "a forged token").await;
+
     client.close_session(&session.token).await.unwrap();
     let request = server.http.put(&url).header("Roost-Session", &session.token).body("x");
     server.expect(request.send().await.unwrap(), 410, "session_expired", "", "an old token").await;
@@ -145,11 +157,12 @@ async fn headers(cluster: &Cluster, server: &Interface) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_on_either_port_is_cut_off_and_harms_nobody() {
+async fn garbage_on_either_port_closes_the_connection_and_causes_no_damage() {
     let mut cluster = Cluster::start(3).await;
     let mut random = StdRng::seed_from_u64(seed());
     let client = cluster.client_from(0);
     client.create(&Create { path: "/kept".into(), ..Create::default() }).await.unwrap();
+
     for round in 0..30 {
         let node = &cluster.nodes[round % 3];
         let port = if round % 2 == 0 { node.peer } else { node.http };
@@ -158,7 +171,7 @@ async fn garbage_on_either_port_is_cut_off_and_harms_nobody() {
         match round % 6 {
             // A length of nearly 4 GiB.
             0 => bytes.splice(0..0, [0xff, 0xff, 0xff, 0xfe, 0, 0, 0, 0]).for_each(drop),
-            // A frame within the bounds of a handshake, with a wrong checksum.
+            // A frame that is small enough for a handshake, but has a wrong checksum.
             2 => bytes.splice(0..0, [100, 0, 0, 0, 0, 0, 0, 0]).for_each(drop),
             1 => bytes = b"GET /v1/znodes/kept HTTP/9.9\r\n\r\n".to_vec(),
             3 => bytes = b"POST /v1/multi HTTP/1.1\r\nContent-Length: x\r\n\r\n".to_vec(),
@@ -166,24 +179,28 @@ async fn garbage_on_either_port_is_cut_off_and_harms_nobody() {
         }
         tokio::task::spawn_blocking(move || cut_off(port, &bytes)).await.unwrap();
     }
+
     for node in &mut cluster.nodes {
         assert!(node.process().ended().is_none());
         assert!(!node.process().output().contains("panicked"));
     }
+
     client.set("/kept", b"x".to_vec(), Some(0)).await.unwrap();
     cluster.agree().await;
 }
 
-/// Sends the bytes and waits for the other side to close the connection.
+/// Sends `bytes` and waits for the server to close the connection.
 fn cut_off(port: u16, bytes: &[u8]) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    // The other side may close before it has all.
+
+    // The server may close the connection before it has received everything.
     let _ = stream.write_all(bytes).and_then(|()| stream.shutdown(std::net::Shutdown::Write));
-    let mut answer = Vec::new();
-    match stream.read_to_end(&mut answer) {
+
+    let mut response = Vec::new();
+    match stream.read_to_end(&mut response) {
         Ok(_) => {}
         Err(err) => assert_eq!(err.kind(), ErrorKind::ConnectionReset, "{bytes:?}"),
     }
-    assert!(answer.len() < 4096, "{} bytes", answer.len());
+    assert!(response.len() < 4096, "{} bytes", response.len());
 }

@@ -1,4 +1,4 @@
-//! Clients that write without pause, and record the answers that they receive.
+//! Clients that write continuously and record the responses that they receive.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,17 +14,18 @@ use tokio::task::JoinHandle;
 
 use crate::ledger::{Lease, Ledger};
 
-/// What one call may take: longer than an election, shorter than a test's patience.
+/// The timeout for one request, which is longer than an election and shorter than a test's overall
+/// timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SESSION_TIMEOUT_MS: u64 = 5_000;
 const KEYS: u32 = 4;
 
-/// What all workers share.
+/// The state shared by all workers.
 #[derive(Default)]
 pub(crate) struct Load {
-    /// How many requests were acknowledged.
+    /// The number of acknowledged requests.
     pub(crate) acked: AtomicU64,
-    /// Held for reading by each request, so that a check can have the cluster to itself.
+    /// Each request holds a read lock, so a check can take the write lock to pause all workers.
     pub(crate) gate: RwLock<()>,
     stop: AtomicBool,
 }
@@ -40,20 +41,20 @@ impl Load {
     }
 }
 
-/// One client with znodes of its own under `/crash/<name>`.
+/// A client with its own znodes under `/crash/<name>`.
 pub(crate) struct Worker {
     name: String,
     client: Client,
     random: StdRng,
     ledger: Arc<Mutex<Ledger>>,
     load: Arc<Load>,
-    /// Grows with every name and value, so that none is used twice.
+    /// Incremented on every step, so that no name or value is used twice.
     counter: u64,
     session: Option<String>,
 }
 
 impl Worker {
-    /// Creates the worker's znode and starts it.
+    /// Creates the worker's znode and starts the worker.
     pub(crate) async fn start(
         name: String,
         client: Client,
@@ -62,6 +63,7 @@ impl Worker {
     ) -> (Arc<Mutex<Ledger>>, JoinHandle<()>) {
         let path = format!("/crash/{name}");
         client.create(&Create { path, parents: true, ..Create::default() }).await.unwrap();
+
         let ledger = Arc::new(Mutex::new(Ledger::default()));
         let random = StdRng::seed_from_u64(seed);
         let client = client.with_timeout(CALL_TIMEOUT);
@@ -74,6 +76,7 @@ impl Worker {
             counter: 0,
             session: None,
         };
+
         let task = tokio::spawn(async move {
             let load = worker.load.clone();
             while !load.stop.load(Ordering::Relaxed) {
@@ -96,17 +99,18 @@ impl Worker {
         }
     }
 
-    /// Notes that the request was acknowledged, or that its outcome is unknown.
+    /// Records that a request was acknowledged, or that its outcome is unknown.
     fn note<T>(&self, outcome: Result<T, Error>) -> Option<T> {
         match outcome {
-            Ok(answer) => {
+            Ok(response) => {
                 self.load.acked.fetch_add(1, Ordering::Relaxed);
-                Some(answer)
+                Some(response)
             }
             Err(error) => {
                 let mut ledger = self.ledger.lock();
                 ledger.unknown += 1;
-                // No request of a worker can be refused for what it asks.
+                // Workers only send valid requests, so any client error other than 429 is a
+                // violation.
                 if error.status().is_some_and(|status| status < 500 && status != 429) {
                     ledger.wrong.push(format!("{}: {error}", self.name));
                 }
@@ -115,11 +119,13 @@ impl Worker {
         }
     }
 
-    /// Reads a chain's end, which an earlier request may have moved, and adds to it.
+    /// Reads a chain's current version, which an earlier request may have advanced, and writes the
+    /// next one.
     async fn set(&mut self) {
         let name = format!("k{}", self.random.random_range(0..KEYS));
         let path = format!("/crash/{}/{name}", self.name);
         let value = self.counter;
+
         let version = match self.client.get(&path, ReadOptions::Linearizable).await {
             Ok(znode) => {
                 let data = String::from_utf8(znode.payload.0.unwrap_or_default()).unwrap();
@@ -129,12 +135,14 @@ impl Worker {
             Err(error) if error.is("no_node") => -1,
             Err(_) => return,
         };
+
         let uncertain = {
             let mut ledger = self.ledger.lock();
             let chain = ledger.chains.entry(name.clone()).or_default();
             chain.attempt(version, value);
             chain.is_uncertain()
         };
+
         let data = value.to_string().into_bytes();
         let outcome = if version == -1 {
             let created = self.client.create(&Create { path, data, ..Create::default() }).await;
@@ -142,7 +150,8 @@ impl Worker {
         } else {
             self.client.set(&path, data, Some(version)).await.map(|changed| changed.stat)
         };
-        // An earlier request whose answer was lost may have been applied in between.
+
+        // An earlier request whose response was lost may have been applied in the meantime.
         let overtaken = |error: &Error| error.is("bad_version") || error.is("node_exists");
         if uncertain && outcome.as_ref().is_err_and(overtaken) {
             return;
@@ -154,8 +163,9 @@ impl Worker {
 
     fn learn(&self, name: &str, version: i32, value: u64) {
         let mut ledger = self.ledger.lock();
-        if let Err(why) = ledger.chains.entry(name.to_owned()).or_default().learn(version, value) {
-            ledger.wrong.push(format!("{}/{name}: {why}", self.name));
+        if let Err(reason) = ledger.chains.entry(name.to_owned()).or_default().learn(version, value)
+        {
+            ledger.wrong.push(format!("{}/{name}: {reason}", self.name));
         }
     }
 
@@ -169,7 +179,7 @@ impl Worker {
     }
 
     async fn delete(&mut self) {
-        // The name is removed first, because the outcome of a deletion without an answer is unknown.
+        // Forget the name first, because a deletion without a response has an unknown outcome.
         let Some(name) = self.ledger.lock().created.pop_first() else { return };
         let outcome = self.client.delete(&format!("/crash/{}/{name}", self.name), None).await;
         if self.note(outcome).is_some() {
@@ -185,7 +195,7 @@ impl Worker {
         }
     }
 
-    /// Adds an ephemeral znode to the worker's session, and opens a session if there is none.
+    /// Adds an ephemeral znode to the worker's session, or opens a session if there is none.
     async fn bind(&mut self) {
         let Some(session) = self.session.clone() else {
             let outcome = self.client.open_session(SESSION_TIMEOUT_MS).await;
@@ -197,11 +207,13 @@ impl Worker {
             }
             return;
         };
+
         let name = format!("{}-{}", self.name, self.counter);
         let path = format!("/crash/eph/{name}");
         let token = self.ledger.lock().leases[&session].token.clone();
         let create = Create { path, mode: Mode::Ephemeral, ..Create::default() };
         let outcome = self.client.with_session(&token).create(&create).await;
+
         if self.has_expired(&session, &outcome) {
             return;
         }
@@ -213,6 +225,7 @@ impl Worker {
     async fn renew_or_close(&mut self) {
         let Some(session) = self.session.clone() else { return };
         let token = self.ledger.lock().leases[&session].token.clone();
+
         if self.random.random_range(0..4) > 0 {
             let outcome = self.client.renew_session(&token).await;
             if !self.has_expired(&session, &outcome) {
@@ -220,6 +233,7 @@ impl Worker {
             }
             return;
         }
+
         self.session = None;
         let outcome = self.client.close_session(&token).await;
         if !self.has_expired(&session, &outcome) && self.note(outcome).is_some() {
@@ -227,6 +241,7 @@ impl Worker {
         }
     }
 
+    /// Returns whether `outcome` reports that `session` has expired, and records that if so.
     fn has_expired<T>(&mut self, session: &str, outcome: &Result<T, Error>) -> bool {
         let has_expired = outcome.as_ref().err().is_some_and(|error| error.is("session_expired"));
         if has_expired {

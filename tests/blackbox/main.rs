@@ -1,7 +1,8 @@
-//! The built program as its users have it: real processes, sockets, disks and signals.
+//! Black-box tests of the built binary, with real processes, sockets, disks and signals.
 //!
-//! Each file has one theme. Random choices come from a seed that is printed; `ROOST_SEED` repeats it.
-//! Longer forms: `ROOST_CRASH_ROUNDS=50`, `ROOST_FAILOVERS=200`, `ROOST_DRILLS=20`.
+//! Each file covers one topic. Random choices come from a seed that is printed, and `ROOST_SEED`
+//! reproduces a run. For longer runs, set `ROOST_CRASH_ROUNDS=50`, `ROOST_FAILOVERS=200` or
+//! `ROOST_DRILLS=20`.
 
 mod agent;
 mod alive;

@@ -1,4 +1,5 @@
-//! Where roost answers otherwise than ZooKeeper 3.8.0, and why.
+//! The known differences between roost's responses and those of ZooKeeper 3.8.0, with their
+//! reasons.
 
 use std::mem::discriminant;
 
@@ -8,15 +9,17 @@ use roost::types::{Code, ZnodePath};
 use super::connection::Answer;
 use super::generate::is_closed;
 
-/// One way in which answers may differ.
+/// One permitted difference between the two servers' responses.
 pub(crate) struct Deviation {
     pub(crate) name: &'static str,
     pub(crate) why: &'static str,
+
+    /// Returns whether this deviation explains roost's and ZooKeeper's responses to a request.
     is: fn(&Request, &Answer, &Answer) -> bool,
 }
 
 impl Deviation {
-    /// Returns the deviation that explains two different answers with the same events.
+    /// Finds the deviation that explains two different responses with the same events.
     pub(crate) fn of(
         request: &Request,
         ours: &Answer,
@@ -26,7 +29,8 @@ impl Deviation {
     }
 }
 
-/// What the history leaves out, and why: no comparison speaks of it.
+/// The requests that the generated history never includes, with the reasons. They are therefore not
+/// compared.
 pub(crate) const NEVER_ASKED: [(&str, &str); 9] = [
     ("what ends by time", "expiry, containers and TTL znodes that go: at no determined step"),
     ("createTTL by itself with a flag that is none of a TTL", "it ends the process of 3.8.0"),
@@ -118,7 +122,7 @@ const ALLOWED: [Deviation; 8] = [
             else {
                 return false;
             };
-            let differs_as_meant = |(op, (ours, theirs)): (&ReadOp, (&OpResult, &OpResult))| {
+            let differs_as_expected = |(op, (ours, theirs)): (&ReadOp, (&OpResult, &OpResult))| {
                 let (ReadOp::GetData(wanted) | ReadOp::GetChildren(wanted)) = op;
                 match wanted.path.is_empty() {
                     true => *ours == OpResult::Failed(Code::NoNode.number()),
@@ -126,7 +130,7 @@ const ALLOWED: [Deviation; 8] = [
                 }
             };
             let results = ours.0.iter().zip(&theirs.0);
-            ours.0.len() == theirs.0.len() && ops.0.iter().zip(results).all(differs_as_meant)
+            ours.0.len() == theirs.0.len() && ops.0.iter().zip(results).all(differs_as_expected)
         },
     },
     Deviation {
@@ -146,23 +150,25 @@ const ALLOWED: [Deviation; 8] = [
             let (Request::Multi(ops), Some(Response::Results(ours))) = (request, &ours.body) else {
                 return false;
             };
-            let Some((at, err)) = refused_op(&ours.0) else { return false };
-            let is_meant = ops.0.get(at).is_some_and(|op| is_refused_first(op, err));
-            let is_theirs = match &theirs.body {
+            let Some((index, err)) = refused_op(&ours.0) else { return false };
+            let is_rejected_early = ops.0.get(index).is_some_and(|op| is_refused_first(op, err));
+
+            let zk_rejects_too = match &theirs.body {
                 Some(Response::Results(theirs)) => {
-                    refused_op(&theirs.0).is_some_and(|(there, err)| {
-                        // The same op for another reason, or an earlier one.
-                        there <= at && (is_of_state(err) || there < at)
+                    refused_op(&theirs.0).is_some_and(|(their_index, err)| {
+                        // ZooKeeper rejects either the same op for another reason, or an earlier
+                        // op.
+                        their_index <= index && (is_of_state(err) || their_index < index)
                     })
                 }
                 _ => theirs.err == Code::MarshallingError.number(),
             };
-            is_meant && is_theirs
+            is_rejected_early && zk_rejects_too
         },
     },
 ];
 
-/// Returns the path of a request that reads one znode.
+/// Returns the path of a request that reads a single znode.
 fn read_path(request: &Request) -> Option<&str> {
     match request {
         Request::Exists(watch)
@@ -173,26 +179,27 @@ fn read_path(request: &Request) -> Option<&str> {
     }
 }
 
-/// Returns whether roost refuses a change with this number before it looks at the state.
+/// Returns whether roost rejects `op` with the error `err` before it looks at the state.
 fn is_refused_first(op: &WriteOp, err: i32) -> bool {
-    // Only the root can be known to exist.
+    // The root is the only znode that is known to exist without looking at the state.
     let known = [Code::BadArguments.number(), Code::NodeExists.number()];
     is_wrong_change(op) && known.contains(&err)
 }
 
-/// Returns whether a refusal speaks of what is there, or of a list.
+/// Returns whether the error `err` concerns the state of the tree or an ACL.
 fn is_of_state(err: i32) -> bool {
-    let of_state = [
+    let state_errors = [
         Code::NoNode,
         Code::NoAuth,
         Code::InvalidAcl,
         Code::NodeExists,
         Code::NoChildrenForEphemerals,
     ];
-    of_state.map(Code::number).contains(&err)
+    state_errors.map(Code::number).contains(&err)
 }
 
-/// Returns which op of a multi was refused and why, if the results show that nothing was done, and nothing tried after it.
+/// Returns the index and the error of the op that failed a multi, if the results show that nothing
+/// was applied and no later op was attempted.
 fn refused_op(results: &[OpResult]) -> Option<(usize, i32)> {
     let errs: Option<Vec<i32>> = results
         .iter()
@@ -202,33 +209,37 @@ fn refused_op(results: &[OpResult]) -> Option<(usize, i32)> {
         })
         .collect();
     let errs = errs?;
-    let at = errs.iter().position(|err| *err != errors::OK)?;
-    let rest = Code::RuntimeInconsistency.number();
-    errs[at + 1..].iter().all(|err| *err == rest).then_some((at, errs[at]))
+
+    let index = errs.iter().position(|err| *err != errors::OK)?;
+    let not_attempted = Code::RuntimeInconsistency.number();
+    errs[index + 1..].iter().all(|err| *err == not_attempted).then_some((index, errs[index]))
 }
 
+/// Returns whether `op` is invalid in every state, because of its path or its flags.
 fn is_wrong_change(op: &WriteOp) -> bool {
     let create = match op {
         WriteOp::Create(create) | WriteOp::Create2(create) | WriteOp::CreateContainer(create) => {
             create
         }
-        WriteOp::CreateTtl(wanted) => &wanted.create,
-        WriteOp::SetData(wanted) => return ZnodePath::parse(&wanted.path).is_err(),
-        WriteOp::Check(wanted) => return ZnodePath::parse(&wanted.path).is_err(),
-        WriteOp::Delete(wanted) => {
-            return ZnodePath::parse(&wanted.path).map_or(true, |path| path.is_root());
+        WriteOp::CreateTtl(request) => &request.create,
+        WriteOp::SetData(request) => return ZnodePath::parse(&request.path).is_err(),
+        WriteOp::Check(request) => return ZnodePath::parse(&request.path).is_err(),
+        WriteOp::Delete(request) => {
+            return ZnodePath::parse(&request.path).map_or(true, |path| path.is_root());
         }
     };
-    let is_kind = match op {
+
+    let has_valid_flags = match op {
         WriteOp::CreateContainer(_) => create.flags == 4,
-        WriteOp::CreateTtl(wanted) => {
-            matches!(create.flags, 5 | 6) && (1..1 << 40).contains(&wanted.ttl_ms)
+        WriteOp::CreateTtl(request) => {
+            matches!(create.flags, 5 | 6) && (1..1 << 40).contains(&request.ttl_ms)
         }
         _ => matches!(create.flags, 0..=4),
     };
-    let is_path = match create.flags {
+
+    let has_valid_path = match create.flags {
         2 | 3 | 6 => ZnodePath::parse_sequential(&create.path).is_ok(),
         _ => ZnodePath::parse(&create.path).is_ok_and(|path| !path.is_root()),
     };
-    !is_kind || !is_path
+    !has_valid_flags || !has_valid_path
 }

@@ -1,4 +1,5 @@
-//! Whether two answers are the same but for what no two servers share: zxids, session ids and times.
+//! Compares two responses, ignoring the values that no two servers share: zxids, session IDs and
+//! timestamps.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -8,12 +9,12 @@ use roost::types::{SessionId, Stat, Zxid};
 
 use super::connection::Answer;
 
-/// How two answers differ.
+/// How two responses differ.
 #[derive(Debug)]
 pub(crate) enum Difference {
-    /// The events before them do.
+    /// The events that preceded the responses differ.
     Events,
-    /// They do themselves, in this.
+    /// The responses themselves differ, as described.
     Answer(String),
 }
 
@@ -26,69 +27,84 @@ impl fmt::Display for Difference {
     }
 }
 
-/// The events that ZooKeeper has already sent to a session and roost has not. Answers that do not depend on the state, as their zxid shows,
-/// need not wait for them: answers to credentials, to pings, and to requests that are refused without a look at the state.
+/// The events that ZooKeeper has already sent to a session and roost has not.
+///
+/// A response that does not depend on the state, as its zxid shows, may overtake these events. This
+/// applies to responses to auth packets, to pings, and to requests that are rejected without
+/// looking at the state.
 #[derive(Default)]
 pub(crate) struct Owed {
     events: Vec<(EventType, String)>,
-    /// Whether they have no determined order: ZooKeeper deletes the ephemerals of a session in the order of a hash.
+    /// Whether the events may arrive in any order, because ZooKeeper deletes a session's ephemerals
+    /// in hash order.
     pub(crate) unordered: bool,
 }
 
 impl Owed {
-    /// Takes what came before an answer. Returns whether it was due, and all of it unless it may be late.
+    /// Records the events that each server sent before a response. Returns whether all of roost's
+    /// events were expected and, unless `may_be_late` is set, none is still pending.
     fn settle(
         &mut self,
         ours: &[WatcherEvent],
         theirs: &[WatcherEvent],
         may_be_late: bool,
     ) -> bool {
-        let told = |event: &WatcherEvent| (event.event, event.path.clone());
-        self.events.extend(theirs.iter().map(told));
-        for event in ours.iter().map(told) {
-            let place = self.events.iter().position(|owed| *owed == event);
-            match place {
-                Some(place) if place == 0 || self.unordered => drop(self.events.remove(place)),
+        let key = |event: &WatcherEvent| (event.event, event.path.clone());
+        self.events.extend(theirs.iter().map(key));
+
+        for event in ours.iter().map(key) {
+            let position = self.events.iter().position(|pending| *pending == event);
+            match position {
+                Some(position) if position == 0 || self.unordered => {
+                    self.events.remove(position);
+                }
                 _ => return false,
             }
         }
+
         self.unordered &= !self.events.is_empty();
         self.events.is_empty() || may_be_late
     }
 }
 
-/// What the two sides call the same thing, as far as it is known.
+/// The mapping between roost's and ZooKeeper's zxids, sessions and timestamps, as far as it has
+/// been observed.
 #[derive(Default)]
 pub(crate) struct Comparison {
-    /// Zxids here to zxids there, and back. Their order is the same, since they name the same changes.
+    /// Maps roost's zxids to ZooKeeper's. The mapping preserves order, since both name the same
+    /// changes.
     there: BTreeMap<u64, u64>,
+
+    /// The inverse of `to_theirs`.
     here: BTreeMap<u64, u64>,
     sessions: HashMap<SessionId, SessionId>,
-    /// The greatest zxid that an answer of ours has had.
+    /// The highest zxid in any response from roost.
     latest: i64,
-    /// On each side, the time of each zxid that a stat has shown.
+    /// For each server, the timestamp of each zxid that has appeared in a stat.
     times: [HashMap<u64, u64>; 2],
 }
 
 impl Comparison {
-    /// Notes that these are the same session.
+    /// Records that two session IDs denote the same session.
     pub(crate) fn same_session(&mut self, ours: SessionId, theirs: SessionId) {
         self.sessions.insert(ours, theirs);
     }
 
-    /// Compares two answers to one request, with the events that the session must get.
+    /// Compares the two responses to one request, along with the events that the session must
+    /// receive.
     pub(crate) fn check(
         &mut self,
-        owed: &mut Owed,
+        pending: &mut Owed,
         request: &Request,
         ours: &Answer,
         theirs: &Answer,
     ) -> Result<(), Difference> {
         self.latest = self.latest.max(ours.zxid);
         let may_be_late = ours.zxid < self.latest;
-        if !owed.settle(&ours.events, &theirs.events, may_be_late) {
+        if !pending.settle(&ours.events, &theirs.events, may_be_late) {
             return Err(Difference::Events);
         }
+
         self.check_answer(request, ours, theirs).map_err(Difference::Answer)
     }
 
@@ -101,11 +117,13 @@ impl Comparison {
         if ours.err != theirs.err {
             return Err("another error".into());
         }
+
         let (mut left, mut right) = (ours.body.clone(), theirs.body.clone());
         self.level(left.as_mut(), right.as_mut())?;
         if left != right {
             return Err("another body".into());
         }
+
         let [here, there] = [ours, theirs].map(|answer| answer.zxid as u64);
         if is_done_change(request, ours) && !self.is_same_zxid(here, there) {
             return Err("another zxid in the header".into());
@@ -113,7 +131,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// Makes equal what means the same.
+    /// Normalizes both responses, so that equivalent values become equal.
     fn level(
         &mut self,
         ours: Option<&mut Response>,
@@ -123,6 +141,7 @@ impl Comparison {
         for body in [&mut *ours, &mut *theirs] {
             sort_names(body);
         }
+
         let (ours, theirs) = (stats(ours), stats(theirs));
         if ours.len() != theirs.len() {
             return Err("another body".into());
@@ -130,6 +149,8 @@ impl Comparison {
         ours.into_iter().zip(theirs).try_for_each(|(ours, theirs)| self.level_stat(ours, theirs))
     }
 
+    /// Checks that two stats are equivalent, and then copies ZooKeeper's server-specific values
+    /// into roost's.
     fn level_stat(&mut self, ours: &mut Stat, theirs: &mut Stat) -> Result<(), String> {
         for (name, here, there) in [
             ("czxid", &mut ours.czxid, &mut theirs.czxid),
@@ -143,6 +164,7 @@ impl Comparison {
                 ));
             }
         }
+
         for (times, stat) in self.times.iter_mut().zip([&*ours, &*theirs]) {
             for (zxid, time) in [(stat.czxid, stat.ctime_ms), (stat.mzxid, stat.mtime_ms)] {
                 let known = *times.entry(zxid.0).or_insert(time);
@@ -151,6 +173,7 @@ impl Comparison {
                 }
             }
         }
+
         let is_same_owner = match (ours.ephemeral_owner, theirs.ephemeral_owner) {
             (SessionId::NONE, SessionId::NONE) => true,
             (here, there) => self.sessions.get(&here) == Some(&there),
@@ -158,6 +181,7 @@ impl Comparison {
         if !is_same_owner {
             return Err("another owner".into());
         }
+
         (ours.czxid, ours.mzxid, ours.pzxid) = (theirs.czxid, theirs.mzxid, theirs.pzxid);
         (ours.ctime_ms, ours.mtime_ms) = (theirs.ctime_ms, theirs.mtime_ms);
         ours.ephemeral_owner = theirs.ephemeral_owner;
@@ -168,27 +192,29 @@ impl Comparison {
         self.there.get(&here.0).copied()
     }
 
-    /// Returns whether two zxids may name the same change, given all that were seen before, and takes it for
-    /// so.
-    fn is_same_zxid(&mut self, here: u64, there: u64) -> bool {
-        match (self.there.get(&here), self.here.get(&there)) {
-            (Some(known), _) => return *known == there,
+    /// Returns whether two zxids can name the same change, given all earlier observations. If so,
+    /// records that they do.
+    fn is_same_zxid(&mut self, ours: u64, theirs: u64) -> bool {
+        match (self.there.get(&ours), self.here.get(&theirs)) {
+            (Some(known), _) => return *known == theirs,
             (None, Some(_)) => return false,
             (None, None) => {}
         }
-        let before = self.there.range(..here).next_back();
-        let after = self.there.range(here..).next();
-        let fits = before.is_none_or(|(_, known)| *known < there)
-            && after.is_none_or(|(_, known)| *known > there);
+
+        let before = self.there.range(..ours).next_back();
+        let after = self.there.range(ours..).next();
+        let fits = before.is_none_or(|(_, known)| *known < theirs)
+            && after.is_none_or(|(_, known)| *known > theirs);
         if fits {
-            self.there.insert(here, there);
-            self.here.insert(there, here);
+            self.there.insert(ours, theirs);
+            self.here.insert(theirs, ours);
         }
         fits
     }
 }
 
-/// Returns whether an answer reports a change of the tree. Then its header has the zxid of the change.
+/// Returns whether a response reports a successful write, in which case its header carries the
+/// write's zxid.
 fn is_done_change(request: &Request, answer: &Answer) -> bool {
     let failed = |result: &OpResult| matches!(result, OpResult::Failed(_));
     match (request, &answer.body) {
@@ -198,11 +224,11 @@ fn is_done_change(request: &Request, answer: &Answer) -> bool {
     }
 }
 
-/// Orders what has no order.
+/// Sorts the lists in a response whose order is unspecified.
 fn sort_names(body: &mut Response) {
     match body {
         Response::Names(names) => names.sort(),
-        // The identities for `auth` are in the order of a hash.
+        // The identities that `auth` expands to are in hash order.
         Response::Acl(acl) => acl.acl.sort(),
         Response::NamesStat(names) => names.names.sort(),
         Response::Identities(all) => {
@@ -219,7 +245,7 @@ fn sort_names(body: &mut Response) {
     }
 }
 
-/// Returns all stats of a body.
+/// Returns all stats in a response body.
 fn stats(body: &mut Response) -> Vec<&mut Stat> {
     match body {
         Response::Created(created) => vec![&mut created.stat],

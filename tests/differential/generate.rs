@@ -1,5 +1,7 @@
-//! The random history: which session does what next. Requests are well formed but for a few, and speak of few
-//! paths, so that they meet.
+//! Generates the random history, which decides what each session does next.
+//!
+//! All but a few requests are well formed. They use a small set of paths, so that they interact
+//! with each other.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -10,41 +12,45 @@ use roost::jute::{
 };
 use roost::types::{Acl, AclId, Data, Perms, ZnodePath};
 
-/// Below it, access control lists are varied; elsewhere everything is open.
+/// The subtree in which ACLs vary. Everything else is open to everyone.
 const CLOSED: &str = "/acl";
-/// Where no znode ever is.
+/// A path under which no znode ever exists.
 const NOWHERE: &str = "/nowhere";
-/// Two identities with their passwords, and what ZooKeeper's digest makes of them.
+/// Two users' credentials, each with the digest that ZooKeeper computes from them.
 const USERS: [(&str, &str); 2] =
     [("u1:p1", "u1:fpT/y03U+EjItKZOSLGvjnJlyng="), ("u2:p2", "u2:o9NxcCGDPOlcV7JVhmKHOf5ctVE=")];
-/// Sequential znodes that are remembered, to be used again.
+/// The maximum number of sequential znodes that are remembered for use in later requests.
 const KNOWN_MAX: usize = 40;
 
-/// What happens next.
+/// One step of the history. The first field is the slot of the session that takes the step.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// The session in this slot sends these, all at once.
+    /// Pipelines these requests.
     Ask(usize, Vec<Request>),
-    /// It sends the items of one kind of multi under the opcode of the other.
+    /// Sends the items of one kind of multi under the opcode of the other kind.
     AskMixed(usize, Request, i32),
-    /// It asks what does not exist; the server closes the connection.
+    /// Sends an unknown opcode, which makes the server close the connection.
     AskNothing(usize, i32),
-    /// It sends a request that ends within a value.
+    /// Sends a request that is truncated in the middle of a value.
     AskHalf(usize, Request),
-    /// It shows credentials of a sort that does not exist; the server closes the connection.
+    /// Authenticates with an unknown scheme, which makes the server close the connection.
     AuthWrongly(usize),
-    /// It ends, and another takes its slot.
+    /// Closes the session, and opens a new one in its slot.
     Close(usize),
-    /// Its connection breaks.
+    /// Drops the session's connection.
     Break(usize),
-    /// It connects again and restores watches; if it is still connected, the older connection has to end.
+    /// Reconnects and restores watches. If the session is still connected, the server must close
+    /// the older connection.
     Attach(usize, SetWatches2),
-    /// Another client tries its id with a wrong password, but not while it is connected, because ZooKeeper then closes its connection.
+    /// Tries the session's ID with a wrong password. This is only done while the session is
+    /// disconnected, because ZooKeeper would otherwise close its connection.
     Impersonate(usize),
 }
 
-/// How a session may watch a path. ZooKeeper before 3.9 keeps one mode for a session and a path and forgets
-/// the other (ZOOKEEPER-4466), so each path has one mode in each session.
+/// How a session may watch a path.
+///
+/// ZooKeeper before 3.9 keeps only one mode per session and path (ZOOKEEPER-4466), so each session
+/// always uses the same mode for a given path.
 #[derive(Clone, Copy, PartialEq)]
 enum Mode {
     OneShot,
@@ -52,6 +58,7 @@ enum Mode {
     Recursive,
 }
 
+/// Derives the watch mode for `path` in the session in `slot` from their FNV hash.
 fn mode(slot: usize, path: &str) -> Mode {
     let hash = path.bytes().fold(0xcbf2_9ce4_8422_2325 + slot as u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -63,12 +70,12 @@ fn mode(slot: usize, path: &str) -> Mode {
     }
 }
 
-/// Returns whether a path lies where access control lists are varied.
+/// Returns whether `path` is in the subtree in which ACLs vary.
 pub(crate) fn is_closed(path: &str) -> bool {
     path.starts_with(CLOSED)
 }
 
-/// The source of steps.
+/// Generates the steps of a history from a seed.
 pub(crate) struct Generator {
     rng: StdRng,
     known: Vec<String>,
@@ -79,7 +86,7 @@ impl Generator {
         Generator { rng: StdRng::seed_from_u64(seed), known: Vec::new() }
     }
 
-    /// Remembers a znode with a name that the server chose.
+    /// Remembers `path` for later requests if the server chose its name.
     pub(crate) fn learn(&mut self, path: &str) {
         if path.ends_with(|last: char| last.is_ascii_digit()) {
             if self.known.len() == KNOWN_MAX {
@@ -89,7 +96,7 @@ impl Generator {
         }
     }
 
-    /// Returns the next step. `connected` says for each slot whether it is connected.
+    /// Returns the next step. `connected` tells whether each slot is currently connected.
     pub(crate) fn step(&mut self, connected: &[bool]) -> Step {
         let slot = self.rng.random_range(0..connected.len());
         if !connected[slot] {
@@ -98,6 +105,7 @@ impl Generator {
                 _ => Step::Attach(slot, self.set_watches(slot)),
             };
         }
+
         match self.rng.random_range(0..1000) {
             0..8 => Step::Close(slot),
             8..20 => Step::Break(slot),
@@ -109,7 +117,8 @@ impl Generator {
             34..150 => {
                 let count = self.rng.random_range(2..8);
                 let mut requests: Vec<_> = (0..count).map(|_| self.request(slot)).collect();
-                // Servers may answer these before what was asked earlier.
+                // A server may respond to auth packets and pings out of order, so do not pipeline
+                // them.
                 requests.retain(|request| !matches!(request, Request::Auth(_) | Request::Ping));
                 Step::Ask(slot, requests)
             }
@@ -125,7 +134,7 @@ impl Generator {
         all.choose(&mut self.rng).expect("a choice").clone()
     }
 
-    /// A path of few: mostly valid, mostly open, mostly two deep.
+    /// Picks a path from a small set. Most are valid, open to everyone, and two levels deep.
     fn path(&mut self) -> String {
         match self.rng.random_range(0..100) {
             0..3 => "/".into(),
@@ -144,6 +153,7 @@ impl Generator {
         self.one_of(&["", "a", "//", "/a/", "/a//b", "/a/..", "/./a", "/a/\u{1}", "/\u{e000}"])
     }
 
+    /// Returns a random path whose number of segments is in `depth`.
     fn below(&mut self, depth: std::ops::Range<usize>) -> String {
         let depth = self.rng.random_range(depth);
         (0..depth).map(|_| format!("/{}", self.one_of(&["a", "b", "c", "é"]))).collect()
@@ -166,6 +176,7 @@ impl Generator {
         let rule =
             |perms, scheme: &str, id: &str| Acl { perms: Perms(perms), id: AclId::new(scheme, id) };
         let world = |perms| rule(perms, "world", "anyone");
+
         if self.chance(3) {
             return self.one_of(&[
                 vec![],
@@ -175,9 +186,11 @@ impl Generator {
                 vec![rule(31, "world", "someone")],
             ]);
         }
+
         if !is_closed(path) {
             return vec![world(31)];
         }
+
         let perms = self.one_of(&[31, 31, 1, 3, 5, 7, 8, 13, 16, 17]);
         let user = self.one_of(&USERS).1;
         match self.rng.random_range(0..8) {
@@ -219,7 +232,7 @@ impl Generator {
         }
     }
 
-    /// A change that may be asked for by itself: sometimes one that makes no sense.
+    /// Generates a standalone write, which is occasionally invalid.
     fn single_write(&mut self) -> Request {
         if self.chance(2) {
             let create = self.create(&[5, 6, 7, -1]);
@@ -236,6 +249,7 @@ impl Generator {
         if self.chance(2) {
             return Request::Write(self.odd_kind());
         }
+
         loop {
             let op = self.write();
             if !matches!(op, WriteOp::Check(_)) {
@@ -244,7 +258,8 @@ impl Generator {
         }
     }
 
-    /// A kind that ZooKeeper makes something of and roost refuses, where neither can make a znode.
+    /// Generates a create whose flags ZooKeeper accepts and roost rejects, under a parent that does
+    /// not exist so that neither creates a znode.
     fn odd_kind(&mut self) -> WriteOp {
         let mut create = self.create(&[0]);
         create.path = format!("{NOWHERE}{}", self.below(1..3));
@@ -268,7 +283,7 @@ impl Generator {
         PathWatch { path, watch }
     }
 
-    /// A path that may exist.
+    /// Picks a well-formed path.
     fn valid_path(&mut self) -> String {
         loop {
             let path = self.path();
@@ -323,8 +338,9 @@ impl Generator {
     fn multi(&mut self) -> Request {
         let count = self.rng.random_range(0..6);
         let mut ops: Vec<WriteOp> = (0..count).map(|_| self.write()).collect();
+
         if self.chance(6) {
-            // A number that is no kind of znode, or a kind that the op does not make.
+            // Add a create whose flags are either unknown or do not match its op.
             let create = self.create(&[7, -1, i32::MAX, 5, 6]);
             let (plain, ttl) = (create.flags < 5 || create.flags > 6, 3_600_000);
             let odd = match self.rng.random_range(0..4) {
@@ -341,7 +357,7 @@ impl Generator {
         Request::Multi(Ops(ops))
     }
 
-    /// Items that do not belong in this kind of multi.
+    /// Generates a multi whose items belong to the other kind of multi.
     fn mixed(&mut self, slot: usize) -> Step {
         let read = self.read(slot);
         let (reads, write) = (Request::MultiRead(Ops(vec![read])), self.write());

@@ -1,4 +1,4 @@
-//! Sends the same requests to both systems, step by step, and compares the answers.
+//! Sends the same requests to both systems, step by step, and compares the responses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
@@ -13,30 +13,30 @@ use super::connection::{Answer, Ask, Connection};
 use super::generate::{Generator, Step};
 use super::servers::Server;
 
-/// Sessions that exist at the same time.
+/// The number of concurrent sessions.
 const SLOTS: usize = 5;
-/// The session timeout, ms. No session is silent for so long.
+/// The session timeout, in ms. It is long enough that no session expires.
 const TIMEOUT_MS: i32 = 300_000;
-/// The number of steps that a message about a difference contains.
+/// The number of recent steps included in a failure message.
 const SHOWN_MAX: usize = 25;
-/// The length of each step in the message, bytes.
+/// The maximum length of each step in a failure message, in bytes.
 const NOTE_BYTES_MAX: usize = 800;
 
-/// A session of one system.
+/// A session on one of the two systems.
 struct Side {
     connection: Option<Connection>,
     ticket: ConnectRequest,
-    /// The zxid when the connection was opened. Watches are restored from there.
+    /// The last zxid seen when the connection was opened. Watches are restored relative to it.
     mark: i64,
 }
 
-/// A session of both systems, roost's first.
+/// A pair of corresponding sessions, with roost's first.
 struct Slot {
     sides: [Side; 2],
     owed: Owed,
 }
 
-/// The two systems, and what has happened to them.
+/// Drives both systems through a history, and collects the results.
 pub(crate) struct History {
     generator: Generator,
     addresses: [Vec<SocketAddr>; 2],
@@ -53,7 +53,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Opens the sessions. The test fails after this many differences.
+    /// Opens the sessions. The test fails once there have been `differences_max` differences.
     pub(crate) fn new(
         seed: u64,
         ours: &Server,
@@ -76,11 +76,14 @@ impl History {
             differences: Vec::new(),
             differences_max,
         };
-        (0..SLOTS).for_each(|slot| history.connect(slot));
+
+        for slot in 0..SLOTS {
+            history.connect(slot);
+        }
         history
     }
 
-    /// Compares the answers to this many requests, and then the whole tree.
+    /// Compares the responses to at least `requests` requests, and then the entire tree.
     pub(crate) fn run(&mut self, requests: u64) {
         while self.asked < requests {
             let connected: Vec<bool> =
@@ -88,29 +91,32 @@ impl History {
             let step = self.generator.step(&connected);
             self.take(step);
         }
+
         for slot in 0..SLOTS {
             if self.slots[slot].sides[0].connection.is_none() {
                 self.connect(slot);
             }
             self.walk(slot);
         }
+
         if !self.differences.is_empty() {
             self.differs("that is all");
         }
     }
 
-    /// Returns what was compared.
+    /// Summarizes what was compared.
     pub(crate) fn summary(&self) -> String {
         let mut text =
             format!("{} requests, {} events; answers by error:", self.asked, self.events);
         for (err, count) in &self.errors {
             write!(text, " {err}: {count}").unwrap();
         }
-        for (name, (count, why)) in &self.deviations {
-            write!(text, "\nallowed {count} times: {name}: {why}").unwrap();
+
+        for (name, (count, reason)) in &self.deviations {
+            write!(text, "\nallowed {count} times: {name}: {reason}").unwrap();
         }
-        for (what, why) in NEVER_ASKED {
-            write!(text, "\nnever asked: {what}: {why}").unwrap();
+        for (what, reason) in NEVER_ASKED {
+            write!(text, "\nnever asked: {what}: {reason}").unwrap();
         }
         text
     }
@@ -122,10 +128,12 @@ impl History {
         | Step::Attach(slot, _) = step
             && self.slots[slot].sides[0].connection.is_some()
         {
-            // Later events depend on the state that the client has seen. Only the answer to a read has its exact zxid.
+            // The events after a reconnect depend on the last state that the client has seen. Only
+            // the response to a read carries that state's exact zxid, so send one first.
             let watch = PathWatch { path: "/".into(), watch: false };
             self.ask(slot, &[Request::Exists(watch)]);
         }
+
         match step {
             Step::Ask(slot, requests) => self.ask(slot, &requests),
             Step::AskNothing(slot, opcode) => {
@@ -133,9 +141,9 @@ impl History {
                 self.is_cut_off(slot);
             }
             Step::AskHalf(slot, request) => {
-                let mut ask = Ask::new(&request);
-                ask.body.pop();
-                self.ask_raw(slot, ask);
+                let mut raw = Ask::new(&request);
+                raw.body.pop();
+                self.ask_raw(slot, raw);
             }
             Step::AskMixed(slot, items, opcode) => {
                 self.ask_raw(slot, Ask { opcode, ..Ask::new(&items) });
@@ -148,17 +156,21 @@ impl History {
             Step::Close(slot) => self.close(slot),
             Step::Break(slot) => {
                 self.note(format!("{slot} breaks"));
-                self.slots[slot].sides.iter_mut().for_each(Side::break_off);
+                for side in &mut self.slots[slot].sides {
+                    side.break_off();
+                }
             }
             Step::Attach(slot, watches) => self.attach(slot, watches),
             Step::Impersonate(slot) => self.impersonate(slot),
         }
     }
 
+    /// Adds `text` to the recent steps that a failure message shows.
     fn note(&mut self, text: String) {
         if self.recent.len() == SHOWN_MAX {
             self.recent.pop_front();
         }
+
         let mut end = text.len().min(NOTE_BYTES_MAX);
         while !text.is_char_boundary(end) {
             end -= 1;
@@ -166,7 +178,7 @@ impl History {
         self.recent.push_back(text[..end].to_owned());
     }
 
-    /// Notes a difference after which both systems still answer.
+    /// Records a difference after which the comparison can continue.
     fn differs_here(&mut self, what: &str) {
         let step = self.recent.back().cloned().unwrap_or_default();
         self.differences.push(format!("after {} requests: {what}\n{step}", self.asked));
@@ -175,6 +187,7 @@ impl History {
         }
     }
 
+    /// Fails the test, reporting the recent steps and all differences.
     fn differs(&self, what: &str) -> ! {
         let recent: Vec<&str> = self.recent.iter().map(String::as_str).collect();
         let found = self.differences.join("\n\n");
@@ -185,7 +198,7 @@ impl History {
         );
     }
 
-    /// Opens the connections of a slot, with its sessions.
+    /// Connects both sessions of a slot, rotating through the servers' addresses.
     fn connect(&mut self, slot: usize) {
         self.attached += 1;
         let attached = self.attached;
@@ -201,21 +214,24 @@ impl History {
                 self.differs(&format!("{slot} cannot connect: {ours:?} here, {theirs:?} there"));
             }
         };
+
         self.note(format!("{slot} connects as {:?}", ours.ticket.session));
         let [here, there] = [ours.timeout_ms, theirs.timeout_ms];
         if here != there {
             self.differs(&format!("a timeout of {here} here, {there} there"));
         }
+
         self.comparison.same_session(ours.ticket.session, theirs.ticket.session);
         self.slots[slot].owed = Owed::default();
         for (side, connection) in self.slots[slot].sides.iter_mut().zip([ours, theirs]) {
             side.mark = connection.ticket.last_zxid_seen;
-            let older = side.connection.replace(connection);
-            older.into_iter().for_each(|mut older| older.ends());
+            if let Some(mut older) = side.connection.replace(connection) {
+                older.ends();
+            }
         }
     }
 
-    /// Sends requests and compares their answers.
+    /// Sends `requests` to both systems and compares the responses.
     fn ask(&mut self, slot: usize, requests: &[Request]) {
         self.barrier(slot);
         self.ask_now(slot, requests);
@@ -224,11 +240,13 @@ impl History {
     fn ask_now(&mut self, slot: usize, requests: &[Request]) {
         let sides = &mut self.slots[slot].sides;
         let [ours, theirs] = sides.each_mut().map(|side| {
-            let asks: Vec<Ask> = requests.iter().map(|request| side.ask_of(request)).collect();
-            side.connection().ask(&asks)
+            let raw_requests: Vec<Ask> =
+                requests.iter().map(|request| side.ask_of(request)).collect();
+            side.connection().ask(&raw_requests)
         });
-        for (at, request) in requests.iter().enumerate() {
-            let (Some(ours), Some(theirs)) = (ours.get(at), theirs.get(at)) else {
+
+        for (index, request) in requests.iter().enumerate() {
+            let (Some(ours), Some(theirs)) = (ours.get(index), theirs.get(index)) else {
                 let closed = [ours.len(), theirs.len()];
                 self.differs(&format!("{slot}: {request:?}: closed after answers: {closed:?}"));
             };
@@ -239,9 +257,10 @@ impl History {
     fn compare(&mut self, slot: usize, request: &Request, ours: &Answer, theirs: &Answer) {
         self.asked += 1;
         self.note(format!("{slot}: {request:?}\n    {ours:?}"));
+
         let owed = &mut self.slots[slot].owed;
-        if let Err(what) = self.comparison.check(owed, request, ours, theirs) {
-            let allowed = match what {
+        if let Err(difference) = self.comparison.check(owed, request, ours, theirs) {
+            let allowed = match difference {
                 Difference::Events => {
                     *owed = Owed::default();
                     None
@@ -249,27 +268,30 @@ impl History {
                 Difference::Answer(_) => Deviation::of(request, ours, theirs),
             };
             match allowed {
-                Some(Deviation { name, why, .. }) => {
-                    self.deviations.entry(name).or_insert((0, why)).0 += 1;
+                Some(Deviation { name, why: reason, .. }) => {
+                    self.deviations.entry(name).or_insert((0, reason)).0 += 1;
                 }
-                None => self.differs_here(&format!("{what}\n    {theirs:?} there")),
+                None => self.differs_here(&format!("{difference}\n    {theirs:?} there")),
             }
         }
+
         *self.errors.entry(theirs.err).or_default() += 1;
         self.events += theirs.events.len() as u64;
-        let learnt = match &ours.body {
+
+        let created_path = match &ours.body {
             Some(Response::Path(path)) if matches!(request, Request::Write(_)) => path,
             Some(Response::Created(created)) => &created.path,
             _ => return,
         };
-        self.generator.learn(learnt);
+        self.generator.learn(created_path);
     }
 
-    /// Waits until the slot's node has all writes of the other nodes.
+    /// Waits until the slot's node has applied all writes made through other nodes.
     fn barrier(&mut self, slot: usize) {
         if self.addresses[0].len() == 1 {
             return;
         }
+
         let request = Request::Sync("/".into());
         let sides = &mut self.slots[slot].sides;
         let [ours, theirs] =
@@ -280,21 +302,22 @@ impl History {
         }
     }
 
-    /// Sends bytes that are no valid request, and compares the answers.
-    fn ask_raw(&mut self, slot: usize, ask: Ask) {
+    /// Sends an invalid request to both systems and compares the responses.
+    fn ask_raw(&mut self, slot: usize, raw: Ask) {
         self.barrier(slot);
-        self.note(format!("{slot}: {ask:?}"));
+        self.note(format!("{slot}: {raw:?}"));
+
         let sides = &mut self.slots[slot].sides;
         let [ours, theirs] =
-            sides.each_mut().map(|side| side.connection().ask(std::slice::from_ref(&ask)));
+            sides.each_mut().map(|side| side.connection().ask(std::slice::from_ref(&raw)));
         match (&ours[..], &theirs[..]) {
-            // It is compared like a request whose answer has no body.
+            // Compare it as a ping, because the response has no body either.
             ([ours], [theirs]) => self.compare(slot, &Request::Ping, ours, theirs),
             _ => self.differs(&format!("{ours:?} here, {theirs:?} there")),
         }
     }
 
-    /// Waits until both servers have closed the connection of a slot.
+    /// Waits for both servers to close the slot's connection.
     fn is_cut_off(&mut self, slot: usize) {
         for side in &mut self.slots[slot].sides {
             side.connection().ends();
@@ -304,12 +327,16 @@ impl History {
 
     fn close(&mut self, slot: usize) {
         self.barrier(slot);
-        self.slots.iter_mut().for_each(|slot| slot.owed.unordered = true);
+        for other in &mut self.slots {
+            other.owed.unordered = true;
+        }
         self.ask_now(slot, &[Request::CloseSession]);
         self.is_cut_off(slot);
+
         if self.attached.is_multiple_of(2) {
             self.expired(slot);
         }
+
         for side in &mut self.slots[slot].sides {
             let last_zxid_seen = side.ticket.last_zxid_seen;
             side.ticket = ConnectRequest { last_zxid_seen, ..ConnectRequest::new(TIMEOUT_MS) };
@@ -317,7 +344,7 @@ impl History {
         self.connect(slot);
     }
 
-    /// Checks that the sessions of a slot have ended.
+    /// Checks that both systems reject the slot's connect request in the same way.
     fn expired(&mut self, slot: usize) {
         let opened = [0, 1].map(|side| {
             let ticket = &self.slots[slot].sides[side].ticket;
@@ -334,6 +361,7 @@ impl History {
             side.remember();
             side.ticket.password.replace(Data::new(&[9; 16]))
         });
+
         self.expired(slot);
         for (side, password) in self.slots[slot].sides.iter_mut().zip(passwords) {
             side.ticket.password = password;
@@ -341,15 +369,17 @@ impl History {
     }
 
     fn attach(&mut self, slot: usize, watches: SetWatches2) {
-        self.slots[slot].sides.iter_mut().for_each(Side::remember);
+        for side in &mut self.slots[slot].sides {
+            side.remember();
+        }
         self.connect(slot);
         self.ask(slot, &[Request::SetWatches2(watches)]);
     }
 
-    /// Compares everything that a session can read.
+    /// Walks the tree and compares everything that the session can read.
     fn walk(&mut self, slot: usize) {
-        let mut open = vec!["/".to_owned()];
-        while let Some(path) = open.pop() {
+        let mut pending = vec!["/".to_owned()];
+        while let Some(path) = pending.pop() {
             let watch = PathWatch { path: path.clone(), watch: false };
             let requests = [
                 Request::GetChildren2(watch.clone()),
@@ -357,16 +387,17 @@ impl History {
                 Request::GetAcl(path.clone()),
             ];
             self.ask(slot, &requests);
-            open.extend(self.children(slot, &path));
+            pending.extend(self.children(slot, &path));
         }
     }
 
     fn children(&mut self, slot: usize, path: &str) -> Vec<String> {
-        let ask = Ask::new(&Request::Read(ReadOp::children(path)));
-        let answers = self.slots[slot].sides[0].connection().ask(&[ask]);
-        let Some(Response::Names(names)) = &answers[0].body else { return Vec::new() };
+        let request = Ask::new(&Request::Read(ReadOp::children(path)));
+        let responses = self.slots[slot].sides[0].connection().ask(&[request]);
+        let Some(Response::Names(names)) = &responses[0].body else { return Vec::new() };
+
         let parent = if path == "/" { "" } else { path };
-        // The systems have different members.
+        // Skip the configuration znode, because the two systems have different members.
         let paths = names.iter().map(|name| format!("{parent}/{name}"));
         paths.filter(|path| path != "/zookeeper/config").collect()
     }
@@ -377,7 +408,7 @@ impl Side {
         self.connection.as_mut().expect("the slot is connected")
     }
 
-    /// Remembers the session and the zxid of the connection.
+    /// Saves the connection's session and last zxid for the next reconnect.
     fn remember(&mut self) {
         if let Some(connection) = &self.connection {
             self.ticket = connection.ticket.clone();
@@ -389,6 +420,7 @@ impl Side {
         self.connection = None;
     }
 
+    /// Encodes `request` for this system, filling in its own zxid for restored watches.
     fn ask_of(&self, request: &Request) -> Ask {
         let mut request = request.clone();
         if let Request::SetWatches2(watches) = &mut request {

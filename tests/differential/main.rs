@@ -1,20 +1,22 @@
-//! The comparison with ZooKeeper: one random history of requests, from several sessions, to both; every
-//! answer, stat and event must be the same, zxids and times apart. What may differ stands in `allowed.rs`, by
-//! name and with its reason.
+//! Differential tests against ZooKeeper.
 //!
-//! The history is a function of a seed. Each step is taken on both sides before the next one begins, so
-//! events have a determined place: those of a step reach every other session before that session's next
-//! answer.
+//! The same random history of requests from several sessions is sent to both systems. Every
+//! response, stat and event must match, apart from zxids and timestamps. `allowed.rs` lists the
+//! permitted differences, each with a name and a reason.
 //!
-//! The runs are the same every time: `ROOST_OPS` and `ROOST_SEED` change them;
-//! `ROOST_DIFFERENCES` lets them go on after the first. `ROOST_RIVAL=zookeeper` compares ZooKeeper with another ZooKeeper, which shows whether a
-//! difference is the test's own.
+//! The history is derived from a seed. Each step completes on both systems before the next one
+//! starts, so events have a well-defined position: a step's events reach every other session before
+//! that session's next response.
+//!
+//! Runs are deterministic. `ROOST_OPS` and `ROOST_SEED` change the history, and `ROOST_DIFFERENCES`
+//! lets a run continue past the first difference. `ROOST_RIVAL=zookeeper` compares ZooKeeper with a
+//! second ZooKeeper, which shows whether a difference is caused by the test itself.
 
 mod allowed;
 mod compare;
 mod connection;
 mod generate;
-// Not everything in it is used here.
+// These tests use only part of the blackbox harness.
 #[path = "../blackbox/harness.rs"]
 #[allow(dead_code)]
 mod harness;
@@ -38,18 +40,22 @@ fn three_nodes_answer_as_one_zookeeper_does() {
     compare(3, 2, 4_000);
 }
 
-/// Compares ZooKeeper with this many nodes of roost, with a history of this seed and length unless the environment sets others.
+/// Compares a roost cluster of `nodes` nodes with ZooKeeper, using a history of `ops` requests
+/// generated from `seed`. Environment variables can override both.
 fn compare(nodes: u64, seed: u64, ops: u64) {
     if !zookeeper_server::is_installed() {
         return;
     }
+
     let (seed, ops) = (from_env("ROOST_SEED", seed), from_env("ROOST_OPS", ops));
     println!("ROOST_SEED={seed} ROOST_OPS={ops}, nodes: {nodes}");
+
     let zookeeper = Server::zookeeper();
     let ours = match std::env::var("ROOST_RIVAL").as_deref() {
         Ok("zookeeper") => Server::zookeeper(),
         _ => Server::roost(nodes),
     };
+
     let differences_max = from_env("ROOST_DIFFERENCES", 1) as usize;
     let mut history = History::new(seed, &ours, &zookeeper, differences_max);
     history.run(ops);

@@ -1,4 +1,4 @@
-//! The two systems as processes, which end with their [`Server`].
+//! Runs the two systems as child processes, which are killed when their [`Server`] is dropped.
 
 use std::any::Any;
 use std::net::SocketAddr;
@@ -7,14 +7,14 @@ use super::connection::{RUNTIME, is_ready};
 use super::harness::{Cluster, Ports, eventually};
 use super::zookeeper_server::ZooKeeperServer;
 
-/// One system under test: addresses at which it speaks ZooKeeper's protocol.
+/// A system under test, with the addresses at which it serves the ZooKeeper protocol.
 pub(crate) struct Server {
     pub(crate) addresses: Vec<SocketAddr>,
     _processes: Box<dyn Any>,
 }
 
 impl Server {
-    /// Starts ZooKeeper with one server.
+    /// Starts a standalone ZooKeeper server.
     pub(crate) fn zookeeper() -> Server {
         let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
         let server = ZooKeeperServer::start(dir.path(), ports.get(0));
@@ -22,7 +22,7 @@ impl Server {
         Server::ready(addresses, (server, ports, dir))
     }
 
-    /// Starts a cluster of roost with this many nodes.
+    /// Starts a roost cluster of `nodes` nodes.
     pub(crate) fn roost(nodes: u64) -> Server {
         let port = |id: u64, ports: &Ports| ports.get(5 + u16::try_from(id).unwrap());
         let cluster = RUNTIME.block_on(Cluster::planned(1..=nodes, |node, ports| {
@@ -31,12 +31,13 @@ impl Server {
                 port(node.id, ports)
             );
         }));
+
         let addresses =
             (1..=nodes).map(|id| SocketAddr::from(([127, 0, 0, 1], port(id, &cluster.ports))));
         Server::ready(addresses.collect(), cluster)
     }
 
-    /// Waits until each address opens sessions.
+    /// Waits until a session can be opened at each address.
     fn ready(addresses: Vec<SocketAddr>, processes: impl Any) -> Server {
         for address in &addresses {
             let probe = async || is_ready(*address).await.then_some(());

@@ -11,8 +11,8 @@ fn record(data: &[u8], zxid: u64) -> Option<Record<'_>> {
 
 fn access(records: &[(AccessZnode<'_>, &str)]) -> Access {
     let mut access = Access::default();
-    for (place, data) in records {
-        access.follow(*place, record(data.as_bytes(), 1));
+    for (kind, data) in records {
+        access.follow(*kind, record(data.as_bytes(), 1));
     }
     access
 }
@@ -20,8 +20,8 @@ fn access(records: &[(AccessZnode<'_>, &str)]) -> Access {
 const REQUIRED: (AccessZnode<'_>, &str) = (AccessZnode::Logins, r#"{"required":true}"#);
 
 #[test]
-fn a_znode_is_a_record_by_its_path() {
-    for (path, place) in [
+fn path_determines_the_kind_of_record() {
+    for (path, kind) in [
         ("/roost/access/users/ann", Some(AccessZnode::User("ann"))),
         ("/roost/access/tokens/0", Some(AccessZnode::Token("0"))),
         ("/roost/access/grants/a", Some(AccessZnode::Grant("a"))),
@@ -31,29 +31,33 @@ fn a_znode_is_a_record_by_its_path() {
         ("/roost/access/other/a", None),
         ("/roost/accessible/users/a", None),
     ] {
-        assert_eq!(at(path), place, "{path}");
+        assert_eq!(at(path), kind, "{path}");
     }
+
     assert!(is_own("/roost/access") && is_own("/roost/access/x") && !is_own("/roost/accessible"));
 }
 
 #[test]
-fn everybody_may_do_everything_until_logins_are_required() {
+fn everything_is_allowed_until_authentication_is_required() {
     let mut access = access(&[]);
     assert!(access.may(&[], "/a", Right::Administer));
+
     access.follow(REQUIRED.0, record(REQUIRED.1.as_bytes(), 2));
     assert!(
         !access.may(&[], "/a", Right::Read)
             && access.may(&[id("super", "")], "/a", Right::Administer)
     );
-    // Whatever cannot be read does not open the cluster.
+
+    // An unparsable setting must not open up the cluster.
     access.follow(AccessZnode::Logins, record(b"{", 3));
     assert!(access.are_logins_required());
+
     access.follow(AccessZnode::Logins, None);
     assert!(!access.are_logins_required());
 }
 
 #[test]
-fn a_grant_holds_for_its_paths_its_users_and_lesser_rights() {
+fn grant_applies_to_its_paths_its_grantees_and_lesser_rights() {
     let access = access(&[
         REQUIRED,
         (AccessZnode::User("ann"), r#"{"groups":["web"]}"#),
@@ -65,6 +69,7 @@ fn a_grant_holds_for_its_paths_its_users_and_lesser_rights() {
         (AccessZnode::Grant("all"), r#"{"may":"read","pattern":"/public","to":["anyone"]}"#),
         (AccessZnode::Grant("cert"), r#"{"may":"operate","pattern":"/**","to":["x509:CN=ops"]}"#),
     ]);
+
     let (ann, bob, ops) = ([id("sasl", "ann")], [id("sasl", "bob")], [id("x509", "CN=ops")]);
     for (who, path, right, expected) in [
         (&ann[..], "/services/web/providers/a", Right::Register, true),
@@ -82,11 +87,13 @@ fn a_grant_holds_for_its_paths_its_users_and_lesser_rights() {
     ] {
         assert_eq!(access.may(who, path, right), expected, "{who:?} {right} {path}");
     }
+
     assert!(access.may_below(&ann, "/services/web", Right::Follow));
     assert!(!access.may_below(&ann, "/services", Right::Follow));
     assert!(!access.may_below(&[], "/public", Right::Read), "only the znode itself");
     assert!(access.leads_to(&ann, "/services", Right::Register));
     assert!(!access.leads_to(&bob, "/services", Right::Register));
+
     assert!(access.knows(&ann) && access.knows(&ops) && !access.knows(&[id("x509", "CN=eve")]));
     assert_eq!(access.rule(&ann, "/services/web", Right::Read), Some("web"));
     assert_eq!(
@@ -97,7 +104,7 @@ fn a_grant_holds_for_its_paths_its_users_and_lesser_rights() {
 }
 
 #[test]
-fn clients_that_may_read_the_same_have_the_same_patterns() {
+fn equivalent_read_permissions_yield_the_same_patterns() {
     let grant = |name, pattern: &str, to: &str| {
         let data = format!(r#"{{"may":"read","pattern":"{pattern}","to":["{to}"]}}"#);
         (AccessZnode::Grant(name), data)
@@ -113,15 +120,18 @@ fn clients_that_may_read_the_same_have_the_same_patterns() {
         grant("more", "/s/b/c", "user:eve"),
         grant("next", "/s/bc", "user:eve"),
     ];
+
     let users = ["ann", "bob", "eve"].map(|name| (AccessZnode::User(name), "{}"));
-    let grants = grants.iter().map(|(place, data)| (*place, data.as_str()));
+    let grants = grants.iter().map(|(kind, data)| (*kind, data.as_str()));
     let mut access = access(&users.into_iter().chain(grants).collect::<Vec<_>>());
+
     let readable = |access: &Access, name| {
         let wanted = |pattern: &Pattern| pattern.as_str().starts_with("/s");
         let authority = [id("sasl", name)];
         let found = access.readable(&authority, wanted);
         found.map(|found| found.into_iter().collect::<Vec<_>>().join(" "))
     };
+
     assert_eq!(readable(&access, "ann"), None);
     access.follow(REQUIRED.0, record(REQUIRED.1.as_bytes(), 2));
     for (name, patterns) in [("ann", "/s/**"), ("bob", "/s/**"), ("eve", "/s/b/** /s/bc")] {
@@ -130,7 +140,7 @@ fn clients_that_may_read_the_same_have_the_same_patterns() {
 }
 
 #[test]
-fn nothing_is_left_of_what_was_removed() {
+fn removing_all_records_leaves_an_empty_state() {
     let records = [
         (AccessZnode::User("ann"), "{}"),
         (AccessZnode::Token("0"), r#"{"user":"ann","hash":"x"}"#),
@@ -138,20 +148,22 @@ fn nothing_is_left_of_what_was_removed() {
         REQUIRED,
     ];
     let mut access = access(&records);
-    // A grant that is changed leaves nobody behind.
+
+    // Changing a grant revokes it from its former grantees.
     access.follow(
         AccessZnode::Grant("a"),
         record(br#"{"may":"read","pattern":"/a","to":["user:bob"]}"#, 2),
     );
     assert!(!access.may(&[], "/a", Right::Read));
-    for (place, _) in records {
-        access.follow(place, None);
+
+    for (kind, _) in records {
+        access.follow(kind, None);
     }
     assert_eq!(access, Access::default());
 }
 
 #[test]
-fn a_user_exists_for_all_versions_whatever_its_former_passwords_are() {
+fn invalid_former_passwords_do_not_invalidate_a_user() {
     for former in ["7", r#"["x"]"#, r#"[{"until_ms":"soon"}]"#] {
         let data = format!(r#"{{"groups":["web"],"former":{former}}}"#);
         let access = access(&[(AccessZnode::User("ann"), &data)]);
@@ -161,7 +173,7 @@ fn a_user_exists_for_all_versions_whatever_its_former_passwords_are() {
 }
 
 #[test]
-fn what_grants_nothing_is_refused_with_its_field() {
+fn invalid_grants_are_rejected_with_the_field_name() {
     for (data, field) in [
         (r#"{"pattern":"/**","to":["anyone"]}"#, "may"),
         (r#"{"may":"reed","pattern":"/**","to":["anyone"]}"#, "may"),
@@ -172,19 +184,22 @@ fn what_grants_nothing_is_refused_with_its_field() {
     ] {
         assert_eq!(super::Grant::parse(data.as_bytes()).unwrap_err().field, field, "{data}");
     }
+
     let grant =
         super::Grant::parse(br#"{"may":"Read","pattern":"/**","to":[" user:ann "],"new":1}"#);
     assert_eq!(grant.unwrap().to, [Who::User("ann".to_owned())]);
 }
 
 #[test]
-fn a_token_ends_with_its_user_also_if_the_name_is_used_again() {
+fn token_stays_invalid_when_its_users_name_is_reused() {
     let mut access = access(&[(AccessZnode::User("ann"), "{}")]);
     let token = br#"{"user":"ann","hash":"x"}"#;
     access.follow(AccessZnode::Token("0"), record(token, 2));
     assert!(access.token("0").is_some());
+
     access.follow(AccessZnode::User("ann"), None);
     assert!(access.token("0").is_none());
+
     access.follow(AccessZnode::User("ann"), record(b"{}", 3));
     assert!(access.token("0").is_none() && access.tokens().next().is_none());
 }

@@ -29,7 +29,7 @@ fn found(tree: &Tree, members: Vec<CheckedMember>) -> Vec<Finding> {
     examine(&Cluster { tree, authority: &[], now_ms: NOW_MS, obstacle: None, members })
 }
 
-/// Returns the one finding of this kind.
+/// Returns the only finding with `code`. Panics if there is not exactly one.
 fn one(findings: &[Finding], code: &str) -> Finding {
     let mut all = findings.iter().filter(|finding| finding.code == code);
     let first = all.next().unwrap_or_else(|| panic!("no {code} in {findings:#?}"));
@@ -38,24 +38,26 @@ fn one(findings: &[Finding], code: &str) -> Finding {
 }
 
 #[test]
-fn a_healthy_cluster_has_no_problem_but_what_nobody_has_set_up_yet() {
+fn healthy_cluster_only_reports_missing_setup() {
     let codes: Vec<String> =
         found(&Tree::new(), three()).into_iter().map(|finding| finding.code).collect();
     assert_eq!(codes, ["open", "backup"]);
 }
 
 #[test]
-fn an_old_backup_is_a_problem_and_a_recent_one_is_none() {
+fn old_backup_is_reported_and_recent_one_is_not() {
     let hour_ms = 3_600_000;
     let last = |age_ms: u64| {
         let record = LastBackup { at_ms: NOW_MS - age_ms, zxid: 1, plain: false };
         tree(&[("/roost", Vec::new()), ("/roost/backup", record.to_data())])
     };
+
     let old = one(&found(&last(72 * hour_ms), three()), "backup");
     assert_eq!(
         (old.urgency, old.message.as_str()),
         (Urgency::Warning, "the last backup is 72 hours old")
     );
+
     let recent = found(&last(25 * hour_ms), three());
     assert!(recent.iter().all(|finding| finding.code != "backup"), "{recent:?}");
 }
@@ -137,6 +139,7 @@ fn each_problem_of_a_node_is_found_and_names_the_node() {
             "35 % on node 2",
         ),
     ];
+
     for (gauges, code, urgency, text) in cases {
         let mut members = three();
         members[1] = member(2, facts(gauges));
@@ -147,20 +150,25 @@ fn each_problem_of_a_node_is_found_and_names_the_node() {
 }
 
 #[test]
-fn certificates_that_others_refuse_are_named_with_the_reason() {
+fn certificate_problems_are_reported_with_the_reason() {
     let mut members = three();
     let flaws = vec!["its certificate lacks roost-1".to_owned()];
     let refused_files = Some("the new certificate has expired".to_owned());
-    let of =
+    let issued_by =
         |authority: &str| Certificate { authority: authority.to_owned(), ..Default::default() };
-    let certificates =
-        [Certificate { flaws, ..of("aa") }, Certificate { refused_files, ..of("aa") }, of("bb")];
+    let certificates = [
+        Certificate { flaws, ..issued_by("aa") },
+        Certificate { refused_files, ..issued_by("aa") },
+        issued_by("bb"),
+    ];
+
     for (member, certificate) in members.iter_mut().zip(certificates) {
         let unusable = f64::from(u8::from(certificate.refused_files.is_some()));
         let facts = facts(&[("roost_tls_files_unusable", unusable)]);
         let facts = Facts { certificate: Some(certificate), ..facts };
         member.answer = FactsAnswer::Facts(Box::new(facts), 0);
     }
+
     let findings = found(&Tree::new(), members);
     for (code, text) in [
         ("certificate_names", "node 1 (its certificate lacks roost-1)"),
@@ -173,7 +181,7 @@ fn certificates_that_others_refuse_are_named_with_the_reason() {
 }
 
 #[test]
-fn refused_clients_are_a_finding_of_their_own_and_the_network_is_not_blamed() {
+fn rejected_clients_are_reported_and_blamed_for_lost_providers() {
     let tree = tree(&[
         ("/services", Vec::new()),
         ("/services/web", Vec::new()),
@@ -187,11 +195,13 @@ fn refused_clients_are_a_finding_of_their_own_and_the_network_is_not_blamed() {
         times,
         last_ms: NOW_MS - 120_000,
     };
+
     let mut members = three();
     for (member, times) in members.iter_mut().zip([3, 4]) {
         let facts = Facts { lost: lost(), refused: vec![refused(times)], ..facts(&[]) };
         member.answer = FactsAnswer::Facts(Box::new(facts), 0);
     }
+
     let findings = found(&tree, members);
     let message =
         "clients are refused: 10.0.0.5 (the password is wrong; 7 times, the last one 2 min ago)";
@@ -204,20 +214,23 @@ fn refused_clients_are_a_finding_of_their_own_and_the_network_is_not_blamed() {
 fn members_are_compared_with_each_other() {
     let mut members = three();
     let set = |value: &str| [("sessions.tick_ms".to_owned(), value.to_owned())].into();
-    let said = [("200", "1", 40), ("200", "2", -20), ("100", "1", -90_000)];
-    for (member, (tick_ms, version, ahead_ms)) in members.iter_mut().zip(said) {
+    let reports = [("200", "1", 40), ("200", "2", -20), ("100", "1", -90_000)];
+    for (member, (tick_ms, version, ahead_ms)) in members.iter_mut().zip(reports) {
         let facts = Facts { settings: set(tick_ms), version: version.to_owned(), ..facts(&[]) };
         member.answer = FactsAnswer::Facts(Box::new(facts), ahead_ms);
     }
     members[0].lag = Some(50_000);
+
     let findings = found(&Tree::new(), members);
     let settings = one(&findings, "settings");
     assert_eq!(
         settings.message,
         "sessions.tick_ms differs: 100 on node 3 and 200 on nodes 1 and 2"
     );
+
     let versions = one(&findings, "versions").message;
     assert_eq!(versions, "the nodes run different versions: 1 on nodes 1 and 3 and 2 on node 2");
+
     let clocks = one(&findings, "clocks");
     assert_eq!(
         (clocks.message.as_str(), &clocks.nodes[..]),
@@ -236,13 +249,14 @@ fn a_copy_of_a_node_is_reported_once_with_its_address() {
         let facts = Facts { copies: [(2, refused)].into(), ..facts(&[]) };
         member.answer = FactsAnswer::Facts(Box::new(facts), 0);
     }
+
     let copy = one(&found(&Tree::new(), members), "copy");
     assert_eq!((copy.urgency, &copy.nodes[..]), (Urgency::Warning, &[2][..]));
     assert!(copy.message.contains("copy of node 2 at 10.0.0.1 (1 min ago)"), "{copy:?}");
 }
 
 #[test]
-fn a_silent_node_is_critical_if_the_next_failure_stops_the_cluster() {
+fn unreachable_node_is_critical_if_the_next_failure_loses_the_quorum() {
     for (voters, urgency) in [(3, Urgency::Critical), (5, Urgency::Warning)] {
         let mut members: Vec<CheckedMember> =
             (1..=voters).map(|node| member(node, facts(&[]))).collect();
@@ -251,11 +265,13 @@ fn a_silent_node_is_critical_if_the_next_failure_stops_the_cluster() {
         assert_eq!((finding.urgency, &finding.nodes[..]), (urgency, &[2][..]), "{finding:?}");
         assert!(finding.message.contains("no route"), "{finding:?}");
     }
+
     let mut members = three();
     members[1].answer = FactsAnswer::Older;
     assert!(
         one(&found(&Tree::new(), members), "versions").message.contains("older version on node 2")
     );
+
     let two = found(&Tree::new(), three().split_off(1));
     assert!(one(&two, "voters").message.contains("2 voters"));
 }
@@ -266,14 +282,17 @@ fn a_cluster_without_writes_gets_the_advice_for_its_cause() {
         let (tree, obstacle) = (Tree::new(), Some(obstacle.to_owned()));
         examine(&Cluster { tree: &tree, authority: &[], now_ms: NOW_MS, obstacle, members })
     };
+
     let mut members = three();
     for member in &mut members[1..] {
         member.answer = FactsAnswer::Nothing("unreachable: no route".to_owned());
     }
+
     let findings = found("there is no leader", members);
     assert!(one(&findings, "no_writes").remedy.contains("start the nodes"));
     let mut down = findings.iter().filter(|finding| finding.code == "node_down");
     assert!(down.all(|finding| !finding.message.contains("If one more")), "{findings:?}");
+
     let findings = found("this node belongs to no cluster yet: run `roost status`", Vec::new());
     assert!(
         findings.len() == 1 && findings[0].remedy.contains("the message names"),
@@ -288,7 +307,7 @@ fn apply(tree: &mut Tree, seq: u64, op: Op) {
     assert!(matches!(&outcome, Outcome::Applied(applied) if applied.result.is_ok()), "{outcome:?}");
 }
 
-/// Returns a tree with these znodes.
+/// Builds a tree that contains `znodes`.
 fn tree(znodes: &[(&str, Vec<u8>)]) -> Tree {
     let mut tree = Tree::new();
     for (seq, (path, data)) in (1..).zip(znodes) {
@@ -308,12 +327,14 @@ fn services_that_lost_providers_are_named_and_those_without_any_come_first() {
         ("/services/web", empty()),
         ("/services/web/providers", empty()),
     ]);
+
     let mut members = three();
     for (member, providers) in members.iter_mut().zip([2, 5, 0]) {
         let lost = Lost { providers, last_ms: NOW_MS - 12 * 60_000 };
         let lost = [("/services/web/providers".to_owned(), lost)].into();
         member.answer = FactsAnswer::Facts(Box::new(Facts { lost, ..facts(&[]) }), 0);
     }
+
     let findings = found(&tree, members);
     let finding = &findings[0];
     assert_eq!(
@@ -333,10 +354,12 @@ fn large_znodes_are_found() {
         ("/closed", Vec::new()),
         ("/closed/large", vec![0; 900_000]),
     ]);
+
     let id = AclId::new("digest", "ann:x");
     let acl = vec![Acl { perms: Perms::ALL, id }];
     let path = ZnodePath::parse("/closed").unwrap();
     apply(&mut tree, 5, Op::SetAcl { path, acl, aversion: None });
+
     let message = one(&found(&tree, three()), "large_znode").message;
     assert!(message.ends_with(": /large"), "who may not list /closed learns nothing: {message}");
 }

@@ -1,12 +1,15 @@
-//! Explains what is wrong with the text of a configuration.
+//! Turns errors in the configuration file into user-friendly messages.
 
-/// Folds toml's message, which draws the place over several lines, into one that names the line and the key.
+/// Condenses toml's multi-line error, which draws the location, into a single line with the line
+/// number and the key.
 pub(super) fn one_line(text: &str, err: &toml::de::Error) -> String {
     let message = plain(err.message()).replace('\n', "; ");
     let Some(span) = err.span() else { return message };
+
     let before = &text[..span.start.min(text.len())];
     let number = before.matches('\n').count();
     let line = text.lines().nth(number).unwrap_or_default();
+
     let is_section = |line: &&str| line.starts_with('[');
     let section = before.lines().map(str::trim).rfind(is_section).unwrap_or_default();
     let section = section.trim_matches(['[', ']']);
@@ -15,10 +18,11 @@ pub(super) fn one_line(text: &str, err: &toml::de::Error) -> String {
         Some((key, _)) => format!("{section}.{}: ", key.trim()),
         None => String::new(),
     };
+
     format!("line {}: {key}{message}", number + 1)
 }
 
-/// Replaces the name of a type at the end of a message by what people write.
+/// Replaces the Rust type name at the end of `message` with a description of what to write.
 fn plain(message: &str) -> String {
     let Some((rest, name)) = message.rsplit_once(", expected ") else { return message.to_owned() };
     let expected = match name {

@@ -1,6 +1,7 @@
-//! The configuration of a node: a TOML file that is checked completely before the node starts.
+//! A node's configuration, which is a TOML file that is fully validated before the node starts.
 //!
-//! Unknown keys are errors. Only `server` reads the configuration and passes its values on.
+//! Unknown keys are errors. Only `server` reads the configuration, and passes its values on to the
+//! other modules.
 
 mod mistake;
 
@@ -23,60 +24,62 @@ use crate::values;
 
 use mistake::one_line;
 
-/// Declares the interfaces by the names of their folders, which are also the names of their sections.
+/// Declares `Config` with one section per protocol. A protocol's section has the same name as its
+/// folder.
 macro_rules! interfaces {
     ($($name:ident $page:literal)+) => {
-        /// What never changes about each interface for clients of other registries.
+        /// The static description of each protocol that serves other registries' clients.
         pub const INTERFACES: &[&About] = &[$(&crate::$name::ABOUT),+];
 
-        /// The whole file. `config/` holds commented examples of every key.
+        /// The entire configuration file. `config/` contains commented examples of every key.
         #[derive(Clone, Debug, Deserialize)]
         #[serde(deny_unknown_fields)]
         pub struct Config {
-            /// Id and data directory.
+            /// The node's ID and data directory.
             pub node: NodeConfig,
-            /// The HTTP interface.
+            /// The HTTP API listener.
             pub http: HttpConfig,
-            /// The interface for other nodes.
+            /// The listener for other nodes.
             pub peer: PeerConfig,
             $(
-                /// An interface for clients of other registries.
+                /// A listener for another registry's clients.
                 #[serde(default)]
                 pub $name: crate::$name::Section,
             )+
-            /// Certificates.
+            /// TLS certificates.
             #[serde(default)]
             pub tls: TlsConfig,
             /// Settings that all nodes of the cluster share.
             pub cluster: ClusterConfig,
-            /// Timing of consensus.
+            /// Raft timing and snapshots.
             #[serde(default)]
             pub raft: RaftConfig,
-            /// Sessions.
+            /// Session timeouts.
             #[serde(default)]
             pub sessions: SessionsConfig,
-            /// Znodes that are deleted automatically.
+            /// Cleanup of container and TTL znodes.
             #[serde(default)]
             pub znodes: ZnodesConfig,
-            /// Networks that the node may probe.
+            /// Which addresses the node may probe.
             #[serde(default)]
             pub probe: ProbeConfig,
-            /// The superuser.
+            /// The superuser and the initial administrator.
             #[serde(default)]
             pub access: AccessConfig,
-            /// What happens to services.
+            /// Incident notifications.
             #[serde(default)]
             pub incidents: IncidentsConfig,
             /// The audit log.
             #[serde(default)]
             pub audit: AuditConfig,
-            /// Logs.
+            /// Logging.
             #[serde(default)]
             pub log: LogConfig,
         }
 
         impl Config {
-            /// Returns the interfaces for clients of other registries, in the order of [`INTERFACES`].
+            /// Returns the configuration of each protocol for other registries' clients, in the
+            /// order of [`INTERFACES`].
             pub fn interfaces(&self) -> Vec<Configured<'_>> {
                 vec![$({
                     let section = &self.$name;
@@ -84,18 +87,21 @@ macro_rules! interfaces {
                 }),+]
             }
 
-            /// Closes the interface of a section, whatever address it has.
+            /// Disables the listener of the protocol `section`, regardless of its configured
+            /// address.
             pub fn close(&mut self, section: &str) {
                 $(if section == stringify!($name) {
                     self.$name.listen = None;
                 })+
             }
 
-            /// Opens the ports for clients on all addresses of this machine.
+            /// Makes all client listeners bind to every address of this machine.
             pub fn listen_everywhere(&mut self) {
                 let open = |listen: &mut SocketAddr| listen.set_ip(Ipv4Addr::UNSPECIFIED.into());
                 open(&mut self.http.listen);
-                $(self.$name.listen.iter_mut().for_each(open);)+
+                $(if let Some(listen) = &mut self.$name.listen {
+                    open(listen);
+                })+
             }
         }
     };
@@ -103,16 +109,17 @@ macro_rules! interfaces {
 
 with_interfaces!(interfaces);
 
-/// Shortest secret of a cluster.
+/// The minimum length of the cluster secret.
 const SECRET_BYTES_MIN: usize = 16;
 
 /// `[node]`
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
-    /// 1..=255. No other member of the cluster may ever have had it.
+    /// The node ID, from 1 to 255. It must never have been used by another member of the cluster.
     pub id: NodeId,
-    /// Where log and snapshots live; created when missing. Relative to the working directory.
+    /// The directory for the Raft log and snapshots, which is created if necessary. A relative path
+    /// is resolved against the working directory.
     #[serde(deserialize_with = "values::path")]
     pub data_dir: PathBuf,
 }
@@ -121,19 +128,20 @@ pub struct NodeConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HttpConfig {
-    /// Address and port to listen on.
+    /// The IP address and port to listen on.
     #[serde(deserialize_with = "values::address")]
     pub listen: SocketAddr,
     /// Whether clients use TLS. Has no effect without a certificate.
     #[serde(default)]
     pub tls: TlsMode,
-    /// Web pages that may change the cluster, besides the pages of this machine and of the members.
+    /// Additional web origins whose pages may modify the cluster. Pages served by this machine or
+    /// by a member always may.
     #[serde(default, deserialize_with = "origins")]
     pub origins: Vec<WebOrigin>,
 }
 
-fn origins<'de, D: Deserializer<'de>>(texts: D) -> Result<Vec<WebOrigin>, D::Error> {
-    values::all(texts, |text| {
+fn origins<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<WebOrigin>, D::Error> {
+    values::all(deserializer, |text| {
         WebOrigin::parse(text).ok_or_else(|| {
             format!("{text:?} is not the origin of a web page: write it as https://HOST or https://HOST:PORT")
         })
@@ -144,10 +152,10 @@ fn origins<'de, D: Deserializer<'de>>(texts: D) -> Result<Vec<WebOrigin>, D::Err
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerConfig {
-    /// Address and port to listen on.
+    /// The IP address and port to listen on.
     #[serde(deserialize_with = "values::address")]
     pub listen: SocketAddr,
-    /// Whether nodes use TLS with each other. Needs `tls.ca`.
+    /// Whether connections between nodes use TLS. Requires `tls.ca`.
     #[serde(default = "off")]
     pub tls: TlsMode,
 }
@@ -160,16 +168,17 @@ fn off() -> TlsMode {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsConfig {
-    /// PEM file with the node's certificate. There is no TLS if this is empty.
+    /// The PEM file with the node's certificate. If empty, TLS is disabled.
     #[serde(deserialize_with = "values::path")]
     pub certificate: PathBuf,
-    /// PEM file with the key of the certificate.
+    /// The PEM file with the certificate's private key.
     #[serde(deserialize_with = "values::path")]
     pub key: PathBuf,
-    /// PEM file with the authorities of client certificates. Clients need none if this is empty. Health checks with TLS trust them, too.
+    /// The PEM file with the CAs that issue client certificates. If empty, clients need no
+    /// certificate. TLS health checks also trust these CAs.
     #[serde(deserialize_with = "values::path")]
     pub ca: PathBuf,
-    /// Whether clients with TLS need a certificate.
+    /// Whether TLS clients must present a certificate.
     pub client_certificate_required: bool,
 }
 
@@ -177,9 +186,11 @@ pub struct TlsConfig {
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterConfig {
-    /// The secret by which nodes know each other; the same on all of them, at least 16 characters.
+    /// The shared secret with which nodes authenticate each other. It must be the same on all
+    /// nodes, and at least 16 characters long.
     pub secret: String,
-    /// A second secret that the node accepts from others while the cluster's secret is replaced. None when empty.
+    /// A second secret that the node accepts from other nodes while the cluster secret is being
+    /// rotated. Empty for none.
     #[serde(default)]
     pub other_secret: String,
 }
@@ -191,6 +202,7 @@ impl ClusterConfig {
         let too_short =
             "must have at least 16 characters: use the output of `openssl rand -hex 32`";
         let ClusterConfig { secret, other_secret: other } = self;
+
         ensure!(secret.len() >= SECRET_BYTES_MIN, "cluster.secret: {too_short}");
         let is_long_enough = other.is_empty() || other.len() >= SECRET_BYTES_MIN;
         ensure!(is_long_enough, "cluster.other_secret: {too_short}");
@@ -205,16 +217,20 @@ impl ClusterConfig {
 section! {
     /// `[raft]`
     pub struct RaftConfig {
-        /// How often the leader shows that it lives, ms.
+        /// The interval between the leader's heartbeats, in ms.
         pub heartbeat_ms: u64 = Options::default().heartbeat_ms,
-        /// Shortest time after a failed election before a node stands again, ms.
+        /// The minimum time that a node waits after a failed election before it starts another, in
+        /// ms.
         pub election_ms_min: u64 = Options::default().election_ms_min,
-        /// Longest, ms; also the length of the leader's lease, after which a silent leader is replaced.
+        /// The maximum time that a node waits after a failed election, in ms. This is also the
+        /// length of the leader's lease, after which an unresponsive leader is replaced.
         pub election_ms_max: u64 = Options::default().election_ms_max,
-        /// Bytes of log after which a snapshot is taken (or as many as the state has, if that is more).
+        /// The log size that triggers a snapshot, in bytes. If the state is larger than this, its
+        /// size is used instead.
         #[serde(deserialize_with = "values::bytes")]
         pub snapshot_log_bytes: u64 = 64 << 20,
-        /// Log entries kept behind a snapshot for followers that are a little behind.
+        /// The number of log entries retained before a snapshot, so that slightly lagging followers
+        /// can catch up from the log.
         pub log_entries_kept: u64 = Options::default().log_entries_kept,
     }
 }
@@ -222,11 +238,12 @@ section! {
 section! {
     /// `[sessions]`
     pub struct SessionsConfig {
-        /// Granularity of expiry, ms: a session ends at most this much late.
+        /// The granularity of session expiry, in ms. A session expires at most this long after its
+        /// timeout.
         pub tick_ms: u64 = 200,
-        /// Shortest timeout a client can get, ms.
+        /// The minimum session timeout that a client can get, in ms.
         pub timeout_ms_min: u32 = SESSION_TIMEOUT_MS_MIN,
-        /// Longest, ms.
+        /// The maximum session timeout that a client can get, in ms.
         pub timeout_ms_max: u32 = SESSION_TIMEOUT_MS_MAX,
     }
 }
@@ -234,10 +251,11 @@ section! {
 section! {
     /// `[znodes]`
     pub struct ZnodesConfig {
-        /// How often the leader looks for containers that have been empty for long enough and for TTL znodes whose time is over, ms.
-        /// Source: ZooKeeper `znode.container.checkIntervalMs`.
+        /// How often the leader checks for containers that have been empty long enough and for
+        /// expired TTL znodes, in ms. Equivalent to ZooKeeper's `znode.container.checkIntervalMs`.
         pub check_interval_ms: u64 = 200,
-        /// How long a container stays after it has lost its last child, ms. ZooKeeper deletes it at the next check.
+        /// How long a container is kept after its last child is deleted, in ms. ZooKeeper deletes
+        /// it at the next check.
         pub container_empty_ms: u64 = CONTAINER_EMPTY_MS,
     }
 }
@@ -245,9 +263,11 @@ section! {
 section! {
     /// `[probe]`
     pub struct ProbeConfig {
-        /// Whether this node may ask clients at their own addresses whether their programs are still there.
+        /// Whether this node may probe clients at their own addresses to check that their processes
+        /// are still running.
         pub clients: bool = true,
-        /// Networks in which this node may probe providers, where a policy or a check of a Consul client says so; none when empty.
+        /// The networks in which this node may probe providers, when a policy or a Consul check
+        /// requests it. If empty, no such probes are sent.
         #[serde(deserialize_with = "values::networks")]
         pub networks: Vec<Network> = Vec::new(),
     }
@@ -257,32 +277,36 @@ section! {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccessConfig {
-    /// Name and password of the superuser, who bypasses all access control lists. There is none if this is empty.
+    /// The name and password digest of the superuser, who bypasses all ACLs. If empty, there is no
+    /// superuser.
     #[serde(deserialize_with = "super_digest")]
     pub super_digest: Option<SuperDigest>,
-    /// The first administrator of a new cluster. A cluster without one is open if this is empty.
+    /// The initial administrator of a new cluster. If empty, a cluster that has no administrator
+    /// does not require authentication.
     #[serde(deserialize_with = "administrator")]
     pub administrator: Option<Founder>,
 }
 
-fn administrator<'de, D: Deserializer<'de>>(text: D) -> Result<Option<Founder>, D::Error> {
-    values::optional(text, str::parse)
+fn administrator<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Founder>, D::Error> {
+    values::optional(deserializer, str::parse)
 }
 
-fn super_digest<'de, D: Deserializer<'de>>(text: D) -> Result<Option<SuperDigest>, D::Error> {
-    values::optional(text, SuperDigest::parse)
+fn super_digest<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<SuperDigest>, D::Error> {
+    values::optional(deserializer, SuperDigest::parse)
 }
 
 section! {
     /// `[audit]`
     pub struct AuditConfig {
-        /// The file, relative to the data directory. None when empty.
+        /// The audit log file, relative to the data directory. If empty, no file is written.
         #[serde(deserialize_with = "values::path")]
         pub path: PathBuf = "audit.log".into(),
-        /// At this size it is put aside, bytes.
+        /// The size at which the file is rotated, in bytes.
         #[serde(deserialize_with = "values::bytes")]
         pub bytes_max: u64 = 16 << 20,
-        /// How many older ones are kept.
+        /// The number of rotated files to keep.
         pub files_kept: u32 = 4,
     }
 }
@@ -290,7 +314,8 @@ section! {
 section! {
     /// `[incidents]`
     pub struct IncidentsConfig {
-        /// URL of a chat or pager that hears when an incident begins and ends. None when empty.
+        /// The URL of a chat or pager webhook that is called when an incident starts and when it is
+        /// resolved. Empty for none.
         pub webhook: String = String::new(),
     }
 }
@@ -298,20 +323,21 @@ section! {
 section! {
     /// `[log]`
     pub struct LogConfig {
-        /// What to log, as in `RUST_LOG`: `info`, `roost=debug`, …
+        /// The log filter, in `RUST_LOG` syntax, such as `info` or `roost=debug`.
         pub filter: String = "info,openraft=warn,sled=warn".into(),
     }
 }
 
 impl Config {
-    /// Reads and checks a file. The error is one line that names the file, the place and what is wrong.
+    /// Reads and validates a configuration file. Fails with a one-line message that gives the file,
+    /// the location and the problem.
     pub fn load(path: &Path) -> Result<Config, String> {
         let text = std::fs::read_to_string(path)
             .map_err(|err| format!("cannot read the configuration {}: {err}", path.display()))?;
-        Config::parse(&text).map_err(|why| format!("{}: {why}", path.display()))
+        Config::parse(&text).map_err(|reason| format!("{}: {reason}", path.display()))
     }
 
-    /// Checks the text of a configuration file.
+    /// Parses and validates the text of a configuration file.
     pub fn parse(text: &str) -> Result<Config, String> {
         let config: Config = toml::from_str(text).map_err(|err| one_line(text, &err))?;
         config.check()?;
@@ -325,15 +351,17 @@ impl Config {
             ("znodes.check_interval_ms", znodes.check_interval_ms, 20, 3_600_000),
             ("sessions.tick_ms", sessions.tick_ms, 20, 10_000),
         ] {
-            let is_within = (min..=max).contains(&value);
-            ensure!(is_within, "{key}: {value} is not between {min} and {max}");
+            let is_in_range = (min..=max).contains(&value);
+            ensure!(is_in_range, "{key}: {value} is not between {min} and {max}");
         }
+
         self.cluster.check()?;
         self.check_tls()?;
         for interface in self.interfaces() {
             let name = interface.about.name;
-            interface.section.check().map_err(|why| format!("{name}.{why}"))?;
+            interface.section.check().map_err(|reason| format!("{name}.{reason}"))?;
         }
+
         ensure!(
             (10..=raft.election_ms_min / 3).contains(&raft.heartbeat_ms),
             "raft.heartbeat_ms: must be at least 10 and at most a third of election_ms_min"
@@ -346,12 +374,14 @@ impl Config {
             raft.snapshot_log_bytes >= 1 << 20,
             "raft.snapshot_log_bytes: must be at least 1 MiB (1048576)"
         );
+
         ensure!(
             znodes.container_empty_ms <= TTL_MS_MAX,
             "znodes.container_empty_ms: must be at most {TTL_MS_MAX}"
         );
         ensure!(audit.bytes_max >= 1 << 16, "audit.bytes_max: must be at least 65536");
         ensure!(audit.files_kept <= 1_000, "audit.files_kept: must be at most 1000");
+
         let timeouts_ms = 2 * sessions.tick_ms..=sessions.timeout_ms_max.into();
         ensure!(
             timeouts_ms.contains(&sessions.timeout_ms_min.into())
@@ -363,13 +393,13 @@ impl Config {
 }
 
 impl Config {
-    /// Returns the names and the addresses of the interfaces that are open.
+    /// Returns the name and address of each enabled listener for other registries' clients.
     pub fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
         let interfaces = self.interfaces().into_iter();
-        interfaces.filter_map(|it| Some((it.about.name, it.listen?))).collect()
+        interfaces.filter_map(|interface| Some((interface.about.name, interface.listen?))).collect()
     }
 
-    /// Returns what several interfaces show to their clients.
+    /// Returns the settings that several protocols expose to their clients.
     pub fn common(&self) -> Common {
         Common {
             datacenter: self.consul.datacenter.clone(),
@@ -382,6 +412,7 @@ impl Config {
     fn check_tls(&self) -> Result<(), String> {
         let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
         let TlsConfig { certificate, key, ca, client_certificate_required } = &self.tls;
+
         ensure!(
             is_set(certificate) == is_set(key),
             "tls.key: tls.certificate and tls.key belong together: set both or none"
@@ -394,7 +425,9 @@ impl Config {
             self.peer.tls == TlsMode::Off || is_set(certificate) && is_set(ca),
             "peer.tls: needs tls.certificate, tls.key and tls.ca"
         );
-        let others = self.interfaces().into_iter().map(|it| (it.about.name, it.tls));
+
+        let others =
+            self.interfaces().into_iter().map(|interface| (interface.about.name, interface.tls));
         for (name, mode) in [("http", self.http.tls)].into_iter().chain(others) {
             ensure!(
                 mode != TlsMode::Required || is_set(certificate),
@@ -422,13 +455,15 @@ mod tests {
     "#;
 
     #[test]
-    fn the_least_configuration_is_enough() {
+    fn minimal_configuration_is_valid() {
         let config = Config::parse(GOOD).unwrap();
         assert_eq!((config.peer.listen.port(), config.sessions.tick_ms), (7081, 200));
         assert!(config.cluster.other_secret.is_empty());
+
         let sizes = "[raft]\nsnapshot_log_bytes = \"32MiB\"\n[audit]\nbytes_max = 65536\n[cluster]";
         let config = Config::parse(&GOOD.replace("[cluster]", sizes)).unwrap();
         assert_eq!((config.raft.snapshot_log_bytes, config.audit.bytes_max), (32 << 20, 65_536));
+
         let both = GOOD.to_owned() + "other_secret = \"fedcba9876543210\"";
         let shown = format!("{:?}", Config::parse(&both).unwrap());
         let secrets = ["0123456789abcdef", "fedcba9876543210"];
@@ -436,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_place_in_one_line() {
+    fn errors_give_their_location_in_one_line() {
         for (from, to, named) in [
             ("id = 1", "id = 0", "node.id"),
             ("id = 1", "id = \"x\"", "line 3"),

@@ -1,4 +1,5 @@
-//! The client that sends a request: its identities, its session, and how its writes become transactions.
+//! The client that sends a request: its identities, its session, and how its writes become
+//! transactions.
 
 use subtle::ConstantTimeEq;
 
@@ -13,7 +14,7 @@ use crate::services::follow::{Selection, view};
 use crate::types::{AclId, Code, Op, Password, SessionId, Zxid};
 use crate::watch::turn_of;
 
-/// The token of a session: its id and its password.
+/// A session token, which consists of the session's ID and password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) session: SessionId,
@@ -24,11 +25,13 @@ impl Token {
     /// Parses `0x<16 hex digits>.<32 hex digits>`.
     pub(crate) fn parse(text: &str) -> Option<Token> {
         let (session, password) = text.split_once('.')?;
-        let hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
+
         let digits =
-            session.strip_prefix("0x").filter(|digits| digits.len() == 16 && hex(digits))?;
+            session.strip_prefix("0x").filter(|digits| digits.len() == 16 && is_hex(digits))?;
         let session = SessionId(u64::from_str_radix(digits, 16).ok()?);
-        if password.len() != 32 || !hex(password) {
+
+        if password.len() != 32 || !is_hex(password) {
             return None;
         }
         let password = u128::from_str_radix(password, 16).ok()?.to_be_bytes();
@@ -42,18 +45,22 @@ impl std::fmt::Display for Token {
     }
 }
 
+/// The authenticated client of a request.
 #[derive(Debug)]
 pub(crate) struct Caller {
     pub(crate) authority: Vec<AclId>,
-    /// The session whose token the request has; [`SessionId::NONE`] without a token.
+    /// The session whose token the request carries, or [`SessionId::NONE`] if it has none.
     pub(crate) session: SessionId,
     pub(crate) idempotency_key: Option<String>,
     pub(crate) login: Login,
 }
 
 impl Caller {
-    /// Returns the client of a request with these credentials. While no login is required, unknown tokens are ignored, because clients that
-    /// move from another registry still send its tokens. Errors: the client has to log in, or this node cannot know.
+    /// Authenticates the client of a request.
+    ///
+    /// While authentication is optional, unknown tokens are ignored, because clients that migrate
+    /// from another registry still send its tokens. Fails if the client must authenticate and has
+    /// not, or if this node cannot verify the credentials.
     pub(crate) async fn log_in(
         node: &Node,
         peer: Option<&Peer>,
@@ -64,10 +71,12 @@ impl Caller {
             Credentials::Token(token) => !is_open || node.access().user_of_token(token).is_some(),
             Credentials::Password(_) => true,
         });
+
         Caller::log_in_strictly(node, peer, credentials).await
     }
 
-    /// Like [`Caller::log_in`], but an unknown token is always refused: the clients of this protocol have none of another registry.
+    /// Like `authenticate`, but always rejects an unknown token. This is for protocols whose
+    /// clients have no tokens from another registry.
     pub(crate) async fn log_in_strictly(
         node: &Node,
         peer: Option<&Peer>,
@@ -76,18 +85,24 @@ impl Caller {
         let identified = identify(node, peer, credentials.clone()).await;
         check_login(node, peer, &identified, None)?;
         let authority = identified.0?;
+
         node.access().note_poll(&authority);
         let login = Login::new(node, &authority, credentials.as_ref());
         Ok(Caller { login, ..Caller::of(authority) })
     }
 
-    /// Returns a client with these identities, which has no session.
+    /// Creates a caller with the given identities and no session.
     pub(crate) fn of(authority: Vec<AclId>) -> Caller {
-        let (idempotency_key, login) = Default::default();
-        Caller { authority, session: SessionId::NONE, idempotency_key, login }
+        Caller {
+            authority,
+            session: SessionId::NONE,
+            idempotency_key: None,
+            login: Login::default(),
+        }
     }
 
-    /// Checks that the client may read or follow a service, which need not exist yet. A denial is written to the audit.
+    /// Checks that the client may read or subscribe to a service, which need not exist yet. A
+    /// denial is recorded in the audit log.
     pub(crate) fn admit(
         &self,
         node: &Node,
@@ -98,12 +113,12 @@ impl Caller {
         view::admit_follower(node, self, &node.local(), &selection, right)
     }
 
-    /// Returns the site whose clients share places with this one.
+    /// Returns the client network that the caller counts against for per-address limits.
     pub(crate) fn site(&self) -> ClientNetwork {
         ClientNetwork::named(address_of(&self.authority))
     }
 
-    /// Returns the session of the request. Error: it has none.
+    /// Returns the request's session. Fails if it has none.
     pub(crate) fn need_session(&self) -> Result<SessionId, ServiceError> {
         if self.session.is_none() {
             return Err(ServiceError::bad_arguments(
@@ -113,33 +128,35 @@ impl Caller {
         Ok(self.session)
     }
 
-    /// Returns the same client for another request, which has no idempotency key.
+    /// Returns the same client for a follow-up request, without the idempotency key.
     pub(crate) fn again(&self) -> Caller {
         Caller { session: self.session, ..Caller::of(self.authority.clone()) }
     }
 
-    /// Returns the registry as the author of a change that the caller may make.
+    /// Returns a caller with superuser rights, for a change that the registry makes on this
+    /// caller's behalf after checking its permissions.
     pub(crate) fn on_behalf(&self) -> Caller {
         let mut registry = self.again();
         registry.authority.push(superuser());
         registry
     }
 
-    /// Returns the same caller with the reason of its request for the audit. Error: the reason is too long.
+    /// Attaches the `reason` for the request, for the audit log. Fails if it is too long.
     pub(crate) fn saying(mut self, reason: Option<&str>) -> Result<Caller, ServiceError> {
         let reason = reason.unwrap_or_default();
         if reason.len() > REASON_BYTES_MAX {
-            let why = format!("reason has {} bytes: at most {REASON_BYTES_MAX}", reason.len());
-            return Err(ServiceError::bad_arguments(why));
+            let message = format!("reason has {} bytes: at most {REASON_BYTES_MAX}", reason.len());
+            return Err(ServiceError::bad_arguments(message));
         }
+
         if !reason.trim().is_empty() {
             self.authority.push(because(reason));
         }
         Ok(self)
     }
 
-    /// Returns the number that decides when the caller is notified: a hash of its session or address, so that it stays the same after
-    /// a reconnect.
+    /// Returns the number that determines the wave in which the caller is notified. It is a hash of
+    /// the session or address, so that it stays the same after a reconnect.
     pub(crate) fn turn(&self) -> u64 {
         match self.session.is_none() {
             true => turn_of(address_of(&self.authority).as_bytes()),
@@ -147,9 +164,11 @@ impl Caller {
         }
     }
 
-    /// Returns the transaction for one of several attempts, counted from 0, at one write of the client. Each attempt has its own
-    /// idempotency key, because a second attempt with the first key would only get the refusal of the first. If the client
-    /// repeats its request, it goes through the same keys and gets the same answer.
+    /// Builds the request for the zero-based `attempt` at one of the client's writes.
+    ///
+    /// Each attempt has its own idempotency key, because reusing the first key would only return
+    /// the first attempt's rejection. If the client repeats its request, it goes through the same
+    /// keys and gets the same response.
     pub(crate) fn request(&self, attempt: usize, op: Op) -> Request {
         let key = self.idempotency_key.as_ref();
         Request {
@@ -162,55 +181,72 @@ impl Caller {
     }
 }
 
-/// Separates a client's key from the number of the attempt. No header can contain this character, so no key of a client looks
-/// like the second attempt of another.
+/// Separates a client's idempotency key from the attempt number. A header cannot contain this
+/// character, so a client's key can never collide with a later attempt of another key.
 const ATTEMPT_MARK: char = '\u{1}';
-/// The bytes that the separator and the number need.
+/// The bytes reserved for the separator and the attempt number.
 const ATTEMPT_SUFFIX_BYTES: usize = 2;
 
-/// Returns an idempotency key of a client. Error: it is empty or too long. `what` is the name of the field.
-pub(crate) fn checked_key(key: &str, what: &str) -> Result<String, ServiceError> {
+/// Validates a client's idempotency key. Fails if it is empty or too long. `field` is the name to
+/// use in the error.
+pub(crate) fn checked_key(key: &str, field: &str) -> Result<String, ServiceError> {
     let max = IDEMPOTENCY_KEY_BYTES_MAX - ATTEMPT_SUFFIX_BYTES;
     if key.is_empty() || key.len() > max {
         return Err(ServiceError::bad_arguments(format!(
-            "{what} has {} bytes: it must have 1 to {max}",
+            "{field} has {} bytes: it must have 1 to {max}",
             key.len()
         )));
     }
     Ok(key.to_owned())
 }
 
-/// Returns the session of the caller's token, and notes that the session is alive. `what` is the name of the field with the token.
-pub(crate) async fn prove(node: &Node, text: &str, what: &str) -> Result<SessionId, ServiceError> {
-    let session = verify(node, text, what).await?;
+/// Verifies the caller's session token, records a heartbeat, and returns the session. `field` is
+/// the name to use in errors.
+pub(crate) async fn prove(node: &Node, text: &str, field: &str) -> Result<SessionId, ServiceError> {
+    let session = verify(node, text, field).await?;
     let session = session.map_err(|zxid| ServiceError::code(Code::SessionExpired).at(zxid))?;
-    // Such clients do not say what they have seen.
+
+    // These clients do not report the last zxid that they have seen.
     if node.sessions().end_unless_current(session, None).await? {
         return Err(ServiceError::code(Code::SessionExpired).at(node.local().zxid()));
     }
+
     node.sessions().touch(session);
     Ok(session)
 }
 
-/// Returns the session of a token after checking its password, or the zxid of a state without the session if it has ended. If
-/// this node does not know the session, another node may have opened it a moment ago; only a linearizable read can tell.
+/// Verifies a session token and returns its session. If the session has ended, the inner error is
+/// the zxid of a state without it.
+///
+/// If this node does not know the session, another node may have just opened it, which only a
+/// linearizable read can rule out.
 pub(crate) async fn verify(
     node: &Node,
     text: &str,
-    what: &str,
+    field: &str,
 ) -> Result<Result<SessionId, Zxid>, ServiceError> {
-    let wrong = || {
-        ServiceError::because(Code::AuthFailed, format!("{what} is not a valid token of a session"))
+    let invalid = || {
+        ServiceError::because(
+            Code::AuthFailed,
+            format!("{field} is not a valid token of a session"),
+        )
     };
-    let token = Token::parse(text).ok_or_else(wrong)?;
+    let token = Token::parse(text).ok_or_else(invalid)?;
+
     let mut tree = node.local();
     if tree.session(token.session).is_none() {
         tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
     }
     let Some(session) = tree.session(token.session) else { return Ok(Err(tree.zxid())) };
+
     if !bool::from(session.password()[..].ct_eq(&token.password[..])) {
-        // The password of a session from a backup may have been left out. For its client, the session has ended.
-        return if session.awaited_since().is_some() { Ok(Err(tree.zxid())) } else { Err(wrong()) };
+        // A backup may omit session passwords. From the client's point of view, such a restored
+        // session has ended.
+        return if session.awaited_since().is_some() {
+            Ok(Err(tree.zxid()))
+        } else {
+            Err(invalid())
+        };
     }
     Ok(Ok(token.session))
 }
@@ -220,11 +256,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_survives_its_text_and_nothing_else_parses() {
+    fn token_round_trips_and_malformed_tokens_are_rejected() {
         let token = Token { session: SessionId(0x0100_0000_0000_00ab), password: [0xf0; 16] };
         let text = token.to_string();
         assert_eq!(text, format!("0x01000000000000ab.{}", "f0".repeat(16)));
         assert_eq!(Token::parse(&text), Some(token));
+
         let password = "f0".repeat(16);
         for bad in [
             String::new(),
@@ -240,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idempotency_key_leaves_room_for_the_attempts() {
+    fn idempotency_key_reserves_space_for_the_attempt_number() {
         let max = IDEMPOTENCY_KEY_BYTES_MAX - ATTEMPT_SUFFIX_BYTES;
         assert!(checked_key(&"k".repeat(max), "the key").is_ok());
         for bad in [String::new(), "k".repeat(max + 1)] {

@@ -1,4 +1,7 @@
-//! Who sends a request: its address, its certificate, and its password or token. A long response ends with the login.
+//! Authenticates the sender of a request by its address, its certificate, and its password or
+//! token.
+//!
+//! A long-lived response ends when the credentials that it was started with become invalid.
 
 use serde_json::{Value, json};
 
@@ -9,26 +12,29 @@ use crate::services::{Caller, ServiceError, write};
 use crate::tree::Tree;
 use crate::types::{AclId, Code, CreateMode, Data, Error, SessionId, ZnodePath, Zxid};
 
-/// The identities of a client, or why it has none.
+/// A client's identities, or the reason that it could not be authenticated.
 #[derive(Clone, Debug)]
 pub(crate) struct Identified(pub(crate) Result<Vec<AclId>, ServiceError>);
 
 impl Identified {
-    /// Returns the identities. Error: `auth_failed` for wrong credentials, because the client expects to be authenticated, or why this
-    /// node cannot tell.
+    /// Returns the identities.
+    ///
+    /// Fails with `auth_failed` if the credentials are wrong, because the client expects to be
+    /// authenticated rather than treated as anonymous. Also fails if this node cannot verify them.
     pub(crate) fn authority(&self) -> Result<&[AclId], ServiceError> {
         self.0.as_deref().map_err(Clone::clone)
     }
 }
 
-/// Returns the identities of a client:
+/// Determines a client's identities:
 ///
 /// - its IP address, and the subject of its certificate;
-/// - the `digest` identity of its name and password, as ZooKeeper clients get it by `addauth digest name:password`, and `super` if
-///   the superuser has them;
-/// - the user whose password or token it has.
+/// - the `digest` identity of its name and password, which ZooKeeper clients get from
+///   `addauth digest name:password`, plus `super` if they are the superuser's;
+/// - the user whose password or token it presents.
 ///
-/// Where logins are required, only users and the superuser can log in with a name and a password.
+/// If authentication is required, only the name and password of a user or the superuser are
+/// accepted.
 pub(crate) async fn identify(
     node: &Node,
     peer: Option<&Peer>,
@@ -36,69 +42,82 @@ pub(crate) async fn identify(
 ) -> Identified {
     let authority: Vec<AclId> = peer.into_iter().flat_map(Peer::identities).collect();
     let Some(credentials) = credentials else { return Identified(Ok(authority)) };
+
     let address = peer.map_or("", |peer| &peer.address);
-    // Boxed, so that requests without a login, which are most, take little memory.
+    // Box the future, so that the majority of requests, which have no credentials, use little
+    // memory.
     Identified(Box::pin(log_in(node, address, authority, credentials)).await)
 }
 
-/// Returns the identities of a client with these credentials, which has some `authority` without them.
+/// Verifies `credentials`, and adds the identities that they establish to the connection's
+/// `authority`.
 async fn log_in(
     node: &Node,
     address: &str,
     mut authority: Vec<AclId>,
     credentials: Credentials,
 ) -> Result<Vec<AclId>, ServiceError> {
-    let failed = |why: &'static str| ServiceError::because(Code::AuthFailed, why);
+    let auth_failed = |message: &'static str| ServiceError::because(Code::AuthFailed, message);
     let user = match credentials {
-        // A node without a cluster knows no users. It answers only requests that need no login.
+        // A node that has not joined a cluster knows no users, and only serves requests that need
+        // no authentication.
         Credentials::Token(_) if node.cluster_id().is_none() => None,
         Credentials::Token(token) => {
             let user = node.access().log_in_by_token(address, &token).await?;
-            Some(user.ok_or_else(|| failed("the token is wrong, has expired or was revoked"))?)
+            Some(user.ok_or_else(|| auth_failed("the token is wrong, has expired or was revoked"))?)
         }
         Credentials::Password(text) => {
-            let proved = identity::of_password(&text, node.access().super_digest());
-            let proved = proved.map_err(|_| failed("the name and password are too long"))?;
-            let is_super = identity::is_super(&proved);
-            authority.extend(proved);
+            let identities = identity::of_password(&text, node.access().super_digest());
+            let identities =
+                identities.map_err(|_| auth_failed("the name and password are too long"))?;
+            let is_super = identity::is_super(&identities);
+            authority.extend(identities);
             let (name, password) = text.split_once(':').unwrap_or((&text, ""));
-            // A member without a state, as after a restore, does not know yet who its users are.
+
+            // A member that has no state yet, for example after a restore, does not know its users.
             if node.cluster_id().is_some() && !is_super {
                 node.present()?;
             }
-            let changed = || node.local().access().user(name).map(|user| user.changed);
-            let known = changed();
+
+            let user_version = || node.local().access().user(name).map(|user| user.changed);
+            let known_version = user_version();
             let is_required = node.local().access().are_logins_required();
             if is_super {
                 node.access().pause_superuser(address, name).await;
             }
-            // Other names and passwords are only identities in access control lists, as in ZooKeeper. Wrong guesses of the
-            // superuser's password cause the same delays as those of a user's.
-            let is_name_of_super =
+
+            // Any other name and password is just an identity for ACLs, as in ZooKeeper. Wrong
+            // guesses at the superuser's password are throttled like those at a user's.
+            let is_super_name =
                 node.access().super_digest().is_some_and(|digest| digest.is_of(name));
             let mut is_user = !is_super
                 && (is_required
-                    || known.is_some()
-                    || is_name_of_super
+                    || known_version.is_some()
+                    || is_super_name
                     || node.access().founder() == Some(name))
                 && node.access().log_in(address, name, password).await?;
+
             if is_required && !is_super && !is_user {
-                // The password may be new, and this node may lag behind.
+                // The password may have just been changed, and this node may be lagging. Catch up,
+                // and try again if the user has changed.
                 node.read(Consistency::Linearizable, Zxid(0)).await?;
-                is_user =
-                    changed() != known && node.access().log_in(address, name, password).await?;
+                is_user = user_version() != known_version
+                    && node.access().log_in(address, name, password).await?;
                 if !is_user {
-                    return Err(failed("the name or the password is wrong"));
+                    return Err(auth_failed("the name or the password is wrong"));
                 }
             }
             is_user.then(|| name.to_owned())
         }
     };
-    authority.extend(user.map(|id| AclId { scheme: USER_SCHEME.to_owned(), id }));
+
+    if let Some(id) = user {
+        authority.push(AclId { scheme: USER_SCHEME.to_owned(), id });
+    }
     Ok(authority)
 }
 
-/// Returns the refusal of a client that has not logged in.
+/// Returns the error for a client that must authenticate and has not.
 pub(crate) fn no_login() -> ServiceError {
     ServiceError::because(
         Code::AuthFailed,
@@ -106,8 +125,11 @@ pub(crate) fn no_login() -> ServiceError {
     )
 }
 
-/// Checks where logins are required that a client has logged in, or may do something without a login. `needed` is the permission for
-/// the path `/` that a request about the whole node or cluster needs; the permissions for other paths are checked where they are used.
+/// If authentication is required, checks that the client has authenticated or that anonymous
+/// clients have some access.
+///
+/// `needed` is the permission on `/` that a request about the whole node or cluster requires.
+/// Permissions on other paths are checked where they are used.
 pub(crate) fn check_login(
     node: &Node,
     peer: Option<&Peer>,
@@ -116,42 +138,51 @@ pub(crate) fn check_login(
 ) -> Result<(), ServiceError> {
     let root = node.local();
     let access = root.access();
+
     if !access.are_logins_required() {
         let Some(founder) = node.access().founder() else { return Ok(()) };
         let authority = identified.authority()?;
         let is_founder = |id: &AclId| id.scheme == USER_SCHEME && id.id == founder;
-        return match authority.iter().any(is_founder) || identity::is_super(authority) {
-            true => Ok(()),
-            // Nobody else can do anything before the cluster exists.
-            false if needed == Some(Right::Administer) => Err(ServiceError::because(
+        if authority.iter().any(is_founder) || identity::is_super(authority) {
+            return Ok(());
+        }
+
+        // Nobody else can do anything before the cluster exists.
+        if needed == Some(Right::Administer) {
+            return Err(ServiceError::because(
                 Code::AuthFailed,
                 "this node belongs to no cluster yet, so the only login is the administrator in its configuration (access.administrator), with \
-                 the password that `roost prepare` has written. A restore brings back the present passwords. On the machine of the node, root \
-                 needs no login for it",
-            )),
-            false => Err(Error::NotInitialized.into()),
-        };
+         the password that `roost prepare` has written. A restore brings back the present passwords. On the machine of the node, root \
+         needs no login for it",
+            ));
+        }
+        return Err(Error::NotInitialized.into());
     }
+
     let authority = identified.authority()?;
-    let is_known = access.knows(authority);
-    let checked = match needed {
+    let is_authenticated = access.knows(authority);
+    let result = match needed {
         Some(right) => node.access().permit_at(SessionId::NONE, authority, "/", right),
-        _ if is_known || access.may_anywhere(authority, Right::Read) => Ok(()),
+        _ if is_authenticated || access.may_anywhere(authority, Right::Read) => Ok(()),
         _ => Err(Error::NotPermitted { why: String::new(), multi_index: None }),
     };
-    match checked {
-        Err(_) if !is_known => {
+
+    match result {
+        Err(_) if !is_authenticated => {
             let address = peer.map_or("", |peer| &peer.address);
             node.access().refuse_login(address, "the client has not logged in");
             Err(no_login())
         }
-        checked => Ok(checked?),
+        result => Ok(result?),
     }
 }
 
 impl Caller {
-    /// Creates a token for the user who has just logged in, for clients that send a token with each request. `None` if the client is no user,
-    /// and needs no login. Error: it needs one.
+    /// Issues a token for the user that has just authenticated, for clients that send a token with
+    /// each request.
+    ///
+    /// Returns `None` if the client is not a user and authentication is optional. Fails if
+    /// authentication is required.
     pub(crate) async fn new_token(
         &self,
         node: &Node,
@@ -160,7 +191,8 @@ impl Caller {
         self.new_token_with(node, ttl_s, json!({})).await
     }
 
-    /// Like [`Caller::new_token`], and also stores the fields of the object `record` with the token.
+    /// Like [`Caller::new_token`], and also stores the fields of the object `record` with the
+    /// token.
     pub(crate) async fn new_token_with(
         &self,
         node: &Node,
@@ -171,31 +203,36 @@ impl Caller {
             let is_required = node.local().access().are_logins_required();
             return if is_required { Err(no_login()) } else { Ok(None) };
         };
-        let (new, ttl_ms) = (node.access().new_token(), ttl_s * 1_000);
+
+        let (issued, ttl_ms) = (node.access().new_token(), ttl_s * 1_000);
         let expires_at_ms = node.wall_ms().saturating_add(ttl_ms);
-        let path = ZnodePath::parse(&format!("{TOKENS}/{}", new.id))?;
+        let path = ZnodePath::parse(&format!("{TOKENS}/{}", issued.id))?;
+
         record["user"] = json!(user);
-        record["hash"] = json!(new.hash);
+        record["hash"] = json!(issued.hash);
         record["expires_at_ms"] = json!(expires_at_ms);
         let data = Data::new(record.to_string().as_bytes());
+
         let plan =
             |tree: &Tree| Ok(tree.create_ops(&path, Some(data.clone()), CreateMode::Ttl(ttl_ms)));
-        // The registry issues it, so the user needs no permission for tokens.
+        // The registry issues the token, so the user needs no permission on tokens.
         write::change(node, &self.on_behalf(), plan).await?;
-        Ok(Some(new.token))
+        Ok(Some(issued.token))
     }
 }
 
-/// The login with which a client has sent its request. It ends when its user is removed, or its token is revoked or has expired.
+/// The credentials with which a client sent its request. They become invalid when the user is
+/// deleted, or when the token is revoked or expires.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Login {
-    /// The user, and the transaction that created it. A later user can have the same name.
+    /// The user's name and the zxid that created it, which distinguishes it from a later user with
+    /// the same name.
     user: Option<(String, Zxid)>,
     token: Option<String>,
 }
 
 impl Login {
-    /// Returns the login of a client with these identities, which it has by these credentials.
+    /// Records the user in `authority`, and the token if the client authenticated with one.
     pub(crate) fn new(
         node: &Node,
         authority: &[AclId],
@@ -212,7 +249,8 @@ impl Login {
         Login { user, token }
     }
 
-    /// Returns whether the login has ended. Without a user it never ends.
+    /// Returns whether the credentials have become invalid. This never happens to a client that is
+    /// not a user.
     pub(crate) fn has_ended(&self, node: &Node) -> bool {
         let tree = node.local();
         let is_removed = |(name, created): &(String, Zxid)| {

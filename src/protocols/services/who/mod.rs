@@ -1,9 +1,9 @@
-//! Who sends a request.
+//! Identifies the sender of a request.
 //!
 //! | file | task |
 //! |---|---|
 //! | `caller` | the client of a request, with its identities and its session |
-//! | `credentials` | the identities that its address, its certificate, and its password or token prove; when a login ends |
+//! | `credentials` | derives identities from a client's address, certificate, password or token, and detects when credentials become invalid |
 
 mod caller;
 mod credentials;

@@ -9,35 +9,42 @@ use crate::node::{HIDDEN_WITHOUT, Node};
 use crate::tree::Tree;
 use crate::types::{AclId, map_of};
 
-/// The services without an instance that gets traffic, each with the person who has caused it, if that is known, and the number of its
-/// instances that are concerned.
+/// The services without any instance that receives traffic. The key is the service and whoever
+/// caused the outage, if known. The value is the number of affected instances.
 pub(crate) type Outages = BTreeMap<(String, String), u64>;
 
-/// Returns all outages, as far as a client may know them. Those of services whose last provider has expired are missing, because the checkup
-/// finds them by what all nodes know. Cost: that of [`Fleet::of`].
+/// Returns all outages, hiding the names of services that the client may not see.
+///
+/// Services whose last provider has expired are excluded, because the checkup detects those from
+/// the reports of all nodes. The cost is that of `Fleet::new`.
 pub(crate) fn outages(
     node: &Node,
     tree: &Tree,
     authority: &[AclId],
-    glances: &OverviewCache,
+    overviews: &OverviewCache,
 ) -> Outages {
-    // A client that may not read the instances has to learn nevertheless that nobody calls them.
-    let all = [superuser()];
-    let fleet = Fleet::of(node, tree, &all, glances);
+    // Evaluate as the superuser, because even a client that may not read the instances needs to
+    // know about an outage.
+    let superuser_authority = [superuser()];
+    let fleet = Fleet::of(node, tree, &superuser_authority, overviews);
+
     let mut outages = Outages::new();
     for incident in fleet.incidents().into_iter().filter(|incident| incident.down > 0) {
-        // Removal protection can keep the registrations of programs that are gone. Nothing has expired then.
-        let kept = incident.instances.iter().filter(|path| tree.get(path.as_str()).is_some());
-        let kept: BTreeSet<&str> = kept.filter_map(|path| path.parent_str()).collect();
-        for (at, instances) in &incident.services {
-            let service = &fleet.services[*at];
+        // Removal protection can hold the registrations of dead providers, in which case nothing
+        // has expired.
+        let held = incident.instances.iter().filter(|path| tree.get(path.as_str()).is_some());
+        let held: BTreeSet<&str> = held.filter_map(|path| path.parent_str()).collect();
+
+        for (index, instances) in &incident.services {
+            let service = &fleet.services[*index];
             let mut lists = tree.services().lists(&service.namespace, &service.name).iter();
             let has_expired = service.providers == 0
                 && incident.cause != Cause::Removed
-                && !lists.any(|list| kept.contains(list.as_str()));
+                && !lists.any(|list| held.contains(list.as_str()));
             if service.condition != Condition::Down || has_expired {
                 continue;
             }
+
             let outage = if service.is_found(tree, authority) {
                 (service.full_name(), incident.because.set_by.clone().unwrap_or_default())
             } else {
@@ -49,15 +56,16 @@ pub(crate) fn outages(
     outages
 }
 
-/// Returns the problem for `roost doctor`.
+/// Converts `outages` into a finding for `roost doctor`.
 pub(crate) fn finding(outages: Outages) -> Option<Finding> {
-    let named = outages.into_iter().map(|((service, _), count)| {
+    let details = outages.into_iter().map(|((service, _), count)| {
         let text = format!("{service} ({count})");
         (service, text)
     });
-    let what = "services without an instance that gets traffic";
+
+    let summary = "services without an instance that gets traffic";
     let remedy = "run `roost incidents` as a user that may read them: it says why, and what to do";
-    about_services(Urgency::Critical, "no_traffic", what, map_of(named), remedy)
+    about_services(Urgency::Critical, "no_traffic", summary, map_of(details), remedy)
 }
 
 #[cfg(test)]
@@ -67,12 +75,14 @@ mod tests {
     use crate::types::{Op, SessionId};
 
     #[tokio::test]
-    async fn a_service_is_without_traffic_also_while_its_dead_instances_are_protected() {
+    async fn service_has_an_outage_while_its_dead_instances_are_held() {
         let (tree, session) = with_session();
-        let (mut tree, at) = (tree.with_all_features(), "/services/web/providers/a");
-        put(&mut tree, session, at, r#"{"host":"10.0.0.1","port":80}"#);
-        let instances = vec![(path(at), tree.get(at).unwrap().stat().czxid, None)];
+        let (mut tree, instance_path) = (tree.with_all_features(), "/services/web/providers/a");
+        put(&mut tree, session, instance_path, r#"{"host":"10.0.0.1","port":80}"#);
+        let instances =
+            vec![(path(instance_path), tree.get(instance_path).unwrap().stat().czxid, None)];
         apply(&mut tree, SessionId::NONE, Op::SetDead { instances, dead: true, term: 1 });
+
         let node = Node::holding(tree.clone()).await;
         let outages = outages(&node, &tree, &[], &OverviewCache::default());
         assert_eq!(outages.get(&("web".to_owned(), String::new())), Some(&1), "{outages:?}");

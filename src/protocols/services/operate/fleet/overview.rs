@@ -16,90 +16,98 @@ const VERSION: &str = "version";
 const OUT: &str = "out_of_service";
 const STARTING: &str = "starting";
 
-/// The instances of a service in a few numbers. Each instance counts once.
+/// A summary of a service's instances. Each instance is counted once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServiceOverview {
     pub(crate) instances: ServiceInstances,
-    /// How many of the instances that are out have reported this status by themselves.
+    /// The number of out-of-service instances that reported that status themselves.
     pub(crate) failed: u64,
     pub(crate) hosts: BTreeSet<String>,
-    /// The instances without a problem: their number, and how many have a label with this value.
+    /// The number of instances without a problem.
     pub(super) healthy: u64,
+
+    /// The number of those healthy instances for each label and value.
     pub(super) labels: BTreeMap<(&'static str, String), u64>,
-    /// Whether an instance will get traffic soon.
+    /// Whether any instance is starting, and so will receive traffic soon.
     pub(crate) is_starting: bool,
-    /// Whether an instance gets traffic, or will soon. Health does not matter, because consumers call unhealthy instances if there are no
-    /// others.
+    /// Whether any instance receives traffic or is starting. Health does not matter here, because
+    /// consumers fall back to unhealthy instances if there are no others.
     pub(crate) is_served: bool,
-    /// The latest change of a registration, ms since 1970.
+    /// When a registration last changed, in ms since the Unix epoch.
     pub(crate) changed_ms: u64,
 }
 
 impl ServiceOverview {
-    /// Returns the number of instances whose registrations could be read.
+    /// Returns the number of instances whose registrations could be parsed.
     pub(super) fn readable(&self) -> u64 {
         let ServiceInstances { up, suspect, unhealthy, moving, out, .. } = self.instances;
         up + suspect + unhealthy + moving + out
     }
 
-    /// Cost: O(instances).
+    /// Summarizes the instances of `service`. Runs in O(instances).
     fn of(service: &ServiceView<'_>) -> ServiceOverview {
-        let mut glance = ServiceOverview::default();
+        let mut overview = ServiceOverview::default();
         for (main, _) in service.instances().all {
-            // What an operator takes out is no failure.
+            // An instance that an operator has taken out of service has not failed.
             let is_failed = main.instance.status == OUT
                 && main.health.0 == Health::Healthy
                 && main.status_by != StatusSource::Operator;
             let (instance, health) = (main.instance, main.health.0);
-            let is_called = instance.wants_traffic();
+            let wants_traffic = instance.wants_traffic();
             let is_out = [STATUS_DEFAULT, OUT].contains(&&*instance.status);
-            glance.failed += u64::from(is_failed);
-            let group = match health {
-                // The view leaves out instances whose programs are gone.
-                Health::Unhealthy | Health::Gone => &mut glance.instances.unhealthy,
-                Health::Suspect => &mut glance.instances.suspect,
-                Health::Healthy if is_called => &mut glance.instances.up,
-                Health::Healthy if is_out => &mut glance.instances.out,
-                Health::Healthy => &mut glance.instances.moving,
+            overview.failed += u64::from(is_failed);
+
+            let counter = match health {
+                // The view omits dead instances, so `Gone` does not occur here.
+                Health::Unhealthy | Health::Gone => &mut overview.instances.unhealthy,
+                Health::Suspect => &mut overview.instances.suspect,
+                Health::Healthy if wants_traffic => &mut overview.instances.up,
+                Health::Healthy if is_out => &mut overview.instances.out,
+                Health::Healthy => &mut overview.instances.moving,
             };
-            *group += 1;
-            glance.is_starting |= instance.status == STARTING;
-            glance.is_served |= is_called || instance.status == STARTING;
-            glance.changed_ms = glance.changed_ms.max(main.stat.mtime_ms);
-            glance.hosts.insert(instance.host.clone());
+            *counter += 1;
+
+            overview.is_starting |= instance.status == STARTING;
+            overview.is_served |= wants_traffic || instance.status == STARTING;
+            overview.changed_ms = overview.changed_ms.max(main.stat.mtime_ms);
+            overview.hosts.insert(instance.host.clone());
+
             if health == Health::Healthy {
-                glance.healthy += 1;
+                overview.healthy += 1;
                 for label in LABELS {
                     if let Some(value) = instance.metadata.get(label) {
-                        *glance.labels.entry((label, value.clone())).or_default() += 1;
+                        *overview.labels.entry((label, value.clone())).or_default() += 1;
                     }
                 }
             }
+
             let version = instance.metadata.get(VERSION).or(instance.release.as_ref());
             if let Some(version) = version.filter(|version| !version.is_empty()) {
-                let share = glance.instances.versions.entry(version.clone()).or_default();
+                let share = overview.instances.versions.entry(version.clone()).or_default();
                 share.instances += 1;
-                if is_called && health != Health::Unhealthy {
+                if wants_traffic && health != Health::Unhealthy {
                     share.weight += u64::from(instance.weight);
                 }
             }
         }
-        glance
+
+        overview
     }
 }
 
 impl Fleet<'_> {
-    /// Returns the instances of a service by the values of a label. The ones without it have an empty value. Cost: O(problems of all
-    /// services).
+    /// Breaks down a service's instances by the value of `label`. Instances without the label are
+    /// counted under the empty string. Runs in O(problems of all services).
     pub(crate) fn by_label(
         &self,
         service: &ServiceCondition<'_>,
         label: &str,
     ) -> BTreeMap<String, LabelShare> {
         let mut shares: BTreeMap<String, LabelShare> = BTreeMap::new();
-        if let Some(glance) = &service.glance {
-            let mut unlabelled = glance.healthy;
-            for ((_, value), count) in glance.labels.iter().filter(|((name, _), _)| *name == label)
+        if let Some(overview) = &service.glance {
+            let mut unlabelled = overview.healthy;
+            for ((_, value), count) in
+                overview.labels.iter().filter(|((name, _), _)| *name == label)
             {
                 shares.entry(value.clone()).or_default().healthy = *count;
                 unlabelled -= count;
@@ -108,34 +116,39 @@ impl Fleet<'_> {
                 shares.entry(String::new()).or_default().healthy = unlabelled;
             }
         }
-        let is_lost = |one: &&InstanceProblem| {
-            std::ptr::eq(&self.services[one.service], service)
-                && matches!(one.cause, Cause::Died | Cause::Silent | Cause::Unhealthy)
+
+        let is_relevant = |candidate: &&InstanceProblem| {
+            std::ptr::eq(&self.services[candidate.service], service)
+                && matches!(candidate.cause, Cause::Died | Cause::Silent | Cause::Unhealthy)
         };
-        for trouble in self.troubles.iter().filter(is_lost) {
-            let value = self.claim(trouble).and_then(|claim| claim.labels.get(label).cloned());
+        for problem in self.troubles.iter().filter(is_relevant) {
+            let value = self.claim(problem).and_then(|claim| claim.labels.get(label).cloned());
             shares.entry(value.unwrap_or_default()).or_default().troubled += 1;
         }
+
         shares
     }
 }
 
-/// The glances of services, by what clients may read, so that only changed ones are read again.
+/// Caches service overviews separately for each set of read permissions, so that only changed
+/// services are read again.
 #[derive(Default)]
 pub(crate) struct OverviewCache(Mutex<HashMap<ViewerRights, Arc<Mutex<OverviewsByService>>>>);
 
-/// The patterns that a client may read (`None` for everything), and what access control lists say of it.
+/// The patterns that a client may read (`None` for everything), and its identities as far as ACLs
+/// are concerned.
 type ViewerRights = (Option<BTreeSet<String>>, BTreeSet<AclId>);
-/// By namespace and name, with the state of the lists.
+/// The cached overviews, keyed by namespace and service name.
 type OverviewsByService = HashMap<(Arc<str>, Arc<str>), CachedOverview>;
 
 #[derive(Clone)]
 struct CachedOverview {
+    /// The revision and checksum of the service's lists when the overview was computed.
     state: (Zxid, u64),
     glance: Arc<ServiceOverview>,
 }
 
-/// Reads the glances of one state of the tree.
+/// Provides the overviews of services for one client and one state of the tree.
 pub(super) struct OverviewReader<'a> {
     tree: &'a Tree,
     authority: &'a [AclId],
@@ -144,38 +157,42 @@ pub(super) struct OverviewReader<'a> {
 
 impl<'a> OverviewReader<'a> {
     pub(super) fn new(
-        glances: &OverviewCache,
+        overviews: &OverviewCache,
         tree: &'a Tree,
         authority: &'a [AclId],
     ) -> OverviewReader<'a> {
         let readable = tree.access().readable(authority, |_| true);
-        let readable = readable.map(|all| all.into_iter().map(str::to_owned).collect());
-        let reader: ViewerRights = (readable, tree.reads_as(authority));
-        let mut all = glances.0.lock();
-        if all.len() >= GLANCE_READERS_MAX && !all.contains_key(&reader) {
-            all.clear();
+        let readable = readable.map(|entries| entries.into_iter().map(str::to_owned).collect());
+        let rights: ViewerRights = (readable, tree.reads_as(authority));
+
+        let mut entries = overviews.0.lock();
+        if entries.len() >= GLANCE_READERS_MAX && !entries.contains_key(&rights) {
+            entries.clear();
         }
-        let known = all.entry(reader).or_default().clone();
-        drop(all);
-        let is_full = known.lock().len() >= STANDINGS_KNOWN_MAX;
+        let cache = entries.entry(rights).or_default().clone();
+        drop(entries);
+
+        let is_full = cache.lock().len() >= STANDINGS_KNOWN_MAX;
         if is_full {
-            known.lock().clear();
+            cache.lock().clear();
         }
-        OverviewReader { tree, authority, known }
+        OverviewReader { tree, authority, known: cache }
     }
 
-    /// Returns the glance of a service. `None` if the client may not read all of it.
+    /// Returns the overview of a service, or `None` if the client may not read all of it.
     pub(super) fn at(&self, namespace: &str, name: &str) -> Option<Arc<ServiceOverview>> {
         let selection = Selection::of(namespace, name);
         let service = ServiceView::of(self.tree, self.authority, selection).ok()?;
         let state = service.state(true);
+
         let key = (Arc::from(namespace), Arc::from(name));
-        let seen = self.known.lock().get(&key).cloned();
-        if let Some(seen) = seen.filter(|seen| seen.state == state) {
-            return Some(seen.glance);
+        let cached = self.known.lock().get(&key).cloned();
+        if let Some(cached) = cached.filter(|cached| cached.state == state) {
+            return Some(cached.glance);
         }
-        let glance = Arc::new(ServiceOverview::of(&service));
-        self.known.lock().insert(key, CachedOverview { state, glance: glance.clone() });
-        Some(glance)
+
+        let overview = Arc::new(ServiceOverview::of(&service));
+        self.known.lock().insert(key, CachedOverview { state, glance: overview.clone() });
+        Some(overview)
     }
 }

@@ -12,39 +12,54 @@ use crate::node::Node;
 use crate::policy::Kind;
 use crate::types::{NodeId, ZnodePath, map_of};
 
-/// The labels of places whose instances can be taken out together.
+/// The labels of locations whose instances can be taken out of service together.
 const PLACES: [&str; 3] = ["zone", "region", "rack"];
 const EVERYWHERE: &str = "/**";
+
+/// How long a suggested override takes a location out of service, in seconds.
 const OUT_S: u64 = 3_600;
+
+/// The maximum number of actions that are merged into one.
 const AT_ONCE_MAX: usize = 20;
-/// If an incident has left more services without instances, nobody has given them up.
+/// If an incident has left more services than this without instances, they were not decommissioned
+/// on purpose, so retiring them is not suggested.
 const RETIRED_MAX: usize = 3;
 
 impl Fleet<'_> {
-    /// Returns the node to bring back first: one of these silent members, if most programs of an incident were connected to them, or if it is
-    /// unknown where these were.
-    pub(crate) fn lost_node(&self, incident: &Incident, silent: &[NodeId]) -> Option<NodeId> {
-        let first = *silent.first()?;
-        let places = incident.sessions.iter().map(|session| self.tree.node_of(*session));
-        let lost = places.filter(|place| place.is_none_or(|node| silent.contains(&node)));
-        let are_most = 2 * lost.clone().count() > incident.sessions.len();
-        are_most.then(|| lost.flatten().next().unwrap_or(first))
+    /// Returns the node that should be brought back first, if the incident was probably caused by
+    /// the loss of a node.
+    ///
+    /// That is the case if most of the incident's sessions were connected to one of the
+    /// `unreachable` members, or to an unknown node.
+    pub(crate) fn lost_node(&self, incident: &Incident, unreachable: &[NodeId]) -> Option<NodeId> {
+        let first = *unreachable.first()?;
+        let nodes = incident.sessions.iter().map(|session| self.tree.node_of(*session));
+        let lost = nodes
+            .filter(|connected_to| connected_to.is_none_or(|node| unreachable.contains(&node)));
+        let is_majority = 2 * lost.clone().count() > incident.sessions.len();
+        is_majority.then(|| lost.flatten().next().unwrap_or(first))
     }
 
-    /// Returns what to look at first. `lost` is the node to bring back before.
+    /// Returns advice on what to investigate first. `lost` is the node that has to be brought back
+    /// before anything else.
     pub(crate) fn advice(&self, node: &Node, incident: &Incident, lost: Option<NodeId>) -> String {
-        let are_refused = node.access().refuses_clients();
-        if let (Cause::Silent, Some(first), false) = (incident.cause, lost, are_refused) {
-            let end = (incident.registered > 0).then(|| {
+        let has_rejected_clients = node.access().refuses_clients();
+        if incident.cause == Cause::Silent
+            && !has_rejected_clients
+            && let Some(first) = lost
+        {
+            let suffix = if incident.registered > 0 {
                 format!(". Only if their hosts are gone, too: `{}`", confirm_command(incident))
-            });
+            } else {
+                String::new()
+            };
             return format!(
-                "first bring back node {first}, which does not answer. Programs that know no other node look silent, although they run{}",
-                end.unwrap_or_default()
+                "first bring back node {first}, which does not answer. Programs that know no other node look silent, although they run{suffix}"
             );
         }
+
         let advice = match incident.cause {
-            Cause::Silent if are_refused => {
+            Cause::Silent if has_rejected_clients => {
                 "some clients are refused, as `roost doctor` says, and these programs may be among them: give them a valid login or \
                  certificate, and they return. Do not end their sessions"
             }
@@ -70,8 +85,10 @@ impl Fleet<'_> {
         advice.to_owned()
     }
 
-    /// Returns what people can do, the best first. `lost` is the node to bring back before: its programs may still run, and nobody may end
-    /// their sessions by mistake.
+    /// Returns the actions that operators can take, best first.
+    ///
+    /// `lost` is the node that has to be brought back first. Its clients may still be running, so
+    /// closing their sessions is not suggested.
     pub(crate) fn actions(
         &self,
         node: &Node,
@@ -82,8 +99,9 @@ impl Fleet<'_> {
         let mut actions = Vec::new();
         let first: Vec<String> =
             incident.instances.first().map(ToString::to_string).into_iter().collect();
-        let may_run = node.access().refuses_clients() || lost.is_some();
-        if *cause == Cause::Silent && *registered > 0 && !may_run {
+
+        let may_be_running = node.access().refuses_clients() || lost.is_some();
+        if *cause == Cause::Silent && *registered > 0 && !may_be_running {
             actions.push(confirm(incident, first.clone()));
         }
         if matches!(cause, Cause::Silent | Cause::Unhealthy) && *registered > 0 {
@@ -92,6 +110,7 @@ impl Fleet<'_> {
         if *cause == Cause::Unserved {
             actions.extend(self.serve_again(incident));
         }
+
         let undo = undoable(node, incident).into_iter().map(|deletion| IncidentAction {
             label: "Undo the removal".to_owned(),
             about: "Restore the registrations of programs that still run".to_owned(),
@@ -101,25 +120,29 @@ impl Fleet<'_> {
             at: first.clone(),
         });
         actions.extend(joined(undo.collect()));
-        let is_empty = |(at, _): &&(usize, u64)| {
-            let service = &self.services[*at];
+
+        let is_empty = |(index, _): &&(usize, u64)| {
+            let service = &self.services[*index];
             service.condition == Condition::Down && service.providers == 0
         };
         let empty = incident.services.iter().filter(is_empty);
         if empty.clone().count() <= RETIRED_MAX {
-            actions.extend(empty.map(|(at, _)| self.retire(*at)));
+            actions.extend(empty.map(|(index, _)| self.retire(*index)));
         }
         actions
     }
 
-    /// Takes all instances of the zone out of traffic, if others remain.
+    /// Suggests taking all instances of the affected location out of traffic, provided that other
+    /// instances remain.
     fn take_place_out(&self, incident: &Incident) -> Option<IncidentAction> {
-        let mut places = PLACES.into_iter();
-        let (label, value) = places.find_map(|it| Some((it, incident.shared.get(it)?)))?;
-        let is_served = |(at, _): &(usize, u64)| self.services[*at].condition != Condition::Down;
+        let mut labels = PLACES.into_iter();
+        let (label, value) = labels.find_map(|key| Some((key, incident.shared.get(key)?)))?;
+        let is_served =
+            |(index, _): &(usize, u64)| self.services[*index].condition != Condition::Down;
         if !incident.services.iter().any(is_served) {
             return None;
         }
+
         let name = format!("out-{label}-{value}").replace(|c: char| !c.is_alphanumeric(), "-");
         let policy = json!({
             "pattern": EVERYWHERE, "selector": {label: value}, "status": "out_of_service", "ttl_s": OUT_S,
@@ -138,20 +161,26 @@ impl Fleet<'_> {
         })
     }
 
-    /// Ends the overrides or drains that took the instances out.
+    /// Suggests removing the overrides or drains that took the instances out of traffic.
     fn serve_again(&self, incident: &Incident) -> Option<IncidentAction> {
         let Incident { policies, instances, because, .. } = incident;
         if policies.len() == 1 {
             return self.end_policy(Kind::Overrides, policies.first()?);
         }
-        let overrides = policies.iter().filter_map(|name| self.end_policy(Kind::Overrides, name));
-        let drains = instances.iter().filter(|_| policies.is_empty()).map(end_drain);
+
+        // Without a known author, the instances took themselves out, and there is nothing to undo.
         because.set_by.as_ref()?;
-        let joined = joined(overrides.chain(drains).collect())?;
-        Some(IncidentAction { label: "Give them traffic again".to_owned(), ..joined })
+
+        let actions = if policies.is_empty() {
+            instances.iter().map(end_drain).collect()
+        } else {
+            policies.iter().filter_map(|name| self.end_policy(Kind::Overrides, name)).collect()
+        };
+        Some(IncidentAction { label: "Give them traffic again".to_owned(), ..joined(actions)? })
     }
 
-    /// Returns the action that removes a policy, if there is one.
+    /// Returns the action that removes a policy, or `None` if there is no such policy or it is
+    /// built in.
     pub(crate) fn end_policy(&self, kind: Kind, name: &str) -> Option<IncidentAction> {
         let policy = self.tree.policies().get(kind, name).filter(|policy| !policy.is_built_in)?;
         let right = if kind == Kind::Overrides { Right::Steer } else { Right::Operate };
@@ -159,6 +188,7 @@ impl Fleet<'_> {
             Kind::Overrides => ("override".to_owned(), "override rm".to_owned()),
             kind => (format!("{} policy", kind.name()), format!("policy rm {}", kind.name())),
         };
+
         Some(IncidentAction {
             label: format!("End the {noun} {name}"),
             about: format!("End what {} has set ({})", policy.set_by, policy.reason),
@@ -169,15 +199,16 @@ impl Fleet<'_> {
         })
     }
 
-    /// Retires a service without instances.
-    fn retire(&self, at: usize) -> IncidentAction {
-        let service = &self.services[at];
+    /// Suggests retiring the service at `index`, which has no instances.
+    fn retire(&self, index: usize) -> IncidentAction {
+        let service = &self.services[index];
         let (name, namespace) = (&*service.name, &*service.namespace);
         let options = match namespace {
             "" => String::new(),
             namespace => format!(" --namespace {}", quoted(namespace)),
         };
         let body = json!({"service": name, "namespace": namespace});
+
         IncidentAction {
             label: format!("Retire {}", service.full_name()),
             about: "If it was given up, it is no problem any more until an instance registers"
@@ -188,39 +219,50 @@ impl Fleet<'_> {
             ),
             requests: vec![request("POST", "/v1/incidents", Some(body))],
             right: Right::Steer.to_string(),
-            at: self.troubled(at).take(1).map(ZnodePath::to_string).collect(),
+            at: self.troubled(index).take(1).map(ZnodePath::to_string).collect(),
         }
     }
 
-    /// Returns the instances with problems of a service. Their lists may be gone.
-    pub(crate) fn troubled(&self, at: usize) -> impl Iterator<Item = &ZnodePath> {
-        self.troubles.iter().filter(move |one| one.service == at).map(|one| &one.path)
+    /// Iterates over the instances with problems of the service at `index`. Their lists may have
+    /// been deleted.
+    pub(crate) fn troubled(&self, index: usize) -> impl Iterator<Item = &ZnodePath> {
+        self.troubles
+            .iter()
+            .filter(move |problem| problem.service == index)
+            .map(|problem| &problem.path)
     }
 }
 
-/// Returns the deletions that have removed the instances of an incident, as far as this node remembers them.
+/// Returns the IDs of the deletions that removed an incident's instances, as far as this node still
+/// retains them.
 fn undoable(node: &Node, incident: &Incident) -> Vec<u64> {
     let removed_at = &incident.removed_at;
     if removed_at.is_empty() {
         return Vec::new();
     }
-    let all = node.monitoring().deletions().0;
-    let concerned = all.iter().filter(|one| one.zxids().any(|zxid| removed_at.contains(&zxid)));
-    concerned.map(|deletion| deletion.zxid()).collect()
+
+    let deletions = node.monitoring().deletions().0;
+    let relevant = deletions
+        .iter()
+        .filter(|candidate| candidate.zxids().any(|zxid| removed_at.contains(&zxid)));
+    relevant.map(|deletion| deletion.zxid()).collect()
 }
 
-/// Puts actions that belong together into one. `None` if there are none, or very many.
-fn joined(all: Vec<IncidentAction>) -> Option<IncidentAction> {
-    let all = Some(all).filter(|all| all.len() <= AT_ONCE_MAX)?;
-    all.into_iter().reduce(|mut joined, one| {
-        joined.command = format!("{} && {}", joined.command, one.command);
-        joined.requests.extend(one.requests);
-        joined.at.extend(one.at);
-        joined
+/// Merges related actions into one. Returns `None` if there are none, or too many.
+fn joined(actions: Vec<IncidentAction>) -> Option<IncidentAction> {
+    if actions.len() > AT_ONCE_MAX {
+        return None;
+    }
+
+    actions.into_iter().reduce(|mut merged, action| {
+        merged.command = format!("{} && {}", merged.command, action.command);
+        merged.requests.extend(action.requests);
+        merged.at.extend(action.at);
+        merged
     })
 }
 
-/// Ends the sessions of silent instances that removal protection keeps.
+/// Suggests expiring the sessions of unresponsive instances that are held by removal protection.
 fn confirm(incident: &Incident, at: Vec<String>) -> IncidentAction {
     let body = json!({"incident": incident.id});
     IncidentAction {

@@ -3,7 +3,8 @@ use super::incidents::Incident;
 use crate::api::{Cause, full_name};
 use crate::checkup::joined;
 
-/// How many services a sentence names if there are more than one more.
+/// The number of services that a summary names before abbreviating the rest. A single extra service
+/// is named too.
 const NAMED: usize = 2;
 
 impl ServiceCondition<'_> {
@@ -13,33 +14,32 @@ impl ServiceCondition<'_> {
 }
 
 impl Fleet<'_> {
-    /// Says in one sentence what has happened, and what the instances have in common.
+    /// Summarizes in one sentence what happened, and what the affected instances have in common.
     pub(crate) fn sentence(&self, incident: &Incident) -> String {
         let Incident { cause, because, from_ms, to_ms, .. } = incident;
-        let (count, sessions) = (incident.instances.len(), incident.sessions.len());
+        let count = incident.instances.len();
+        let sessions = incident.sessions.len();
         let names = self.names(incident);
-        let whose = format!("{} of {names}", counted(count, "instance"));
-        let ended = |how: &str| match (count, sessions) {
+        let instances = format!("{} of {names}", counted(count, "instance"));
+
+        let describe_loss = |how: &str| match (count, sessions) {
             (1, _) => format!("An instance of {names} {how}"),
-            (_, 0) => format!("{whose} {how}"),
+            (_, 0) => format!("{instances} {how}"),
             _ => {
-                let within = match to_ms.saturating_sub(*from_ms).div_ceil(1_000) {
-                    0 | 1 => String::new(),
-                    seconds @ 2..=120 => format!(" within {seconds} s"),
-                    seconds => format!(" within {} min", seconds.div_ceil(60)),
-                };
-                format!("{} {how}{within}: {whose}", counted(sessions, "program"))
+                let within = describe_span(to_ms.saturating_sub(*from_ms));
+                format!("{} {how}{within}: {instances}", counted(sessions, "program"))
             }
         };
+
         let by = because.set_by.as_deref();
-        let what = match cause {
-            Cause::Died => ended("died"),
-            Cause::Silent => ended("fell silent"),
-            Cause::Unhealthy if count == 1 => format!("{whose} fails its probe"),
-            Cause::Unhealthy => format!("{whose} fail their probes"),
+        let event = match cause {
+            Cause::Died => describe_loss("died"),
+            Cause::Silent => describe_loss("fell silent"),
+            Cause::Unhealthy if count == 1 => format!("{instances} fails its probe"),
+            Cause::Unhealthy => format!("{instances} fail their probes"),
             Cause::Removed => {
                 let by = by.unwrap_or("An operator");
-                format!("{by} removed {whose}, and none is left")
+                format!("{by} removed {instances}, and none is left")
             }
             Cause::Unserved => match by {
                 Some(by) => format!("{by} took {names} out of traffic"),
@@ -47,20 +47,33 @@ impl Fleet<'_> {
             },
             _ => format!("The last instances of {names} deregistered"),
         };
+
         let reason = because.reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
-        format!("{what}{reason}{}", common(incident))
+        format!("{event}{reason}{}", common(incident))
     }
 
+    /// Lists the services that `incident` affects, abbreviating a long list.
     fn names(&self, incident: &Incident) -> String {
-        let all = &incident.services;
-        let shown = if all.len() <= NAMED + 1 { all.len() } else { NAMED };
-        let names = all.iter().take(shown).map(|(at, _)| self.services[*at].full_name());
-        let more = (all.len() > shown).then(|| format!("{} more", all.len() - shown));
+        let services = &incident.services;
+        let shown = if services.len() <= NAMED + 1 { services.len() } else { NAMED };
+        let names = services.iter().take(shown).map(|(index, _)| self.services[*index].full_name());
+        let more = (services.len() > shown).then(|| format!("{} more", services.len() - shown));
         joined(names.chain(more))
     }
 }
 
-/// Returns the end of the sentence: the labels that the instances share, and where they were.
+/// Formats the time within which an incident's problems started. Returns an empty string for a
+/// second or less.
+fn describe_span(span_ms: u64) -> String {
+    match span_ms.div_ceil(1_000) {
+        0 | 1 => String::new(),
+        seconds @ 2..=120 => format!(" within {seconds} s"),
+        seconds => format!(" within {} min", seconds.div_ceil(60)),
+    }
+}
+
+/// Returns the end of the summary, which gives the labels and the location that the instances
+/// share.
 fn common(incident: &Incident) -> String {
     let Incident { shared, hosts, networks, instances, .. } = incident;
     let labels: Vec<String> = shared.iter().map(|(key, value)| format!("{key}={value}")).collect();
@@ -68,6 +81,7 @@ fn common(incident: &Incident) -> String {
         true => String::new(),
         false => format!(", all with {}", labels.join(" and ")),
     };
+
     let place = match (&hosts[..], &networks[..]) {
         ([], _) => String::new(),
         ([(host, _)], _) => format!(", on {host}"),
@@ -76,10 +90,11 @@ fn common(incident: &Incident) -> String {
         }
         _ => format!(", on {} hosts", hosts.len()),
     };
+
     labels + &place
 }
 
-/// Returns `1 instance` or `3 instances`.
+/// Formats a count with its noun, such as `1 instance` or `3 instances`.
 fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }

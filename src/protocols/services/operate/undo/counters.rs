@@ -7,7 +7,8 @@ use crate::registry::sequence_number;
 use crate::tree::Tree;
 use crate::types::{Feature, KEYS, Op, ZnodePath};
 
-/// If the counter of a folder is unknown, a suffix from this value on is taken for a Unix time.
+/// If a folder's counter is unknown, a numeric suffix of at least this value is assumed to be a
+/// Unix timestamp.
 const FIRST_TIMESTAMP: u32 = 1_000_000_000;
 
 /// The lowest value that the counter of each folder must have after a restore.
@@ -77,15 +78,15 @@ impl Counters {
         lagging
     }
 
-    /// Returns whether the counter of its folder has numbered the znode at `path`.
+    /// Returns whether the znode at `path` got its number from its folder's counter.
     pub(super) fn has_numbered(&self, path: &ZnodePath) -> bool {
         let next = path.parent().and_then(|parent| self.0.get(&parent).copied());
         sequence_number(path.name()).zip(next).is_some_and(|(number, next)| number < next)
     }
 }
 
-/// Returns whether clients may rely on the counter of a folder. etcd has no sequential keys, and
-/// neither have the system's own folders.
+/// Returns whether clients may rely on the counter of a folder. Neither etcd directories nor system
+/// folders have sequential children.
 fn has_sequential_children(path: &ZnodePath) -> bool {
     !path.self_and_ancestors().any(|folder| [KEYS, "/roost", "/zookeeper"].contains(&folder))
 }

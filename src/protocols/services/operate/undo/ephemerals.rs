@@ -1,9 +1,10 @@
-//! Decides which ephemeral znodes may return, and gives them back to their sessions.
+//! Decides which ephemeral znodes may be restored, and gives them back to their sessions.
 //!
-//! An instance returns as long as its session is open. Everything else may be a lock, where both
-//! mistakes do harm. If a released lock returns, nobody ever deletes it. If a held lock does not
-//! return, a second client acquires it. So a lock never returns from a backup, and an undo returns
-//! it only if nothing suggests that its holder or anyone else has noticed the deletion.
+//! An instance is restored as long as its session is open. Anything else may be a lock, for which
+//! both possible mistakes are harmful: if a released lock is restored, nobody ever deletes it, and
+//! if a held lock is not restored, a second client acquires it. A lock is therefore never restored
+//! from a backup, and an undo only restores it if nothing suggests that its holder or anyone else
+//! has noticed the deletion.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -19,7 +20,8 @@ use crate::traffic::{Tombstone, tombstone_scope};
 use crate::tree::{Tree, permits};
 use crate::types::{Code, Failure, Feature, Op, Perms, SessionId, ZnodePath, Zxid};
 
-/// How often the znodes of a session are planned again if others change them at the same time.
+/// The maximum number of attempts to restore a session's znodes when other clients change them
+/// concurrently.
 const ATTEMPTS_MAX: usize = 6;
 
 const NOT_FROM_BACKUP: &str =
@@ -69,7 +71,8 @@ impl<'a> EphemeralRules<'a> {
         EphemeralRules { node, deletion, first_in_queue, missed_writes: OnceLock::new() }
     }
 
-    /// Returns why a znode must not return, whoever asks. Persistent znodes always may.
+    /// Returns the reason that `znode` must not be restored, regardless of who requests it.
+    /// Persistent znodes can always be restored.
     pub(super) fn reason_to_skip(&self, tree: &Tree, znode: &DeletedZnode) -> Option<String> {
         if znode.session.is_none() {
             return None;
@@ -97,9 +100,10 @@ impl<'a> EphemeralRules<'a> {
         znode: &DeletedZnode,
         deletion: &Deletion,
     ) -> Option<&'static str> {
-        // The holder of an etcd lock identifies it by its create revision, which cannot return. A key
-        // from a plain put excludes nobody, so it is only data with a TTL. Keys from before feature
-        // level 5 do not record how they were created, but candidates are named after their lease.
+        // The holder of an etcd lock identifies it by its create revision, which cannot be
+        // restored. A key from a plain put excludes nobody, so it is just data with a TTL. Keys
+        // from before feature level 5 do not record how they were created, but lock candidates are
+        // named after their lease.
         if znode.path.key().is_some() {
             let may_be_lock = !tree.has(Feature::LocksAreNotInstances)
                 || deletion.is_conditional(&znode.path)
@@ -141,8 +145,8 @@ fn load_missed_writes(node: &Node, deletion: &Deletion, end: Zxid) -> Option<Mis
     node.monitoring().missed_writes(deletion.zxids().min()?..end.0)
 }
 
-/// Returns how long an instance stays without a heartbeat, in ms, if its client has no session of
-/// its own and registers only once.
+/// Returns the session timeout for an instance whose client has no session of its own and registers
+/// only once, in ms. Such an instance can be restored into a new session.
 fn stay_ms(tree: &Tree, znode: &DeletedZnode) -> Option<u32> {
     let (_, checked) = CheckedService::in_data(znode.data.as_deref()?)?;
     tree.has(Feature::SessionInMulti).then(|| checked.timeout_ms())
@@ -152,7 +156,8 @@ fn session_ended(session: SessionId) -> String {
     format!("its session {session} has ended: its program has to register again")
 }
 
-/// Returns why the caller may not restore an ephemeral znode. For other znodes, the tree decides.
+/// Returns the reason that the caller may not restore an ephemeral znode. For other znodes, the
+/// tree checks permissions.
 pub(super) fn reason_to_deny(
     tree: &Tree,
     caller: &Caller,
@@ -164,24 +169,29 @@ pub(super) fn reason_to_deny(
         return None;
     }
 
-    let above = path.self_and_ancestors().skip(1).find_map(|path| tree.get(path));
-    let may_create = above.is_some_and(|it| permits(it.acl(), &caller.authority, Perms::CREATE));
+    let ancestor = path.self_and_ancestors().skip(1).find_map(|path| tree.get(path));
+    let may_create = ancestor
+        .is_some_and(|znode_above| permits(znode_above.acl(), &caller.authority, Perms::CREATE));
     if !may_create || !tree.may(&caller.authority, path.as_str(), Right::Register) {
         return Some(format!("you may not register anything at {path}"));
     }
+
+    // A block on the znode has to be lifted, which requires the `operate` permission on its scope.
     let block = tree.tombstone_of(path, data.as_ref(), true, &[])?;
-    let is_own = Tombstone::Path(path.clone()).path().is_ok_and(|own| own == *block);
+    let is_path_block =
+        Tombstone::Path(path.clone()).path().is_ok_and(|path_block| path_block == *block);
     let created = tree.get(block.as_str())?.stat().czxid.0;
-    let may_end = if is_own {
+    let may_lift = if is_path_block {
         tree.may(&caller.authority, path.as_str(), Right::Operate)
     } else {
-        // The deregistration has also blocked the address.
+        // The block is on an address. It may only be lifted if the deregistration that is being
+        // undone created it.
         let is_same_request =
             deletion.is_some_and(|deletion| deletion.zxids().any(|zxid| zxid == created));
         let scope = tombstone_scope(block.as_str()).filter(|_| is_same_request);
         scope.is_some_and(|scope| tree.access().covers(&caller.authority, &scope, Right::Operate))
     };
-    (!may_end).then(|| format!("{block} keeps it from registering: delete that first"))
+    (!may_lift).then(|| format!("{block} keeps it from registering: delete that first"))
 }
 
 impl Restorer<'_> {
@@ -228,7 +238,8 @@ impl Restorer<'_> {
         let tree = self.node.local();
         let mut ops = create_ops(&tree, znodes, &self.counters);
 
-        // `reason_to_deny` has checked the caller, but only the owner could create them otherwise.
+        // `reason_to_deny` has already checked the caller. Act as the registry, because otherwise
+        // only the owner could create these znodes.
         let mut authority = self.caller.authority.clone();
         authority.push(on_behalf());
 
@@ -247,8 +258,8 @@ impl Restorer<'_> {
         Some(Request::new(SessionId::NONE, authority, Op::Multi(ops)))
     }
 
-    /// Deletes the locks again that their holders released while they were being restored. This
-    /// node has applied the transaction `created`, so it knows every earlier release by now.
+    /// Deletes the restored locks that their holders released during the restore. This node has
+    /// applied the transaction `created`, so it knows about every earlier release by now.
     async fn remove_released_locks(
         &mut self,
         znodes: &[DeletedZnode],

@@ -1,7 +1,9 @@
-//! Restores deleted znodes and replaced policies, from the node's journal or from a client's backup.
+//! Restores deleted znodes and replaced policies, from the node's journal or from a client's
+//! backup.
 //!
-//! A restore must not weaken a lock: `counters` keeps sequence numbers from being used twice, and
-//! `ephemerals` decides which ephemeral znodes may return. Whatever does not return is reported.
+//! A restore must not weaken a lock: `counters` prevents sequence numbers from being reused, and
+//! `ephemerals` decides which ephemeral znodes may be restored. Everything that is not restored is
+//! reported.
 
 mod counters;
 mod ephemerals;
@@ -28,19 +30,20 @@ const NUMBER_NEEDS_UPGRADE: &str = "its sequence number would be used again: rep
 /// What to restore.
 pub(crate) struct RestoreRequest {
     pub(crate) znodes: Vec<DeletedZnode>,
-    /// The sequence counters that folders had.
+    /// The former sequence counter of each folder.
     pub(crate) counters: BTreeMap<ZnodePath, u32>,
     /// The deletion that removed the znodes, or `None` if they come from a backup.
     pub(crate) deletion: Option<Deletion>,
     pub(crate) dry_run: bool,
 }
 
-/// Returns whether a znode is not as it was: a policy may have been replaced, and others do not exist.
+/// Returns whether `znode` needs to be restored: for a policy, whether its data differs, and for
+/// any other znode, whether it does not exist.
 fn is_missing(tree: &Tree, znode: &DeletedZnode) -> bool {
-    let present = tree.get(znode.path.as_str());
+    let current = tree.get(znode.path.as_str());
     match policy::at(znode.path.as_str()) {
-        Some(_) => present.and_then(|present| present.data()) != znode.data.as_ref(),
-        None => present.is_none(),
+        Some(_) => current.and_then(|current| current.data()) != znode.data.as_ref(),
+        None => current.is_none(),
     }
 }
 
@@ -65,8 +68,9 @@ pub(crate) fn count_restorable(
     znodes.iter().filter(|znode| is_restorable(znode)).count()
 }
 
-/// Creates the znodes that do not exist, parents first, restores former policies and raises
-/// sequence counters. Blocks that the undone deletion created are lifted. This can be repeated.
+/// Creates the znodes that do not exist, parents first, restores former policies, and raises
+/// sequence counters. Blocks that the undone deletion created are lifted. The operation is
+/// idempotent.
 ///
 /// # Errors
 ///
@@ -79,7 +83,7 @@ pub(crate) async fn restore(
     let RestoreRequest { mut znodes, counters, deletion, dry_run } = request;
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
 
-    // As text, parents come before their children.
+    // Sorting by path puts parents before their children.
     znodes.sort_by(|a, b| a.path.cmp(&b.path));
     znodes.dedup_by(|a, b| a.path == b.path);
 
@@ -122,7 +126,8 @@ struct Restorer<'a> {
 }
 
 impl Restorer<'_> {
-    /// Returns the znodes to create, and reports the others unless they are already as they were.
+    /// Returns the znodes to create. The others are reported, unless they are already in their
+    /// former state.
     fn select_znodes(&mut self, tree: &Tree, znodes: Vec<DeletedZnode>) -> Vec<DeletedZnode> {
         let rules = EphemeralRules::new(self.node, self.deletion);
 
@@ -131,7 +136,8 @@ impl Restorer<'_> {
             // A policy is replaced only by its predecessor, never by what a client sends.
             let may_replace = self.deletion.is_some() && policy::at(znode.path.as_str()).is_some();
             if let Some(current) = tree.get(znode.path.as_str()).filter(|_| !may_replace) {
-                // Comparing with a client's data would let it guess what it may not read.
+                // Only compare for an undo. Comparing with data from a client would let it guess
+                // data that it may not read.
                 let former = znode.data.as_deref().unwrap_or_default();
                 if self.deletion.is_some() && current.bytes().unwrap_or_default() != former {
                     self.skip(&znode.path, "it exists again with other data, which was kept");
@@ -154,7 +160,8 @@ impl Restorer<'_> {
     }
 
     /// Returns the existing folders whose counter has to be raised. Where a counter cannot be
-    /// raised, removes the numbered children from `znodes`, because new ones would collide with them.
+    /// raised, removes the numbered children from `znodes`, because new ones would collide with
+    /// them.
     fn select_counters(&mut self, tree: &Tree, znodes: &mut Vec<DeletedZnode>) -> Vec<ZnodePath> {
         let mut folders = Vec::new();
         let mut stuck: BTreeMap<ZnodePath, &str> = BTreeMap::new();
@@ -212,7 +219,8 @@ impl Restorer<'_> {
     }
 
     async fn create_all(&mut self, znodes: Vec<DeletedZnode>) -> Result<(), ServiceError> {
-        // Znodes without a session come first, because the others can be below them.
+        // Znodes without a session sort first, which matters because ephemeral znodes can be their
+        // children.
         let mut by_session: BTreeMap<SessionId, Vec<DeletedZnode>> = BTreeMap::new();
         for znode in znodes {
             by_session.entry(znode.session).or_default().push(znode);
@@ -255,13 +263,13 @@ impl Restorer<'_> {
         self.done.restored.extend(znodes.iter().map(|znode| znode.path.to_string()));
     }
 
-    /// Reports something that is left out on purpose.
+    /// Reports a znode that is skipped on purpose.
     fn skip(&mut self, path: &ZnodePath, reason: &str) {
         let message = reason.to_owned();
         self.done.refused.push(NotRestored { path: path.to_string(), message, failed: false });
     }
 
-    /// Reports a znode that should have returned.
+    /// Reports a znode that should have been restored but was not.
     fn fail(&mut self, path: &ZnodePath, reason: &str) {
         let message = reason.to_owned();
         self.done.refused.push(NotRestored { path: path.to_string(), message, failed: true });
@@ -294,33 +302,41 @@ fn split_into_batches(znodes: &[DeletedZnode]) -> Vec<&[DeletedZnode]> {
 
 /// Returns the ops that create the missing znodes and their missing parents, with their counters.
 fn create_ops(tree: &Tree, znodes: &[DeletedZnode], counters: &Counters) -> Vec<Op> {
-    let (mut ops, mut made) = (Vec::new(), BTreeSet::new());
+    let (mut ops, mut created) = (Vec::new(), BTreeSet::new());
     for znode in znodes.iter().filter(|znode| is_missing(tree, znode)) {
         if tree.get(znode.path.as_str()).is_some() {
             ops.push(Op::Delete { path: znode.path.clone(), version: None });
         }
+
+        // A policy without data did not exist before, so deleting it is enough.
         if znode.data.is_none() && policy::at(znode.path.as_str()).is_some() {
             continue;
         }
-        let above = znode.path.self_and_ancestors().skip(1);
-        let missing = above.take_while(|path| tree.get(path).is_none() && !made.contains(*path));
+
+        // Create the missing ancestors, from the top down.
+        let ancestors = znode.path.self_and_ancestors().skip(1);
+        let missing =
+            ancestors.take_while(|path| tree.get(path).is_none() && !created.contains(*path));
         let mut missing: Vec<&str> = missing.collect();
         missing.reverse();
-        // The directories of etcd's keys vanish when they are empty.
+        // etcd key directories are deleted when they become empty.
         let is_key = znode.path.key().is_some();
         let mode = if is_key { CreateMode::Container } else { CreateMode::Persistent };
         for path in missing {
-            made.insert(path);
+            created.insert(path);
             if let Ok(path) = ZnodePath::parse(path) {
                 ops.push(tree.create_op(&path, None, mode));
             }
         }
+
+        // Lift the block on the znode, if there is one.
         let is_ephemeral = !znode.session.is_none();
         let block = tree.tombstone_of(&znode.path, znode.data.as_ref(), is_ephemeral, &[]);
-        if let Some(block) = block.filter(|block| made.insert(block.as_str())) {
+        if let Some(block) = block.filter(|block| created.insert(block.as_str())) {
             ops.push(Op::Delete { path: block.clone(), version: None });
         }
-        made.insert(znode.path.as_str());
+
+        created.insert(znode.path.as_str());
         ops.push(Op::Create {
             parent: znode.path.parent().unwrap_or_else(ZnodePath::root),
             name: znode.path.name().to_owned(),
@@ -330,8 +346,9 @@ fn create_ops(tree: &Tree, znodes: &[DeletedZnode], counters: &Counters) -> Vec<
         });
     }
 
-    // In the same transaction, so that no client ever gets a number from the new counter.
-    for path in made.into_iter().filter_map(|path| ZnodePath::parse(path).ok()) {
+    // Raise the counters in the same transaction, so that no client ever gets a number from a
+    // recreated folder's initial counter.
+    for path in created.into_iter().filter_map(|path| ZnodePath::parse(path).ok()) {
         ops.extend(counters.raise_op(tree, &path));
     }
     ops
@@ -346,14 +363,16 @@ mod tests {
     fn missing_parents_are_created_once_and_what_exists_is_left_alone() {
         let (mut tree, _) = with_session();
         put(&mut tree, SessionId::NONE, "/a/there", "new");
-        let lost = |at: &str| DeletedZnode {
-            path: path(at),
+
+        let lost = |target: &str| DeletedZnode {
+            path: path(target),
             data: None,
             acl: [].into(),
             mode: CreateMode::Persistent,
             session: SessionId::NONE,
         };
         let all = ["/a/b/c/1", "/a/b/c/2", "/a/there"].map(lost);
+
         let created: Vec<String> = create_ops(&tree, &all, &Counters::default())
             .iter()
             .map(|op| match op {
