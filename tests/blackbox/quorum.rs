@@ -1,4 +1,4 @@
-//! Long polls that ask for the latest state must fail at a node that has lost its quorum.
+//! Long polls that ask for consistent state must fail on a node that has lost its quorum.
 
 use reqwest::{Response, StatusCode};
 
@@ -21,6 +21,7 @@ async fn a_consistent_blocking_query_fails_without_a_quorum() {
         }
     })
     .await;
+
     let consul = format!("http://127.0.0.1:{}/v1", cluster.ports.get(10));
     let shell = Shell { endpoints: cluster.endpoints() };
     let token = shell.ok("session open --timeout-ms 120000").await;
@@ -32,13 +33,14 @@ async fn a_consistent_blocking_query_fails_without_a_quorum() {
     assert_eq!(unchanged.status(), StatusCode::OK);
     assert_eq!(header(&unchanged, "x-consul-effective-consistency"), "consistent");
 
-    // This query passes the check at its start, and loses the quorum while it waits.
+    // This query passes the initial check, and the quorum is lost while it waits.
     let waiting = tokio::spawn(get(format!("{web}?consistent&index={index}&wait=10s")));
     eventually("a waiting query", async || {
         let metrics = get(cluster.nodes[0].url("/metrics")).await.text().await.ok()?;
         metrics.lines().any(|line| line == "roost_consul_queries_waiting 1.0").then_some(())
     })
     .await;
+
     cluster.nodes[1].kill9();
     cluster.nodes[2].kill9();
     assert_eq!(waiting.await.unwrap().status(), StatusCode::SERVICE_UNAVAILABLE);

@@ -1,5 +1,5 @@
-//! A node that cannot start prints the reason in one line, and harms nothing. Nodes and programs that do not belong to the cluster harm
-//! nothing, either.
+//! A node that cannot start prints a one-line reason and changes nothing. Nodes and processes from
+//! outside the cluster cannot change anything either.
 
 use std::net::TcpListener;
 
@@ -8,10 +8,11 @@ use roost::client::model::Create;
 use crate::harness::{Cluster, Node, Ports, roost};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mistake_in_the_configuration_is_named_in_one_line() {
+async fn a_configuration_error_is_reported_in_one_line() {
     let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
     let node = Node::new(1, dir.path(), &ports);
     let good = node.config();
+
     for (from, to, texts) in [
         ("[http]", "colour = 1\n[http]", &["node.toml", "line 4", "colour"][..]),
         ("[cluster]", "[colour]\n[cluster]", &["colour"]),
@@ -28,28 +29,31 @@ async fn a_mistake_in_the_configuration_is_named_in_one_line() {
         node.refuses(&config).await.fails_in_one_line(1, texts);
         assert!(!node.data_dir().exists(), "{to}");
     }
-    let nothing = dir.path().join("nothing.toml").display().to_string();
-    roost("", &["serve", "--config", &nothing]).await.fails_in_one_line(1, &["nothing.toml"]);
+
+    let missing = dir.path().join("nothing.toml").display().to_string();
+    roost("", &["serve", "--config", &missing]).await.fails_in_one_line(1, &["nothing.toml"]);
+
     let log = "[log]\nfilter = \"=,=\"\n[cluster]";
     node.refuses(&good.replace("[cluster]", log)).await.fails_in_one_line(1, &["log.filter"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_in_use_is_named_and_the_data_directory_untouched() {
+async fn a_port_in_use_is_reported_and_the_data_directory_is_untouched() {
     let (ports, dir) = (Ports::reserve(), tempfile::tempdir().unwrap());
     let node = Node::new(1, dir.path(), &ports);
     let zk = ports.get(2);
     let config = node.config() + &format!("[zk]\nlisten = \"127.0.0.1:{zk}\"\n");
+
     for (key, port) in [("http.listen", node.http), ("peer.listen", node.peer), ("zk.listen", zk)] {
         let _taken = TcpListener::bind(("127.0.0.1", port)).unwrap();
-        let ran = node.refuses(&config).await;
-        ran.fails_in_one_line(1, &[key, &port.to_string(), "in use"]);
+        let output = node.refuses(&config).await;
+        output.fails_in_one_line(1, &[key, &port.to_string(), "in use"]);
         assert!(!node.data_dir().exists());
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused_by_name_and_change_nothing() {
+async fn foreign_nodes_are_rejected_with_a_reason_and_change_nothing() {
     let mut ours = Cluster::start(1).await;
     let theirs = Cluster::of(2..=2).await;
     for cluster in [&ours, &theirs] {
@@ -58,40 +62,41 @@ async fn strangers_are_refused_by_name_and_change_nothing() {
     }
     let before = [ours.agree().await, theirs.agree().await].map(|state| state.digest);
 
-    // A node of another cluster.
+    // Join a node that belongs to another cluster.
     let (peer, http) = (theirs.nodes[0].peer, theirs.nodes[0].endpoint());
     let join = join(2, peer, &http);
     let args: Vec<&str> = join.iter().map(String::as_str).collect();
-    let ran = roost(&ours.endpoints(), &args).await;
-    ran.fails_in_one_line(1, &["node 2", "belongs to cluster", "correct the address"]);
+    let output = roost(&ours.endpoints(), &args).await;
+    output.fails_in_one_line(1, &["node 2", "belongs to cluster", "correct the address"]);
 
-    // Our own configuration with another secret.
+    // Join a node with a different cluster secret.
     let mut wrong = Node::new(3, ours.dir.path(), &ours.ports);
     wrong.secret = "another secret altogether".into();
     wrong.spawn();
     wrong.up().await;
     let join = self::join(3, wrong.peer, &wrong.endpoint());
     let args: Vec<&str> = join.iter().map(String::as_str).collect();
-    let ran = roost(&ours.endpoints(), &args).await;
-    ran.fails_in_one_line(1, &["secret"]);
+    let output = roost(&ours.endpoints(), &args).await;
+    output.fails_in_one_line(1, &["secret"]);
     assert_eq!(wrong.client().cluster().await.unwrap().cluster_id, None);
 
-    // A data directory, and an address, under another id.
+    // Start a node's data directory and address under a different id.
     let other = ours.nodes[0].config().replacen("id = 1", "id = 2", 1);
     ours.nodes[0].stop().await;
-    let ran = ours.nodes[0].refuses(&other).await;
-    ran.fails_in_one_line(1, &["node 1", "node 2", "node.data_dir"]);
+    let output = ours.nodes[0].refuses(&other).await;
+    output.fails_in_one_line(1, &["node 1", "node 2", "node.data_dir"]);
     ours.nodes[0].spawn();
     ours.all_ready().await;
 
-    // One data directory, two nodes.
+    // Start a second process on a data directory that is in use.
     let second = Node::new(5, ours.dir.path(), &ours.ports);
     let data_dir = format!("{:?}", ours.nodes[0].data_dir());
     let config = second.config().replace("id = 5", "id = 1");
     let config = config.replace(&format!("{:?}", second.data_dir()), &data_dir);
-    let ran = second.refuses(&config).await;
-    ran.fails_in_one_line(1, &["in use by another process"]);
+    let output = second.refuses(&config).await;
+    output.fails_in_one_line(1, &["in use by another process"]);
 
+    // Both clusters are unchanged and still accept writes.
     for (cluster, before) in [(&ours, &before[0]), (&theirs, &before[1])] {
         let members = cluster.client_from(0).cluster().await.unwrap().members;
         assert_eq!(members.len(), 1, "{members:?}");

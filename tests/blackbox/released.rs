@@ -1,4 +1,5 @@
-//! What released versions left behind: a program, for upgrades, and the data directories and backups that they wrote.
+//! Compatibility with released versions: their binaries, for upgrade tests, and the data
+//! directories and backups that they wrote.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,9 +14,10 @@ use crate::etcd::Etcd;
 use crate::harness::{Node, Ports, Process, ROOST, eventually, roost};
 
 const SECRET: &str = "a secret of the compatibility check";
-/// Name and password `super:test`.
+/// Configures the superuser `super` with the password `test`.
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
-/// The commit of each released version, with what its program dumps of the state in its data directory.
+/// The commit of each release, with the summary line that its own `roost dump` prints for its data
+/// directory.
 const RELEASES: [(&str, &str); 5] = [
     ("c0e616a", "tree: zxid=89 digest=16087f8230277de2 znodes=94\n"),
     ("d0b1f91", "tree: zxid=95 digest=a6a6ebf5204d0b7d znodes=102\n"),
@@ -23,7 +25,8 @@ const RELEASES: [(&str, &str); 5] = [
     ("fbeb49c", "tree: zxid=106 digest=b6ad9fb4b2813d77 znodes=126\n"),
     ("eed0aaf", "tree: zxid=120 digest=033e9a26cd042d3f znodes=148\n"),
 ];
-/// Znodes that a restored cluster writes again: the record of the last backup, its parent, and the members.
+/// The znodes that a restored cluster rewrites: the record of the last backup, its parent, and the
+/// member list.
 const NOT_RESTORED: [&str; 3] = ["/roost", "/roost/backup", "/zookeeper/config"];
 
 /// Subtrees that a running node rewrites by itself.
@@ -34,59 +37,62 @@ fn file(name: &str) -> String {
     format!("{}/tests/released/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns the program of a released commit. If it is not available, prints a message and returns `None`. If `CI` is set, this is a
-/// failure.
+/// Returns the binary of a released commit. If it is unavailable, prints a message and returns
+/// `None`, or panics if `CI` is set.
 pub(crate) fn program(commit: &str) -> Option<PathBuf> {
     if let Some(program) = env::var_os("ROOST_RELEASED").map(PathBuf::from)
         && program.components().any(|part| part.as_os_str() == commit)
     {
         return Some(program);
     }
+
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/released.sh");
-    let ran = Command::new(script).arg(commit).output().unwrap();
-    if ran.status.success() {
-        return Some(String::from_utf8(ran.stdout).unwrap().trim_end().into());
+    let output = Command::new(script).arg(commit).output().unwrap();
+    if output.status.success() {
+        return Some(String::from_utf8(output.stdout).unwrap().trim_end().into());
     }
-    let why = String::from_utf8_lossy(&ran.stderr).into_owned();
-    assert!(env::var_os("CI").is_none(), "no program of the released commit {commit}: {why}");
-    eprintln!("skipped: {why}");
+
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(env::var_os("CI").is_none(), "no program of the released commit {commit}: {stderr}");
+    eprintln!("skipped: {stderr}");
     None
 }
 
-/// Starts a node with a program, and with this behind its usual configuration.
-pub(crate) fn start(node: &mut Node, program: &Path, more: &str) {
-    let config = node.write_config(&(node.config() + more));
+/// Starts `node` with the binary `program`, appending `extra_config` to its usual configuration.
+pub(crate) fn start(node: &mut Node, program: &Path, extra_config: &str) {
+    let config = node.write_config(&(node.config() + extra_config));
     let mut command = Command::new(program);
     command.args(["serve", "--config", &config]);
     node.process = Some(Process::spawn(command, &node.dir.join("log")));
 }
 
-/// Unpacks the data directory of a release as that of a node.
+/// Unpacks a release's data directory as the data directory of `node`.
 fn unpack(release: &str, node: &Node) {
     fs::create_dir_all(&node.dir).unwrap();
     let archive = file(&format!("{release}.tar.gz"));
-    let ran = Command::new("tar").args(["-xzf", &archive, "-C"]).arg(&node.dir).status();
-    assert!(ran.unwrap().success());
+    let status = Command::new("tar").args(["-xzf", &archive, "-C"]).arg(&node.dir).status();
+    assert!(status.unwrap().success());
     fs::rename(node.dir.join("store"), node.data_dir()).unwrap();
 }
 
-/// Returns what the API shows the superuser of a znode.
-async fn shown(http: &reqwest::Client, node: &Node, what: &str, path: &str) -> Value {
+/// Fetches `/v1/RESOURCE/PATH` as the superuser.
+async fn shown(http: &reqwest::Client, node: &Node, resource: &str, path: &str) -> Value {
     let mut url = Url::parse(&node.url("")).unwrap();
-    url.path_segments_mut().unwrap().extend(["v1", what]).extend(path.split('/').skip(1));
+    url.path_segments_mut().unwrap().extend(["v1", resource]).extend(path.split('/').skip(1));
     let request = http.get(url).basic_auth("super", Some("test"));
     let response = request.send().await.unwrap();
     assert!(response.status().is_success(), "{path}: {}", response.status());
     serde_json::from_str(&response.text().await.unwrap()).unwrap()
 }
 
-/// Compares the persistent znodes of a node with what the released version showed of them.
+/// Asserts that a node's persistent znodes match what the released version reported for them.
 async fn has_the_znodes_of(release: &str, node: &Node, except: &[&str]) {
-    let written = fs::read_to_string(file(&format!("{release}.tree.json"))).unwrap();
-    let written: BTreeMap<String, Value> = serde_json::from_str(&written).unwrap();
+    let recorded = fs::read_to_string(file(&format!("{release}.tree.json"))).unwrap();
+    let recorded: BTreeMap<String, Value> = serde_json::from_str(&recorded).unwrap();
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
-    for (path, expected) in &written {
-        let is_rewritten = REWRITTEN.iter().any(|top| path.starts_with(top));
+
+    for (path, expected) in &recorded {
+        let is_rewritten = REWRITTEN.iter().any(|root| path.starts_with(root));
         if is_rewritten || except.contains(&path.as_str()) {
             continue;
         }
@@ -100,7 +106,7 @@ async fn has_the_znodes_of(release: &str, node: &Node, except: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_directory_of_each_released_version_opens_whole_and_its_session_lives() {
+async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
     for (release, state) in RELEASES {
         let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
         let mut node = Node::new(1, dir.path(), &ports);
@@ -111,16 +117,19 @@ async fn a_data_directory_of_each_released_version_opens_whole_and_its_session_l
 
         start(&mut node, Path::new(ROOST), SUPER);
         node.ready().await;
+
         let token = fs::read_to_string(node.data_dir().join(".token")).unwrap();
         let client = node.client();
         client.renew_session(token.trim()).await.unwrap();
         let (session, _) = token.split_once('.').unwrap();
-        // As the superuser, because the data directory of the later version has a user.
+
+        // Use the superuser, because the data directories of later versions define a user.
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let session = shown(&http, &node, "sessions", &format!("/{session}")).await;
         assert_eq!(session["ephemerals"].as_array().unwrap().len(), 3, "{release}: {session}");
         has_the_znodes_of(release, &node, &[]).await;
-        // Its only member runs this program.
+
+        // The only member runs this binary, so the feature level must rise to the maximum.
         let level = eventually("the feature level", async || {
             let Status { feature_level, .. } = client.cluster().await.ok()?;
             (feature_level == roost::types::FEATURE_LEVEL_MAX).then_some(())
@@ -130,7 +139,7 @@ async fn a_data_directory_of_each_released_version_opens_whole_and_its_session_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_of_a_released_version_is_restored_whole() {
+async fn a_backup_of_a_released_version_is_restored_intact() {
     let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf"];
     let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
     for (release, encrypted) in backups {
@@ -138,34 +147,40 @@ async fn a_backup_of_a_released_version_is_restored_whole() {
         let mut node = Node::new(1, dir.path(), &ports);
         start(&mut node, Path::new(ROOST), SUPER);
         node.up().await;
+
         let member = format!("--member=1=127.0.0.1:{},{}", node.peer, node.endpoint());
         let backup = file(&format!("{release}.backup{}", if encrypted { ".age" } else { "" }));
         let mut args = vec!["restore", &member, &backup];
         let key = format!("--identity={}", file(&format!("{release}.backup.key")));
-        args.extend(encrypted.then_some(key.as_str()));
-        let ran = roost(&node.endpoint(), &args).await;
-        assert!(ran.code == 0 && ran.out.contains("accepts writes"), "{ran:?}");
+        if encrypted {
+            args.push(key.as_str());
+        }
+
+        let output = roost(&node.endpoint(), &args).await;
+        assert!(output.code == 0 && output.out.contains("accepts writes"), "{output:?}");
         has_the_znodes_of(release, &node, &NOT_RESTORED).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_protocols_show_what_is_in_a_released_data_directory_as_before() {
+async fn each_protocol_serves_a_released_data_directory_as_before() {
     for release in ["4e27f13", "fbeb49c", "eed0aaf"] {
         let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
         let mut node = Node::new(1, dir.path(), &ports);
         node.secret = SECRET.to_owned();
-        let [eureka, consul, nacos, etcd] = [2, 3, 4, 5].map(|place| ports.get(place));
+        let [eureka, consul, nacos, etcd] = [2, 3, 4, 5].map(|slot| ports.get(slot));
         for (protocol, port) in
             [("eureka", eureka), ("consul", consul), ("nacos", nacos), ("etcd", etcd)]
         {
             node.more += &format!("[{protocol}]\nlisten = \"127.0.0.1:{port}\"\n");
         }
+
         unpack(release, &node);
         start(&mut node, Path::new(ROOST), SUPER);
         node.ready().await;
-        let written = fs::read_to_string(file(&format!("{release}.services.json"))).unwrap();
-        for expected in serde_json::from_str::<Vec<Value>>(&written).unwrap() {
+
+        let recorded = fs::read_to_string(file(&format!("{release}.services.json"))).unwrap();
+        for expected in serde_json::from_str::<Vec<Value>>(&recorded).unwrap() {
             let found = match expected["protocol"].as_str().unwrap() {
                 "eureka" => in_eureka(eureka, &expected).await,
                 "consul" => in_consul(consul, &expected).await,
@@ -178,7 +193,7 @@ async fn the_protocols_show_what_is_in_a_released_data_directory_as_before() {
     }
 }
 
-/// Returns what an interface answers the superuser.
+/// Fetches JSON from a protocol's listener as the superuser.
 async fn answer(port: u16, path: &str) -> Value {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     let request = http.get(format!("http://127.0.0.1:{port}{path}"));
@@ -201,18 +216,20 @@ async fn in_eureka(port: u16, expected: &Value) -> Value {
 async fn in_consul(port: u16, expected: &Value) -> Value {
     let (service, id) = (text(expected, "service"), text(expected, "id"));
     let all = answer(port, &format!("/v1/health/service/{service}")).await;
-    let of_id = |one: &&Value| one["Service"]["ID"] == id;
-    let found = all.as_array().unwrap().iter().find(of_id);
+    let has_id = |entry: &&Value| entry["Service"]["ID"] == id;
+    let found = all.as_array().unwrap().iter().find(has_id);
     let found = found.unwrap_or_else(|| panic!("{id} is not in {all}"));
+
     let (instance, checks) = (&found["Service"], found["Checks"].as_array().unwrap());
-    // Instances without a check of their own may have one that tells their health.
-    let own = checks.iter().filter(|_| expected["checks"] != json!({}));
-    let own = own.map(|check| (check["CheckID"].as_str().unwrap(), &check["Status"]));
+    // An instance without its own checks may get a synthetic one that reports its health. Ignore
+    // that.
+    let own_checks = checks.iter().filter(|_| expected["checks"] != json!({}));
+    let own_checks = own_checks.map(|check| (check["CheckID"].as_str().unwrap(), &check["Status"]));
     json!({
         "protocol": "consul", "service": instance["Service"], "id": instance["ID"],
         "address": instance["Address"], "port": instance["Port"], "tags": instance["Tags"],
         "metadata": instance["Meta"], "weight": instance["Weights"]["Passing"],
-        "checks": own.collect::<BTreeMap<_, _>>(),
+        "checks": own_checks.collect::<BTreeMap<_, _>>(),
     })
 }
 

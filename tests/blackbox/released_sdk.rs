@@ -1,4 +1,5 @@
-//! Programs that were written for the client and the SDK of version 0.3.0 still compile: this uses all that they have.
+//! Checks that code written for the client and SDK of version 0.3.0 still compiles, by using their
+//! entire API.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -40,26 +41,26 @@ use roost::{client, sdk};
 use serde_json::{Map, Value};
 use tokio::sync::{mpsc, watch};
 
-/// Returns a value of any type, for code that is only compiled.
+/// Returns a value of any type, for code that is compiled but never run.
 fn any<T>() -> T {
     unreachable!("nothing calls it")
 }
 
 macro_rules! functions {
-    ($($of:ident { $($name:ident($($given:ty),*) -> $got:ty;)* })*) => {
-        $($({ let _: $got = $of::$name($(any::<$given>()),*); })*)*
+    ($($of:ident { $($name:ident($($given:ty),*) -> $output:ty;)* })*) => {
+        $($({ let _: $output = $of::$name($(any::<$given>()),*); })*)*
     };
 }
 
 macro_rules! methods {
-    ($($of:ident { $($name:ident($($given:ty),*) -> $got:ty;)* })*) => {
-        $($({ let _: $got = any::<$of>().$name($(any::<$given>()),*); })*)*
+    ($($of:ident { $($name:ident($($given:ty),*) -> $output:ty;)* })*) => {
+        $($({ let _: $output = any::<$of>().$name($(any::<$given>()),*); })*)*
     };
 }
 
 macro_rules! async_methods {
-    ($($of:ident { $($name:ident($($given:ty),*) -> $got:ty;)* })*) => {
-        $($({ let _: $got = any::<$of>().$name($(any::<$given>()),*).await; })*)*
+    ($($of:ident { $($name:ident($($given:ty),*) -> $output:ty;)* })*) => {
+        $($({ let _: $output = any::<$of>().$name($(any::<$given>()),*).await; })*)*
     };
 }
 
@@ -69,7 +70,7 @@ macro_rules! fields {
     };
 }
 
-/// A new variant would break programs that handle all.
+/// Matches exhaustively, because a new variant would break callers that do the same.
 macro_rules! variants {
     ($($of:ident { $($name:ident $(($($value:tt)*))? $({ $($field:tt)* })?),* })*) => {
         $(match any::<$of>() { $($of::$name $(($($value)*))? $({ $($field)* })? => {})* })*
@@ -103,6 +104,7 @@ fn functions() {
         Finding { new(Urgency, &str, String, &str) -> Finding; }
         NodeStatus { new(DigestAnswer, u64) -> NodeStatus; }
     }
+
     methods! {
         Client {
             endpoint() -> &str; endpoints() -> &[String]; impatient() -> Client; in_namespace(&str) -> Client; namespace() -> &str;
@@ -159,6 +161,7 @@ fn functions() {
         PolicySet { text() -> String; }
         RenewedSession { next_renewal(Duration) -> Duration; }
     }
+
     let _: String = encode_path(any());
     let _: Duration = jittered(any());
     let _: Result<String, String> = callable_host(any());
@@ -222,6 +225,7 @@ async fn async_functions() {
         Registry { refresh() -> Result<(), Error>; register(&str, Registration) -> Result<Registrar, Error>; }
         Subscription { discover(&str, Duration) -> Result<Arc<Providers>, LookupError>; ready(Duration) -> Result<(), NotReady>; }
     }
+
     let _: Result<Subscription, NotReady> = Subscription::start(any(), any(), any()).await;
     let _: Result<(), Error> = any::<Registrar>().update("shop", |it| it.weight = None).await;
     let pool: ServicePool = any();
@@ -359,6 +363,7 @@ fn types() {
         Znode { path: String, payload: Payload, stat: Stat, zxid: u64 }
         ZnodeChange { kind: ChangeKind, path: String, payload: Payload, stat: Option<Stat> }
     }
+
     variants! {
         Credentials { Password { name: _, password: _ }, Token(_) }
         Error { BadAnswer(_), Invalid(_), Refused(_), Timeout(_), Unreachable(_) }
@@ -380,6 +385,7 @@ fn types() {
         ServiceEvent { Delta(_), Progress { zxid: _ }, Refused(_), Reset(_), Snapshot(_) }
         WatchEvent { Change(_), Progress { zxid: _ }, Reset(_), Snapshot(_) }
     }
+
     let _: [Urgency; 3] = [Urgency::Critical, Urgency::Notice, Urgency::Warning];
     match any::<RequestError<()>>() {
         RequestError::Failed { addr: _, error: () } | RequestError::NoInstance(_) => {}
@@ -389,6 +395,7 @@ fn types() {
     let (CallError::Failed(()) | CallError::Nobody(_)) = any::<CallError<()>>();
     let (NotReady(_), Payload(_), ConsulClient(_), EurekaClient(_)) =
         any::<(NotReady, Payload, ConsulClient, EurekaClient)>();
+
     let _: sdk::Service = any::<ServiceProvider>();
     let _: (client::Probe, client::ProbeFailure, client::TlsFiles) =
         any::<(Probe, ProbeFailure, TlsFiles)>();
@@ -402,6 +409,7 @@ fn types() {
         TlsFiles::CERTIFICATE,
         TlsFiles::KEY,
     ];
+
     implementations! {
         Clone {
             Backoff, Balancer, Client, ConsulClient, DiskCache, Error, EurekaClient, Incarnations, Probe, Registry, RegistrationState,
@@ -426,7 +434,7 @@ fn types() {
 
 #[test]
 fn programs_written_for_version_0_3_compile() {
-    fn needs_a_task(_: impl Future<Output = ()> + Send) {}
+    fn assert_spawnable(_: impl Future<Output = ()> + Send) {}
     let _ = (functions, types);
-    needs_a_task(async_functions());
+    assert_spawnable(async_functions());
 }

@@ -1,4 +1,4 @@
-//! Providers that crash, restart and leave, as their registry and their consumers see it.
+//! Tests how the registry and consumers see providers that crash, restart and leave.
 
 use std::fs;
 
@@ -8,20 +8,22 @@ use roost::sdk::{Registry, Subscription, SubscriptionOptions};
 
 use crate::harness::{Cluster, LASTING, Process, eventually, log_in};
 
-/// Starts `roost run` for a command that ends with it, and waits until it is registered.
+/// Starts `roost run` with a command that lives as long as it does, and waits until it is
+/// registered.
 async fn registered(cluster: &Cluster, name: &str, port: u16, timeout_ms: &str) -> Process {
     let addr = format!("127.0.0.1:{port}");
     let args = ["run", "--service", "web", "--addr", &addr, "--timeout-ms", timeout_ms, "--"];
     let log = log_in(cluster.dir.path(), name);
-    let mut keeper = Process::roost(&[&args[..], &LASTING].concat(), &cluster.endpoints(), &log);
-    keeper.says(&format!("registered {addr}")).await;
-    keeper
+    let mut provider = Process::roost(&[&args[..], &LASTING].concat(), &cluster.endpoints(), &log);
+    provider.says(&format!("registered {addr}")).await;
+    provider
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lone_provider_that_crashes_again_and_again_is_registered_after_each_restart() {
+async fn a_lone_provider_that_crashes_repeatedly_is_registered_after_each_restart() {
     let cluster = Cluster::start(1).await;
-    // Removal protection keeps the second silent registration for minutes.
+    // Removal protection holds the second unresponsive registration for minutes, which must not
+    // block the restart.
     for round in 1..=4 {
         registered(&cluster, &format!("round-{round}"), 9001, "1000").await.kill9();
     }
@@ -36,34 +38,39 @@ async fn consumers_forget_the_last_provider_when_it_leaves() {
     let paths = [&template, &output].map(|path| path.display().to_string());
     let args = ["render", &paths[0], "-o", &paths[1], "--wait-min", "10ms"];
     let _render = Process::roost(&args, &cluster.endpoints(), &log_in(dir, "render"));
+
     let registry = Registry::new("a", &cluster.endpoints_from(0)).unwrap();
     let options = SubscriptionOptions::default();
     let (registries, services) = ([registry], ["web".to_owned()]);
     let subscription = Subscription::start(&registries, &services, options);
     let subscription = subscription.await.unwrap();
-    let is_seen = async |expected: &str| {
+
+    let wait_until_seen = async |expected: &str| {
         eventually(&format!("that consumers see {expected:?}"), async || {
             let found = subscription.providers("web").map(|found| found.instances.clone());
-            let found: String =
-                found.unwrap_or_default().iter().map(|one| format!("{} ", one.addr())).collect();
+            let found: String = found
+                .unwrap_or_default()
+                .iter()
+                .map(|instance| format!("{} ", instance.addr()))
+                .collect();
             let rendered = fs::read_to_string(&output).ok()?;
             (found == expected && rendered.trim() == expected.trim()).then_some(())
         })
         .await;
     };
 
-    let mut keeper = registered(&cluster, "keeper", 9001, "60000").await;
-    is_seen("127.0.0.1:9001 ").await;
-    keeper.signal(Signal::SIGTERM);
-    keeper.exit().await;
-    is_seen("").await;
+    let mut provider = registered(&cluster, "keeper", 9001, "60000").await;
+    wait_until_seen("127.0.0.1:9001 ").await;
+    provider.signal(Signal::SIGTERM);
+    provider.exit().await;
+    wait_until_seen("").await;
 
     let client = cluster.client_from(0);
     let session = client.open_session(60_000).await.unwrap();
     let owner = client.with_session(&session.token);
     let registration = Registration::new("127.0.0.1", 9002);
     owner.register("web", &registration).await.unwrap();
-    is_seen("127.0.0.1:9002 ").await;
+    wait_until_seen("127.0.0.1:9002 ").await;
     owner.deregister("web", "127.0.0.1:9002", false).await.unwrap();
-    is_seen("").await;
+    wait_until_seen("").await;
 }

@@ -1,4 +1,5 @@
-//! The process that dies: it checks what an earlier one left, goes on with the script, and prints what is acknowledged.
+//! The child process that gets killed. It verifies what the previous child left on disk, continues
+//! the script, and prints each acknowledged step.
 
 use std::env;
 use std::io::{self, Write as _};
@@ -20,7 +21,8 @@ const SEED: &str = "ROOST_TEST_CRASH_SEED";
 const ACKED: &str = "ROOST_TEST_CRASH_ACKED";
 const STEPS: &str = "ROOST_TEST_CRASH_STEPS";
 
-/// Starts this test binary again as the child, which ends after this many steps unless it is killed before.
+/// Re-executes this test binary as the child. The child exits after `steps` steps, unless it is
+/// killed first.
 pub(crate) fn spawn(dir: &std::path::Path, seed: u64, acked: u64, steps: u64) -> Child {
     Command::new(env::current_exe().unwrap())
         .args(["--exact", "child_of_a_crash_test", "--nocapture", "--test-threads=1"])
@@ -34,7 +36,7 @@ pub(crate) fn spawn(dir: &std::path::Path, seed: u64, acked: u64, steps: u64) ->
         .unwrap()
 }
 
-/// The child itself; does nothing in an ordinary run of the tests.
+/// The child's entry point. Does nothing in a normal test run.
 pub(crate) fn run() {
     let Ok(dir) = env::var(DIR) else { return };
     let number = |name| env::var(name).unwrap().parse::<u64>().unwrap();
@@ -46,28 +48,36 @@ pub(crate) fn run() {
     let generation = current.as_ref().map(|pointer| pointer.generation);
     let snapshots = SnapshotStore::open(&dir.join("snap"), generation).unwrap();
     let mut state = check(&log, &recovered, &snapshots, seed, number(ACKED));
-    // The test harness has begun a line.
+    // Start with a newline, because the test harness has left a line open.
     say(&format!("\nopen {}", state.step));
 
     let current = current.map(|pointer| snapshots.keep(pointer).unwrap());
-    let shelf = Shelf { snapshots, current: Arc::new(Mutex::new(current)) };
+    let snapshot_state = Shelf { snapshots, current: Arc::new(Mutex::new(current)) };
     let clock: Clock = Box::new(|| 0);
     let wal = spawn_writer(log, clock).unwrap();
     let mut dice = Dice::new(seed, state.step);
-    let (free, wait) = mpsc::channel();
-    (0..8).for_each(|_| free.send(()).unwrap());
+
+    // At most eight steps are in flight. Each needs a slot, which its callback returns.
+    let (release, slots) = mpsc::channel();
+    for _ in 0..8 {
+        release.send(()).unwrap();
+    }
+
     for _ in 0..number(STEPS) {
-        // Sometimes alone, sometimes many at once.
+        // Some steps take all slots and run alone. The others can share a commit.
         let alone = dice.roll(3) == 0;
-        let places = if alone { 8 } else { 1 };
-        (0..places).for_each(|_| wait.recv().unwrap());
+        let slot_count = if alone { 8 } else { 1 };
+        for _ in 0..slot_count {
+            slots.recv().unwrap();
+        }
+
         let step = state.advance(seed);
-        submit(&wal, &shelf, state.step, step, free.clone(), places);
+        submit(&wal, &snapshot_state, state.step, step, release.clone(), slot_count);
     }
     wal.close();
 }
 
-/// The snapshots, and the one that is known to be current.
+/// The snapshot store, and the snapshot that is known to be current.
 #[derive(Clone)]
 struct Shelf {
     snapshots: SnapshotStore,
@@ -76,41 +86,45 @@ struct Shelf {
 
 fn submit(
     wal: &WalHandle,
-    shelf: &Shelf,
+    snapshot_state: &Shelf,
     number: u64,
     mut step: Step,
-    free: mpsc::Sender<()>,
-    places: u32,
+    release: mpsc::Sender<()>,
+    slot_count: u32,
 ) {
-    let made = step.snapshot.map(|generation| write_snapshot(&shelf.snapshots, generation));
-    let pointer = made.as_ref().map(|made| made.pointer.encode());
+    let snapshot =
+        step.snapshot.map(|generation| write_snapshot(&snapshot_state.snapshots, generation));
+    let pointer = snapshot.as_ref().map(|snapshot| snapshot.pointer.encode());
     step.writes.extend(pointer.map(|pointer| Write::Put(LogRecord::Snapshot, pointer)));
-    let shelf = shelf.clone();
+
+    let snapshot_state = snapshot_state.clone();
     let done = move |result: io::Result<()>| {
-        // An error can only be the cut itself; nothing after it is acknowledged.
+        // An error can only come from the power cut itself, after which nothing is acknowledged.
         if result.is_ok() {
             say(&format!("ack {number}"));
         }
-        if result.is_ok() && made.is_some() {
-            *shelf.current.lock() = made;
-            let _ = shelf.snapshots.tidy();
+        if result.is_ok() && snapshot.is_some() {
+            *snapshot_state.current.lock() = snapshot;
+            let _ = snapshot_state.snapshots.tidy();
         }
-        for _ in 0..places {
-            let _ = free.send(());
+        for _ in 0..slot_count {
+            let _ = release.send(());
         }
     };
+
     wal.submit(step.writes, Box::new(done));
 }
 
 fn write_snapshot(snapshots: &SnapshotStore, generation: u64) -> StoredSnapshot {
     let mut writer = snapshots.begin(generation, 0).unwrap();
-    for piece in pieces(generation) {
-        writer.push(&piece).unwrap();
+    for chunk in pieces(generation) {
+        writer.push(&chunk).unwrap();
     }
     writer.finish(Bytes::copy_from_slice(&generation.to_le_bytes())).unwrap()
 }
 
-/// Checks that the disk has exactly the state after a step of the script, and that no acknowledged step is missing.
+/// Checks that the disk holds exactly the state after some step of the script, and that no
+/// acknowledged step is missing.
 fn check(
     log: &Log,
     recovered: &Recovered,
@@ -120,9 +134,11 @@ fn check(
 ) -> State {
     let step = recovered.records.get(&LogRecord::Committed).map_or(0, number);
     assert!(step >= acked, "step {acked} was acknowledged, only {step} are there");
+
     let state = State::after(seed, step);
     assert_eq!(recovered.records.get(&LogRecord::Vote).map(number), state.vote);
     assert_eq!(recovered.purged.as_ref().map(|(upto, _)| *upto), state.purged);
+
     let found = log.reader().read(0..u64::MAX, usize::MAX).unwrap();
     assert_eq!(found.len(), state.entries.len(), "entries after step {step}");
     for ((entry, &(by, len)), index) in found.iter().zip(&state.entries).zip(state.first..) {
@@ -132,14 +148,15 @@ fn check(
             "entry {index} of step {by} after step {step}"
         );
     }
+
     let current = recovered.snapshot().unwrap();
     let generation = current.as_ref().map(|pointer| pointer.generation);
     assert_eq!(generation, state.snapshot, "snapshot after step {step}");
     if let Some(pointer) = current {
         let generation = pointer.generation;
         let mut reader = snapshots.keep(pointer).unwrap().read().unwrap();
-        for piece in pieces(generation) {
-            assert!(reader.next_piece().unwrap().is_some_and(|found| found == piece));
+        for chunk in pieces(generation) {
+            assert!(reader.next_piece().unwrap().is_some_and(|found| found == chunk));
         }
         assert_eq!(reader.next_piece().unwrap(), None);
     }

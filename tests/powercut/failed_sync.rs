@@ -1,4 +1,5 @@
-//! A disk that refuses a write once: Linux reports it to the next sync and takes the pages for written from then on.
+//! Tests a disk that fails one write. Linux reports the error to the next sync, and from then on
+//! considers the pages written.
 
 use std::env;
 use std::io::{self, BufRead as _, Write as _};
@@ -17,13 +18,16 @@ const DIR: &str = "ROOST_TEST_FAILED_SYNC_DIR";
 const ENTRY_BYTES: usize = 40_000;
 
 #[test]
-fn what_a_failed_sync_left_in_memory_is_on_the_disk_once_the_store_is_open_again() {
+fn data_from_a_failed_sync_is_durable_once_the_store_is_reopened() {
     let Some(mut volume) = Volume::create_with_faults("ext4") else { return };
-    // The process is killed before it can note anything, or ends in order.
+
+    // The writer is either killed before it can record anything, or exits cleanly.
     for is_killed in [true, false] {
         let mut writer = Writer::start(&volume.path());
         let acked = (0..20).map(|_| writer.append()).last().flatten().expect("the disk works");
-        // So that the data of the next commit is the first that the disk refuses, and not the file system's journal.
+
+        // Sync first, so that the failing write is the next commit's data and not the file system's
+        // journal.
         volume.sync().unwrap();
         volume.fail_once();
         assert_eq!(writer.append(), None, "the disk refused a write");
@@ -36,19 +40,20 @@ fn what_a_failed_sync_left_in_memory_is_on_the_disk_once_the_store_is_open_again
         let found = next.entries;
         assert!(found >= acked, "{found} entries, {acked} acknowledged");
         next.end();
-        // The page cache goes with the mount.
+
+        // Remounting drops the page cache.
         volume.restart().unwrap();
-        let left = Writer::start(&volume.path()).entries;
-        assert_eq!(left, found, "killed: {is_killed}");
+        let recovered = Writer::start(&volume.path()).entries;
+        assert_eq!(recovered, found, "killed: {is_killed}");
     }
 }
 
-/// A process that has the store open and appends an entry for each line that it is given.
+/// A child process that has the store open, and appends an entry for each line on its stdin.
 struct Writer {
     process: Ended,
     input: Option<ChildStdin>,
     lines: mpsc::Receiver<String>,
-    /// How many it found.
+    /// The number of entries that it found at startup.
     entries: u64,
 }
 
@@ -61,44 +66,50 @@ impl Writer {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+
         let (input, lines) = (process.stdin.take(), lines_of(&mut process));
         let mut writer = Writer { process: Ended(process), input, lines, entries: 0 };
         writer.entries = writer.answer("open ").expect("the store opens");
         writer
     }
 
-    /// Appends an entry; returns how many there are then, or `None` when that failed.
+    /// Appends an entry. Returns the new number of entries, or `None` if the write failed.
     fn append(&mut self) -> Option<u64> {
         writeln!(self.input.as_mut().unwrap()).unwrap();
         self.answer("ack ")
     }
 
-    fn answer(&self, wanted: &str) -> Option<u64> {
+    /// Waits for a line that starts with `prefix` and returns its number, or `None` if the child
+    /// reports a failure.
+    fn answer(&self, prefix: &str) -> Option<u64> {
         let mut lines = self.lines.iter();
-        let line = lines.find(|line| line.starts_with(wanted) || line.starts_with("failed"));
+        let line = lines.find(|line| line.starts_with(prefix) || line.starts_with("failed"));
         let line = line.expect("the process goes on");
-        line.starts_with(wanted).then(|| step_of(&line, wanted))
+        line.starts_with(prefix).then(|| step_of(&line, prefix))
     }
 
-    /// Lets it end by itself.
+    /// Closes the child's stdin and waits for it to exit.
     fn end(&mut self) {
         self.input = None;
         assert!(self.process.0.wait().unwrap().success());
     }
 }
 
-/// The process itself; does nothing in an ordinary run of the tests.
+/// The child process. Does nothing in a normal test run.
 #[test]
 fn child_that_appends() {
     let Ok(dir) = env::var(DIR) else { return };
+
     let disk = Arc::new(LogFiles::open(&PathBuf::from(dir)).unwrap());
     let (mut log, _) = Log::open_with_cache(disk, 0).unwrap();
     let found = log.reader().read(0..u64::MAX, usize::MAX).unwrap();
     let mut entries = found.len() as u64;
-    // As a node does before anything else: what it has found is on the disk then.
+
+    // Like a node, make a commit before anything else. This makes the recovered data durable.
     log.write_now(vec![Write::Put(LogRecord::Identity, Bytes::from_static(b"node"))]).unwrap();
     assert!(found.iter().zip(0..).all(|(found, index)| *found == entry(index)));
-    // The test harness has begun a line.
+
+    // Start with a newline, because the test harness has left a line open.
     println!("\nopen {entries}");
     for _ in io::stdin().lock().lines() {
         match log.write_now(vec![Write::Append(vec![entry(entries)])]) {

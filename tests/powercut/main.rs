@@ -1,9 +1,10 @@
-//! Storage when its process is killed and when the power goes: nothing acknowledged is lost, the store always opens,
-//! and goes on from there.
+//! Tests storage against process kills and power cuts: nothing that was acknowledged is lost, and
+//! the store always reopens and continues.
 //!
-//! `kill -9` leaves the page cache, so it only shows what the process itself had not written. A power cut is a file
-//! system in a loop file that is shut down under the frozen process: exactly the data without a sync are gone. A disk that
-//! refuses writes is a file that the test itself serves to the kernel.
+//! `kill -9` leaves the page cache intact, so it only reveals what the process itself had not
+//! written. A power cut is simulated by freezing the process and shutting down a loop-mounted file
+//! system under it, which loses exactly the unsynced data. A failing disk is a file that the test
+//! itself serves to the kernel.
 
 mod child;
 mod device;
@@ -23,7 +24,7 @@ use std::time::Duration;
 use script::Dice;
 use volume::Volume;
 
-/// Steps of a child that is to be killed: more than it can do before.
+/// The step count for a child that will be killed. It cannot finish this many in time.
 const ENDLESS: u64 = 1_000_000;
 
 #[test]
@@ -51,7 +52,8 @@ fn a_power_cut_on_xfs_loses_nothing_acknowledged() {
     cut_power("xfs", 2, 4);
 }
 
-/// Cuts the power this many times in the life of each of this many stores. `ROOST_POWER_STORES` changes the number of stores.
+/// Cuts the power `cuts` times for each of `stores` stores. `ROOST_POWER_STORES` overrides the
+/// number of stores.
 fn cut_power(kind: &str, stores: u64, cuts: u64) {
     let stores = env::var("ROOST_POWER_STORES").map_or(stores, |text| text.parse().unwrap());
     for seed in 100..100 + stores {
@@ -68,7 +70,7 @@ fn cut_power(kind: &str, stores: u64, cuts: u64) {
     }
 }
 
-/// Ends the process with the test, however that ends.
+/// Kills the child process on drop, even if the test panics.
 struct Ended(Child);
 
 impl Drop for Ended {
@@ -78,13 +80,15 @@ impl Drop for Ended {
     }
 }
 
-/// Runs the script until a moment that seed and round choose, and kills it there; `before` comes just before. Returns
-/// the last step that was acknowledged.
-fn crash(dir: &Path, seed: u64, round: u64, acked: u64, before: impl FnOnce(&Child)) -> u64 {
+/// Runs the script until a moment that `seed` and `round` determine, calls `before_kill`, and kills
+/// the child. Returns the last acknowledged step.
+fn crash(dir: &Path, seed: u64, round: u64, acked: u64, before_kill: impl FnOnce(&Child)) -> u64 {
     let mut child = Ended(child::spawn(dir, seed, acked, ENDLESS));
     let lines = lines_of(&mut child.0);
     let mut dice = Dice::new(seed, round ^ 0xc0ffee);
-    // The first cut may come before anything is stored at all, the others after some steps.
+
+    // The first crash may happen before anything is stored. Later ones happen after a number of
+    // steps.
     let wanted = if round == 0 { 10 * dice.roll(3) } else { dice.roll(250) };
     let mut last = acked;
     let mut seen = 0;
@@ -95,14 +99,15 @@ fn crash(dir: &Path, seed: u64, round: u64, acked: u64, before: impl FnOnce(&Chi
         last = last.max(step_of(&line, "ack "));
         seen += u64::from(line.starts_with("ack "));
     }
-    // Anywhere within a commit, or while the store opens.
+
+    // Crash at an arbitrary point within a commit, or while the store is opening.
     thread::sleep(Duration::from_micros(dice.roll(if wanted == 0 { 200_000 } else { 4_000 })));
-    before(&child.0);
+    before_kill(&child.0);
     drop(child);
     lines.iter().fold(last, |last, line| last.max(step_of(&line, "ack ")))
 }
 
-/// Opens what is left and compares it with the script.
+/// Reopens the store and checks it against the script.
 fn verify(dir: &Path, seed: u64, acked: u64) {
     let mut child = Ended(child::spawn(dir, seed, acked, 0));
     let lines = lines_of(&mut child.0);
@@ -112,29 +117,32 @@ fn verify(dir: &Path, seed: u64, acked: u64) {
 
 fn lines_of(child: &mut Child) -> mpsc::Receiver<String> {
     let out = BufReader::new(child.stdout.take().unwrap());
-    let (send, receive) = mpsc::channel();
-    thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| send.send(line)));
-    receive
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || out.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    receiver
 }
 
+/// Returns the number after `prefix`, or 0 if `line` does not start with it.
 fn step_of(line: &str, prefix: &str) -> u64 {
     line.strip_prefix(prefix).map_or(0, |step| step.parse().unwrap())
 }
 
-/// Stops every thread of the process: a power cut leaves none running.
+/// Stops every thread of the process, as a power cut would.
 fn freeze(child: &Child) {
     let status = Command::new("kill").arg("-STOP").arg(child.id().to_string()).status();
     assert!(status.unwrap().success());
-    let running = |task: DirEntry| {
+
+    let is_running = |task: DirEntry| {
         let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-        // The state follows the name, which is in parentheses; a task that is gone has none.
+        // The state follows the name, which is in parentheses. A task that has exited has no state.
         stat.rsplit(") ")
             .next()
             .is_some_and(|rest| !rest.is_empty() && !rest.starts_with(['T', 'Z']))
     };
+
     let tasks = format!("/proc/{}/task", child.id());
-    while fs::read_dir(&tasks).unwrap().flatten().any(running) {
-        // Until the next look.
+    while fs::read_dir(&tasks).unwrap().flatten().any(is_running) {
+        // Poll again shortly.
         thread::sleep(Duration::from_micros(100));
     }
 }

@@ -1,9 +1,10 @@
-//! A script of writes that depends only on its seed. So the number of the last step determines the content of the disk.
+//! A script of writes that depends only on its seed, so the number of the last step determines what
+//! the disk must hold.
 
 use bytes::Bytes;
 use roost::storage::{LogEntry, LogRecord, Write};
 
-/// Splitmix64: small, seeded, good enough to choose by.
+/// A small seeded random number generator (SplitMix64).
 pub(crate) struct Dice(u64);
 
 impl Dice {
@@ -27,23 +28,23 @@ impl Dice {
     }
 }
 
-/// What the store holds after some steps.
+/// The expected content of the store after some steps.
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) step: u64,
-    /// Index of the first entry.
+    /// The index of the first entry.
     pub(crate) first: u64,
-    /// The step that appended each entry, and its length.
+    /// For each entry, the step that appended it and its length.
     pub(crate) entries: Vec<(u64, usize)>,
     pub(crate) purged: Option<u64>,
     pub(crate) vote: Option<u64>,
     pub(crate) snapshot: Option<u64>,
 }
 
-/// What one step does.
+/// The writes of one step.
 pub(crate) struct Step {
     pub(crate) writes: Vec<Write>,
-    /// The generation of a snapshot that has to be written first, and its pointer with the writes.
+    /// The generation of a snapshot to write first. Its pointer is then added to `writes`.
     pub(crate) snapshot: Option<u64>,
 }
 
@@ -55,16 +56,21 @@ pub(crate) fn bytes_of(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_le_bytes())
 }
 
-/// Bytes that depend on the step, the index and the position.
+/// Returns deterministic bytes that depend on the step, the index and the position.
 pub(crate) fn content(step: u64, index: u64, len: usize) -> Bytes {
     let key = Dice::new(step, index).next();
-    (0..len).map(|at| (key >> (at % 57)) as u8 ^ (at >> 6) as u8).collect::<Vec<u8>>().into()
+    (0..len)
+        .map(|offset| (key >> (offset % 57)) as u8 ^ (offset >> 6) as u8)
+        .collect::<Vec<u8>>()
+        .into()
 }
 
-/// Pieces of the snapshot of a generation: from nothing to about 2 MiB.
+/// Returns the chunks of a generation's snapshot, which total between nothing and about 2 MiB.
 pub(crate) fn pieces(generation: u64) -> Vec<Bytes> {
     let mut dice = Dice::new(generation, 77);
-    (0..dice.roll(12)).map(|at| content(generation, at, dice.roll(180_000) as usize)).collect()
+    (0..dice.roll(12))
+        .map(|index| content(generation, index, dice.roll(180_000) as usize))
+        .collect()
 }
 
 impl State {
@@ -80,11 +86,12 @@ impl State {
         self.first + self.entries.len() as u64
     }
 
-    /// Does the next step here, and returns it.
+    /// Applies the next step to this state, and returns its writes.
     pub(crate) fn advance(&mut self, seed: u64) -> Step {
         self.step += 1;
         let mut dice = Dice::new(seed, self.step);
         let mut step = Step { writes: Vec::new(), snapshot: None };
+
         match dice.roll(100) {
             0..60 => {
                 let sizes = (0..1 + dice.roll(20)).map(|_| dice.roll(600) as usize).collect();
@@ -107,7 +114,8 @@ impl State {
                 step.snapshot = self.snapshot;
             }
         }
-        // The mark of how far the script came.
+
+        // Record how far the script has got.
         step.writes.push(Write::Put(LogRecord::Committed, bytes_of(self.step)));
         step
     }

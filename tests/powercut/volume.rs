@@ -1,4 +1,4 @@
-//! A file system of its own, in a file, whose power can be cut.
+//! A loop-mounted file system whose power can be cut.
 
 use std::io::{self, Write as _};
 use std::path::PathBuf;
@@ -11,28 +11,30 @@ use tempfile::TempDir;
 
 use crate::device::Device;
 
-/// Bytes of an image, sparse. XFS takes no less than 300 MiB.
+/// The size of the sparse image. XFS needs at least 300 MiB.
 const IMAGE_BYTES: u64 = 400 << 20;
 
-/// How the cut is asked for: an ioctl that both ext4 and XFS have (`XFS_IOC_GOINGDOWN`, without flushing the journal).
+/// Cuts the power with an ioctl that both ext4 and XFS support (`XFS_IOC_GOINGDOWN`, without
+/// flushing the journal).
 const PERL_SHUTDOWN: &str = r#"open(my $d, "<", $ARGV[0]) or die "$!"; my $flags = pack("L", 2);
     ioctl($d, 0x8004587d, $flags) or die "$!";"#;
 
-/// An image, mounted. Dropping it unmounts it and removes it.
+/// A mounted image. It is unmounted and removed on drop.
 pub(crate) struct Volume {
-    /// Below the loop device, if writes can fail.
+    /// The device under the loop device, if writes can fail.
     device: Option<Device>,
     dir: TempDir,
     mounted: bool,
 }
 
 impl Volume {
-    /// Makes and mounts a file system; `None`, with a message, where that is not possible.
+    /// Creates and mounts a file system of type `kind`. Prints a message and returns `None` if the
+    /// environment does not allow it.
     pub(crate) fn create(kind: &str) -> Option<Volume> {
         Volume::create_on(kind, false)
     }
 
-    /// The same on a disk whose writes can fail.
+    /// Like `create`, but on a disk whose writes can fail.
     pub(crate) fn create_with_faults(kind: &str) -> Option<Volume> {
         Volume::create_on(kind, true)
     }
@@ -43,33 +45,37 @@ impl Volume {
         let image = volume.image();
         std::fs::create_dir(volume.path()).unwrap();
         std::fs::File::create(&image).and_then(|file| file.set_len(IMAGE_BYTES)).unwrap();
-        let made = own_mounts()
+
+        // Do a trial power cut, to find out whether the environment supports all of this.
+        let formatted = own_mounts()
             .and_then(|()| run(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image)));
-        let device = made.and_then(|()| if can_fail { volume.put_on_device() } else { Ok(()) });
+        let device =
+            formatted.and_then(|()| if can_fail { volume.put_on_device() } else { Ok(()) });
         let mounted = device.and_then(|()| volume.mount());
         let cut = mounted.and_then(|()| volume.cut());
         let usable = cut.and_then(|()| volume.unmount()).and_then(|()| volume.mount());
+
         match usable {
             Ok(()) => Some(volume),
-            Err(why) => {
-                // Past the test harness, which would swallow it.
+            Err(reason) => {
+                // Write to stderr directly, because the test harness would swallow `eprintln!`.
                 let fuse = if can_fail { "FUSE, " } else { "" };
                 let needs = format!("root, loop devices, {fuse}mkfs.{kind}, and xfs_io or perl");
                 let _ = writeln!(
                     io::stderr(),
-                    "SKIPPED: no power cuts on {kind} ({why}); needs {needs}"
+                    "SKIPPED: no power cuts on {kind} ({reason}); needs {needs}"
                 );
                 None
             }
         }
     }
 
-    /// Returns where it is mounted.
+    /// Returns the mount point.
     pub(crate) fn path(&self) -> PathBuf {
         self.dir.path().join("mnt")
     }
 
-    /// Cuts the power: what is not on the disk yet never will be.
+    /// Cuts the power. Data that is not on disk yet is lost.
     pub(crate) fn cut(&self) -> Result<(), String> {
         let with_xfs_io =
             run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(self.path()));
@@ -77,7 +83,7 @@ impl Volume {
             .or_else(|_| run(Command::new("perl").args(["-e", PERL_SHUTDOWN]).arg(self.path())))
     }
 
-    /// Restores the power. All processes that use the volume must have ended.
+    /// Restores the power. All processes that use the volume must have exited.
     pub(crate) fn restart(&mut self) -> Result<(), String> {
         self.unmount()?;
         self.mount()
@@ -88,7 +94,7 @@ impl Volume {
         run(Command::new("sync").arg("--file-system").arg(self.path()))
     }
 
-    /// Makes the disk refuse the next write.
+    /// Makes the disk fail the next write.
     pub(crate) fn fail_once(&self) {
         self.device.as_ref().expect("made with faults").fail_once();
     }
@@ -106,7 +112,7 @@ impl Volume {
 
     fn mount(&mut self) -> Result<(), String> {
         let (image, options) = match &self.device {
-            // The journal of ext4 is written only when it is asked for, or every five minutes.
+            // Make ext4 write its journal only on request, or every five minutes.
             Some(device) => (device.image(), "loop,commit=300"),
             None => (self.image(), "loop"),
         };
@@ -138,8 +144,10 @@ impl Drop for Volume {
     }
 }
 
-/// Gives this thread, and the processes that it starts, mounts of their own. Services and containers begin with a copy of the machine's
-/// mounts. One that began during a test would keep the volume in use, and after the power cut it would still be without power.
+/// Gives this thread and its child processes a private mount namespace.
+///
+/// Services and containers start with a copy of the machine's mounts. One that started during a
+/// test would keep the volume in use, so it would stay shut down after the power cut.
 fn own_mounts() -> Result<(), String> {
     unshare(CloneFlags::CLONE_NEWNS).map_err(|err| format!("unshare: {err}"))?;
     run(Command::new("mount").args(["--make-rprivate", "/"]))

@@ -1,4 +1,4 @@
-//! Disks in memory, which can crash.
+//! In-memory disks that can simulate crashes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,14 +14,14 @@ use super::log::Write;
 use super::snapshot::{SnapshotDisk, SnapshotStore, Stored, Values};
 use super::wal::WalHandle;
 
-/// What a disk writes whole or not at all, bytes.
+/// The number of bytes that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
-/// The number of the mark among the files.
+/// The file number under which the mark is stored.
 const MARK: u64 = 0;
-/// Small, so that tests fill many files.
+/// A small file size, so that tests create many files.
 const FILE_BYTES: u64 = 16 << 10;
 
-/// A [`Disk`] in memory that can crash: what was not on the disk is then gone. Clones are the same disk.
+/// An in-memory [`Disk`] that loses unsynced data when it crashes. Clones refer to the same disk.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     state: Arc<Mutex<Files>>,
@@ -30,7 +30,7 @@ pub struct MemoryDisk {
 #[derive(Default)]
 struct Files {
     files: BTreeMap<u64, File>,
-    /// The file that was created last.
+    /// The most recently created file.
     newest: u64,
     /// Whether the next write fails.
     fails: bool,
@@ -38,32 +38,34 @@ struct Files {
 
 #[derive(Default)]
 struct File {
-    /// What readers see: the page cache.
+    /// The content that readers see, like the page cache.
     seen: Vec<u8>,
-    /// What is on the disk, if that is something else.
+    /// The durable content, if it differs from `cached`.
     synced: Option<Vec<u8>>,
 }
 
 impl File {
-    /// Writes at a place, which the disk does only if it `syncs`.
-    fn write(&mut self, at: usize, bytes: &[u8], syncs: bool) {
+    /// Writes `bytes` at `offset`. The write is only durable if `syncs` is set.
+    fn write(&mut self, offset: usize, bytes: &[u8], syncs: bool) {
         if !syncs {
             self.synced.get_or_insert_with(|| self.seen.clone());
         }
+
         for copy in self.synced.iter_mut().filter(|_| syncs).chain([&mut self.seen]) {
-            copy.resize(copy.len().max(at + bytes.len()), 0);
-            copy[at..at + bytes.len()].copy_from_slice(bytes);
+            copy.resize(copy.len().max(offset + bytes.len()), 0);
+            copy[offset..offset + bytes.len()].copy_from_slice(bytes);
         }
     }
 
-    /// Loses the unsynced sectors, except the `kept` ones: see [`MemoryDisk::crash`].
+    /// Loses the unsynced sectors, except those that `kept` selects. See [`MemoryDisk::crash`].
     fn crash(&mut self, kept: usize) {
         let Some(mut synced) = self.synced.take() else { return };
         synced.resize(self.seen.len(), 0);
+
         let sectors = synced.chunks_mut(SECTOR_BYTES).zip(self.seen.chunks(SECTOR_BYTES));
-        for (at, (synced, seen)) in sectors.enumerate() {
-            if (kept >> (at % 2)) & 1 == 1 {
-                synced.copy_from_slice(seen);
+        for (index, (synced, cached)) in sectors.enumerate() {
+            if (kept >> (index % 2)) & 1 == 1 {
+                synced.copy_from_slice(cached);
             }
         }
         self.seen = synced;
@@ -71,18 +73,20 @@ impl File {
 }
 
 impl MemoryDisk {
-    /// Returns an empty disk.
+    /// Creates an empty disk.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
 
-    /// Cuts the power. Of the sectors that are only in memory, `kept` says which the disk has written: none (0), every other one
-    /// (1 or 2) or all (3). Greater values begin again.
+    /// Simulates a power cut. `kept`, modulo 4, selects which unsynced sectors survive: none (0),
+    /// every other one (1 or 2), or all (3).
     pub fn crash(&self, kept: usize) {
-        self.state.lock().files.values_mut().for_each(|file| file.crash(kept));
+        for file in self.state.lock().files.values_mut() {
+            file.crash(kept);
+        }
     }
 
-    /// Returns another disk with a copy of the files, as programs see them.
+    /// Returns an independent disk with a copy of the files, as readers see them.
     pub fn copied(&self) -> MemoryDisk {
         let state = self.state.lock();
         let copy = |(number, file): (&u64, &File)| {
@@ -93,7 +97,8 @@ impl MemoryDisk {
         MemoryDisk { state: Arc::new(Mutex::new(copy)) }
     }
 
-    /// Makes the next write fail as on Linux: readers see it, and later syncs succeed without it.
+    /// Makes the next write fail like it does on Linux: readers see the data, but later syncs
+    /// succeed without persisting it.
     pub fn fail_once(&self) {
         self.state.lock().fails = true;
     }
@@ -136,9 +141,9 @@ impl Disk for MemoryDisk {
 
     fn read(&self, file: u64, part: Range<u64>) -> io::Result<Bytes> {
         let state = self.state.lock();
-        let seen = &state.files.get(&file).ok_or(io::ErrorKind::NotFound)?.seen;
-        let end = seen.len().min(part.end as usize);
-        Ok(Bytes::copy_from_slice(&seen[end.min(part.start as usize)..end]))
+        let content = &state.files.get(&file).ok_or(io::ErrorKind::NotFound)?.seen;
+        let end = content.len().min(part.end as usize);
+        Ok(Bytes::copy_from_slice(&content[end.min(part.start as usize)..end]))
     }
 
     fn remove(&self, file: u64) -> io::Result<()> {
@@ -157,42 +162,42 @@ impl Disk for MemoryDisk {
 }
 
 impl WalHandle {
-    /// Submits and waits until it is done.
+    /// Submits `writes` and blocks until they are durable or have failed.
     pub fn write(&self, writes: Vec<Write>) -> io::Result<()> {
-        let (send, receive) = mpsc::sync_channel(1);
-        self.submit(writes, Box::new(move |result| drop(send.send(result))));
-        receive.recv().expect("each job is done or has failed")
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.submit(writes, Box::new(move |result| drop(sender.send(result))));
+        receiver.recv().expect("each job is done or has failed")
     }
 }
 
-/// The snapshots of a node in memory: what [`SnapshotStore`](super::SnapshotStore) has in place of a directory. Clones are the
-/// same, so that they outlive the node that a simulation crashes.
+/// In-memory storage for a [`SnapshotStore`](super::SnapshotStore), in place of a directory. Clones
+/// share their content, so snapshots outlive a node that a simulation crashes.
 #[derive(Clone, Default)]
 pub struct MemoryDisks {
     generations: Arc<Mutex<BTreeMap<u64, MemoryValues>>>,
     free_bytes: Arc<Mutex<Option<u64>>>,
 }
 
-/// The values of one snapshot. Clones are the same.
+/// The values of one snapshot. Clones share their content.
 #[derive(Clone, Default)]
 struct MemoryValues {
     values: Arc<Mutex<BTreeMap<u64, Bytes>>>,
-    /// How many of them a crash leaves.
+    /// The number of values that survive a crash.
     synced: Arc<Mutex<usize>>,
 }
 
 impl MemoryDisks {
-    /// Returns an empty set.
+    /// Creates empty snapshot storage.
     pub fn new() -> MemoryDisks {
         MemoryDisks::default()
     }
 
-    /// Sets how much space is left from now on. `None` is no limit.
+    /// Sets the free space that is reported from now on. `None` means unlimited.
     pub fn set_free_bytes(&self, free: Option<u64>) {
         *self.free_bytes.lock() = free;
     }
 
-    /// Cuts the power. Of the values that no sync has reached, the first `kept` survive.
+    /// Simulates a power cut. The first `kept` unsynced values of each snapshot survive.
     pub fn crash(&self, kept: usize) {
         for generation in self.generations.lock().values() {
             let left = *generation.synced.lock() + kept;
@@ -200,7 +205,7 @@ impl MemoryDisks {
         }
     }
 
-    /// Returns a copy of the present snapshots.
+    /// Returns an independent copy of the current snapshots.
     pub fn copied(&self) -> MemoryDisks {
         let generations = self.generations.lock();
         let copy = |(generation, values): (&u64, &MemoryValues)| {
@@ -212,14 +217,14 @@ impl MemoryDisks {
         MemoryDisks { generations: copies, free_bytes: Arc::default() }
     }
 
-    /// Returns the generations that there are, in order.
+    /// Returns the existing generations, in ascending order.
     pub fn generations(&self) -> Vec<u64> {
         self.generations.lock().keys().copied().collect()
     }
 }
 
 impl SnapshotStore {
-    /// Like [`SnapshotStore::open`], in memory.
+    /// Like [`SnapshotStore::open`], but in memory.
     pub fn in_memory(disks: MemoryDisks, current: Option<u64>) -> io::Result<SnapshotStore> {
         SnapshotStore::new(Arc::new(disks), current)
     }

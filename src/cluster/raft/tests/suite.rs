@@ -1,4 +1,4 @@
-//! openraft's own suite over both kinds of disk.
+//! Runs openraft's storage test suite, both in memory and on disk.
 
 use std::sync::Arc;
 
@@ -25,18 +25,19 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for OnDisk {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = tempfile::tempdir().unwrap();
         let disk = LogFiles::open(&dir.path().join("raft")).unwrap();
-        let shelf = |keep| SnapshotStore::open(&dir.path().join("snap"), keep).unwrap();
-        let store = Store::open(Arc::new(disk), shelf);
+        let open_snapshots =
+            |current| SnapshotStore::open(&dir.path().join("snap"), current).unwrap();
+        let store = Store::open(Arc::new(disk), open_snapshots);
         Ok((dir, store.log, store.machine))
     }
 }
 
 #[tokio::test]
-async fn openrafts_own_suite_passes_in_memory() {
+async fn the_openraft_suite_passes_in_memory() {
     Suite::test_all(InMemory).await.unwrap();
 }
 
 #[tokio::test]
-async fn openrafts_own_suite_passes_on_the_disk() {
+async fn the_openraft_suite_passes_on_disk() {
     Suite::test_all(OnDisk).await.unwrap();
 }

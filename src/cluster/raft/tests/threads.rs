@@ -1,4 +1,4 @@
-//! Which work does not delay other tasks of its thread.
+//! Tests that slow applies do not block other tasks on the same thread.
 
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -13,11 +13,11 @@ use crate::storage::{MemoryDisk, MemoryDisks};
 use crate::tree::Tree;
 use crate::types::{CreateMode, Op, Outcome, SessionId, Txn, ZnodePath};
 
-/// When a session has ended, starts another task and waits for it.
+/// A sink that, when a session closes, spawns a task and blocks until that task has run.
 #[derive(Default)]
 struct WaitsForOthers {
     session: Mutex<SessionId>,
-    /// Whether the other task has run.
+    /// Whether the spawned task ran.
     has_run: Mutex<bool>,
 }
 
@@ -26,10 +26,11 @@ impl ApplySink for WaitsForOthers {
         if let Some((session, _)) = tree.sessions().next() {
             *self.session.lock() = session;
         }
+
         if txns.iter().any(|(txn, _)| matches!(txn.op, Op::CloseSession { .. })) {
-            let (run, runs) = mpsc::channel();
-            tokio::spawn(async move { run.send(()) });
-            *self.has_run.lock() = runs.recv_timeout(Duration::from_secs(60)).is_ok();
+            let (sender, receiver) = mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            *self.has_run.lock() = receiver.recv_timeout(Duration::from_secs(60)).is_ok();
         }
     }
 
@@ -41,10 +42,12 @@ async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
     let store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     let sink = Arc::new(WaitsForOthers::default());
     let mut machine = StateMachine::new(store.snapshots.clone(), sink.clone(), Tree::new());
-    let all = tokio::spawn(async move {
-        let opening = Op::OpenSession { timeout_ms: 9_000, password: [7; 16], owner: None };
-        let opened = batch_of(1, &[Txn::new(SessionId::NONE, Vec::new(), opening)]);
+
+    let task = tokio::spawn(async move {
+        let open = Op::OpenSession { timeout_ms: 9_000, password: [7; 16], owner: None };
+        let opened = batch_of(1, &[Txn::new(SessionId::NONE, Vec::new(), open)]);
         machine.apply(stream::iter([Ok((opened, None))])).await.unwrap();
+
         let session = *sink.session.lock();
         let creation = |n| {
             let (parent, name) = (ZnodePath::root(), format!("z{n}"));
@@ -53,11 +56,13 @@ async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
             Txn::new(session, Vec::new(), create)
         };
         let creations: Vec<_> = (0..2_000).map(creation).collect();
-        let ending = Op::CloseSession { session, unless_moved_from: None };
-        let ending = Txn::new(session, Vec::new(), ending);
-        let entries = [batch_of(2, &creations), batch_of(3, &[ending])];
+
+        let close = Op::CloseSession { session, unless_moved_from: None };
+        let close = Txn::new(session, Vec::new(), close);
+        let entries = [batch_of(2, &creations), batch_of(3, &[close])];
         machine.apply(stream::iter(entries.map(|entry| Ok((entry, None))))).await.unwrap();
         *sink.has_run.lock()
     });
-    assert!(all.await.unwrap(), "other tasks waited");
+
+    assert!(task.await.unwrap(), "other tasks waited");
 }

@@ -1,4 +1,4 @@
-//! Stores as versions 0.1 and 0.2 wrote them, which become logs of this version.
+//! Tests the migration of stores written by versions 0.1 and 0.2.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use super::super::sled_store::SledStore;
 use super::super::{Log, LogEntry, LogFiles, LogRecord, Recovered, look_at_log};
 use super::{entry, is_damaged, open_files, read_all};
 
-/// What one value of those versions took of an entry.
+/// The most bytes of an entry that those versions stored in one value.
 const PART_BYTES: usize = (48 << 10) - 16;
 
 /// The name of a record and its new content.
@@ -26,33 +26,35 @@ fn header(entry: &LogEntry, part: u16, bytes: &[u8]) -> Vec<u8> {
     [&head[..], &crc.to_le_bytes(), bytes].concat()
 }
 
-/// Returns a value with a note of this number of commits and these changes, or without a note.
+/// Appends a trailer to `value`: a note with a commit count and record changes, or an empty one.
 fn attach(value: &[u8], note: Option<(u64, &[Change])>) -> Vec<u8> {
-    let mut behind = Vec::new();
+    let mut trailer = Vec::new();
     if let Some((commits, changes)) = note {
-        behind.extend(commits.to_le_bytes());
+        trailer.extend(commits.to_le_bytes());
         for (name, record) in changes {
             let sealed = seal(name, record);
-            behind.extend([1 + name.len() as u8, 0]);
-            behind.extend(name.as_bytes());
-            behind.push(1);
-            behind.extend((sealed.len() as u32).to_le_bytes());
-            behind.extend(sealed);
+            trailer.extend([1 + name.len() as u8, 0]);
+            trailer.extend(name.as_bytes());
+            trailer.push(1);
+            trailer.extend((sealed.len() as u32).to_le_bytes());
+            trailer.extend(sealed);
         }
-        behind = [&crc32fast::hash(&behind).to_le_bytes()[..], &behind].concat();
+        trailer = [&crc32fast::hash(&trailer).to_le_bytes()[..], &trailer].concat();
     }
-    [value, &behind, &(behind.len() as u32).to_le_bytes()].concat()
+
+    [value, &trailer, &(trailer.len() as u32).to_le_bytes()].concat()
 }
 
 fn key(index: u64, part: u16) -> Vec<u8> {
     [&[1][..], &index.to_be_bytes(), &part.to_be_bytes()].concat()
 }
 
-/// Writes the store of a node that was killed: the newest vote is only in the note behind the newest value. Returns the entries that
-/// are not purged.
+/// Writes the store of a node that was killed, so that its newest vote is only in the note on the
+/// newest value. Returns the entries that are not purged.
 fn write_old(dir: &Path) -> Vec<LogEntry> {
     let entries: Vec<_> =
-        (0..9).map(|at| entry(at, 3, if at == 5 { 120_000 } else { 90 })).collect();
+        (0..9).map(|index| entry(index, 3, if index == 5 { 120_000 } else { 90 })).collect();
+
     let store = SledStore::open(dir).unwrap();
     let put = |name: &str, record: &[u8]| {
         store.db.insert([&b"\0"[..], name.as_bytes()].concat(), seal(name, record)).unwrap();
@@ -63,6 +65,7 @@ fn write_old(dir: &Path) -> Vec<LogEntry> {
     put("needs", b"much");
     put("vote", b"old vote");
     put("purged", &[&1u64.to_le_bytes()[..], b"marker"].concat());
+
     let packed = |range: &[LogEntry]| -> Vec<u8> {
         range.iter().flat_map(|entry| header(entry, 0, &entry.bytes)).collect()
     };
@@ -72,9 +75,11 @@ fn write_old(dir: &Path) -> Vec<LogEntry> {
     for (bytes, part) in entries[5].bytes.chunks(PART_BYTES).zip(1..) {
         tree.insert(key(5, part), attach(&header(&entries[5], part, bytes), None)).unwrap();
     }
+
     let changes = [("vote", &b"vote"[..]), ("committed", &b"committed"[..])];
     let last = attach(&packed(&entries[6..]), Some((7, &changes[..])));
     tree.insert(key(6, 0), last).unwrap();
+
     store.sync().unwrap();
     mark(dir, 7);
     entries[2..].to_vec()
@@ -108,21 +113,25 @@ fn opens_whole(dir: &Path, entries: &[LogEntry]) {
 }
 
 #[test]
-fn an_old_store_becomes_a_log_and_refuses_old_versions() {
+fn an_old_store_is_migrated_and_then_locks_out_old_versions() {
     let dir = tempfile::tempdir().unwrap();
     let entries = write_old(dir.path());
+
     opens_whole(dir.path(), &entries);
     opens_whole(dir.path(), &entries);
-    for left in ["log.new", "small"] {
-        assert!(!dir.path().join(left).exists(), "{left}");
+    for leftover in ["log.new", "small"] {
+        assert!(!dir.path().join(leftover).exists(), "{leftover}");
     }
-    // What those versions read first: this record, unless a note counts, which needs more commits.
+
+    // Old versions read this record first. Only a note with a higher commit count could override
+    // it.
     let store = SledStore::open(dir.path()).unwrap();
     assert_eq!(store.db.get(b"\0format").unwrap().unwrap(), seal("format", &5u32.to_le_bytes()));
     assert_eq!(store.db.get(b"").unwrap().unwrap(), [255u8; 8]);
     assert!(store.series().unwrap().is_empty());
     drop(store);
-    // A log that has disappeared is not taken for one that never was.
+
+    // A log that has disappeared must not be mistaken for a new store.
     fs::remove_dir_all(dir.path().join("log")).unwrap();
     for err in [LogFiles::open(dir.path()).err(), look_at_log(dir.path()).err()] {
         let err = err.unwrap();
@@ -131,16 +140,20 @@ fn an_old_store_becomes_a_log_and_refuses_old_versions() {
 }
 
 #[test]
-fn a_power_cut_during_the_change_loses_nothing() {
+fn a_power_cut_during_the_migration_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let entries = write_old(dir.path());
-    // Before the old store has the new format.
+
+    // The power fails before the old store is stamped with the new format.
     fs::create_dir(dir.path().join("log.new")).unwrap();
     fs::write(dir.path().join("log.new/1"), "half").unwrap();
     opens_whole(dir.path(), &entries);
-    // Before the new log has its name: without the old log, and with it.
+
+    // The power fails before the new log is renamed, after the old log was removed.
     fs::rename(dir.path().join("log"), dir.path().join("log.new")).unwrap();
     opens_whole(dir.path(), &entries);
+
+    // The same, but with the old log still in place.
     let other = tempfile::tempdir().unwrap();
     write_old(other.path());
     fs::rename(dir.path().join("log"), other.path().join("log.new")).unwrap();
@@ -154,7 +167,7 @@ fn a_power_cut_during_the_change_loses_nothing() {
 }
 
 #[test]
-fn looking_at_an_old_store_leaves_it_to_old_versions() {
+fn inspecting_an_old_store_does_not_migrate_it() {
     let dir = tempfile::tempdir().unwrap();
     let entries = write_old(dir.path());
     for _ in 0..2 {
@@ -162,15 +175,16 @@ fn looking_at_an_old_store_leaves_it_to_old_versions() {
         assert_eq!(recovered, expected());
         assert_eq!(read_all(&log), entries);
     }
+
     assert!(!dir.path().join("log").exists());
     let store = SledStore::open(dir.path()).unwrap();
     assert_eq!(store.db.get(b"\0format").unwrap().unwrap(), seal("format", &4u32.to_le_bytes()));
 }
 
 #[test]
-fn an_old_store_that_has_lost_something_is_refused() {
-    type Spoil = fn(&Path, &SledStore);
-    let cases: [(&str, Spoil); 6] = [
+fn an_old_store_that_has_lost_data_is_rejected() {
+    type Corruption = fn(&Path, &SledStore);
+    let cases: [(&str, Corruption); 6] = [
         ("a commit", |dir, _| mark(dir, 8)),
         ("entries", |_, store| assert!(store.db.drop_tree(key(0, 0)).unwrap())),
         ("a part of an entry", |_, store| {
@@ -180,19 +194,21 @@ fn an_old_store_that_has_lost_something_is_refused() {
         ("its format", |_, store| drop(store.db.remove(b"\0format").unwrap())),
         ("its sense", |_, store| drop(store.db.insert(b"\0else", seal("else", b"")).unwrap())),
     ];
-    for (what, spoil) in cases {
+
+    for (what, corrupt) in cases {
         let dir = tempfile::tempdir().unwrap();
         write_old(dir.path());
         let store = SledStore::open(dir.path()).unwrap();
-        spoil(dir.path(), &store);
+        corrupt(dir.path(), &store);
         store.sync().unwrap();
         drop(store);
-        // Twice: the first refusal must not have changed it.
+
+        // Open twice, to check that the first rejection changed nothing.
         for _ in 0..2 {
             let err =
                 LogFiles::open(dir.path()).err().unwrap_or_else(|| panic!("{what} is missing"));
             assert!(is_damaged(&err), "{what}: {err}");
-            // On a full disk, the earlier version could not go on either.
+            // On a full disk, a leftover would also stop the earlier version from running.
             assert!(!dir.path().join("log.new").exists(), "{what}: a part of the new log is left");
         }
     }
@@ -203,6 +219,7 @@ fn a_store_that_is_not_sled_says_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("conf"), [7u8; 64]).unwrap();
     fs::write(dir.path().join("db"), [7u8; 4096]).unwrap();
+
     let err = LogFiles::open(dir.path()).err().unwrap().to_string();
     assert!(
         err.contains("join under a new node id") && err.contains(dir.path().to_str().unwrap()),
@@ -211,10 +228,11 @@ fn a_store_that_is_not_sled_says_what_to_do() {
 }
 
 #[test]
-fn an_index_that_sled_did_not_finish_when_the_disk_was_full_is_none() {
+fn an_unfinished_sled_index_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let entries = write_old(dir.path());
-    // As sled names it, newer than any other.
+
+    // Use sled's naming scheme, with one index that is newer than any other.
     for (name, bytes) in
         [("snap.00000000FFFFFFFF.generating", &b""[..]), ("snap.1.generating", b"half")]
     {

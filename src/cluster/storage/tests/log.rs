@@ -27,7 +27,9 @@ fn appended_entries_are_read_back_from_memory_and_from_the_disk() {
     let disk = MemoryDisk::new();
     let (mut log, _) = Log::open(Arc::new(disk.clone())).unwrap();
     log.write_now(vec![append(0..7, 1, 100), append(7..9, 1, 0)]).unwrap();
-    let expected: Vec<_> = (0..9).map(|at| entry(at, 1, if at < 7 { 100 } else { 0 })).collect();
+
+    let expected: Vec<_> =
+        (0..9).map(|index| entry(index, 1, if index < 7 { 100 } else { 0 })).collect();
     assert_eq!(read_all(&log), expected);
     assert_eq!(read_all(&open_uncached(&disk)), expected);
     assert_eq!(log.reader().read(3..5, usize::MAX).unwrap(), expected[3..5]);
@@ -37,6 +39,7 @@ fn appended_entries_are_read_back_from_memory_and_from_the_disk() {
 fn a_read_stops_at_its_byte_bound_but_returns_at_least_one_entry() {
     let disk = MemoryDisk::new();
     open_uncached(&disk).write_now(vec![append(0..50, 1, 10_000)]).unwrap();
+
     for log in [open_uncached(&disk), Log::open(Arc::new(disk.clone())).unwrap().0] {
         let count = |from, bytes_max| log.reader().read(from..50, bytes_max).unwrap().len();
         assert_eq!(count(0, 0), 1);
@@ -49,19 +52,21 @@ fn a_read_stops_at_its_byte_bound_but_returns_at_least_one_entry() {
 }
 
 #[test]
-fn truncation_cuts_within_commits_and_the_log_goes_on_from_there() {
+fn truncation_can_split_a_commit_and_the_log_continues_from_there() {
     for keep in 0..12 {
         let disk = MemoryDisk::new();
         let mut log = open_uncached(&disk);
         log.write_now(vec![append(0..5, 1, 9)]).unwrap();
         log.write_now(vec![append(5..6, 1, 200_000), append(6..12, 1, 9)]).unwrap();
+
         log.write_now(vec![Write::TruncateAfter(Some(keep))]).unwrap();
         let mut expected: Vec<_> =
-            (0..=keep).map(|at| entry(at, 1, if at == 5 { 200_000 } else { 9 })).collect();
+            (0..=keep).map(|index| entry(index, 1, if index == 5 { 200_000 } else { 9 })).collect();
         assert_eq!(read_all(&log), expected);
         assert_eq!(read_all(&open_uncached(&disk)), expected);
+
         log.write_now(vec![append(keep + 1..keep + 4, 2, 9)]).unwrap();
-        expected.extend((keep + 1..keep + 4).map(|at| entry(at, 2, 9)));
+        expected.extend((keep + 1..keep + 4).map(|index| entry(index, 2, 9)));
         assert_eq!(read_all(&open_uncached(&disk)), expected);
     }
 }
@@ -71,6 +76,7 @@ fn truncation_and_append_in_one_write_leave_only_the_new_entries() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
     log.write_now(vec![append(0..4, 1, 9)]).unwrap();
+
     let writes = vec![
         append(4..9, 1, 9),
         Write::TruncateAfter(Some(5)),
@@ -79,13 +85,14 @@ fn truncation_and_append_in_one_write_leave_only_the_new_entries() {
         append(3..5, 3, 9),
     ];
     log.write_now(writes).unwrap();
+
     let expected = [entry(0, 1, 9), entry(1, 1, 9), entry(2, 1, 9), entry(3, 3, 9), entry(4, 3, 9)];
     assert_eq!(read_all(&log), expected);
     assert_eq!(read_all(&open_uncached(&disk)), expected);
 }
 
 #[test]
-fn truncation_after_nothing_empties_the_log() {
+fn truncation_after_none_empties_the_log() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
     log.write_now(vec![append(0..9, 1, 9), Write::TruncateAfter(None)]).unwrap();
@@ -102,6 +109,7 @@ fn purged_entries_are_not_readable_even_if_their_commit_stays() {
     log.write_now(vec![append(5..10, 1, 9)]).unwrap();
     log.write_now(vec![purge(6)]).unwrap();
     assert_eq!(indexes(&log), [7, 8, 9]);
+
     let (log, recovered) = Log::open(Arc::new(disk.clone())).unwrap();
     assert_eq!(indexes(&log), [7, 8, 9]);
     assert_eq!(recovered.bounds, Some((7, 9)));
@@ -109,11 +117,12 @@ fn purged_entries_are_not_readable_even_if_their_commit_stays() {
 }
 
 #[test]
-fn a_purge_beyond_the_log_lets_it_begin_again_after_it() {
+fn a_purge_past_the_end_restarts_the_log_after_it() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
     log.write_now(vec![append(0..5, 1, 9), purge(100), purge(50)]).unwrap();
     assert_eq!(log.reader().bounds(), None);
+
     let mut log = open_uncached(&disk);
     log.write_now(vec![append(101..103, 1, 9)]).unwrap();
     assert_eq!(indexes(&open_uncached(&disk)), [101, 102]);
@@ -153,6 +162,7 @@ fn every_record_is_recovered() {
         log.write_now(vec![Write::Put(LogRecord::Vote, Bytes::from("vote 2"))]).unwrap();
         assert_eq!(log.reader().vote(), Some(Bytes::from("vote 2")));
     }
+
     let (log, recovered) = Log::open(open_files(&dir.path().join("raft"))).unwrap();
     assert_eq!(recovered.records[&LogRecord::Identity], Bytes::from("node"));
     assert_eq!(recovered.records[&LogRecord::Vote], Bytes::from("vote 2"));
@@ -165,12 +175,13 @@ fn every_record_is_recovered() {
 }
 
 #[test]
-fn old_entries_leave_the_memory_and_stay_readable() {
+fn old_entries_are_evicted_and_stay_readable() {
     let disk = Arc::new(MemoryDisk::new());
     let (mut log, _) = Log::open_with_cache(disk, 10_000).unwrap();
-    for at in 0..100 {
-        log.write_now(vec![append(at..at + 1, 1, 1000)]).unwrap();
+    for index in 0..100 {
+        log.write_now(vec![append(index..index + 1, 1, 1000)]).unwrap();
     }
+
     assert_eq!(log.shared.entries.lock().recent_len(), 9);
     assert!(
         log.reader().is_cached(99) && log.reader().is_cached(91) && !log.reader().is_cached(90)
@@ -187,72 +198,83 @@ fn a_small_commit_writes_one_page() {
         file.resize(8 * 4096, 0);
         file.chunks(4096).map(<[u8]>::to_vec).collect::<Vec<_>>()
     };
-    for at in 0..100 {
+
+    for index in 0..100 {
         let before = pages();
-        log.write_now(vec![append(at..at + 1, 1, 250)]).unwrap();
+        log.write_now(vec![append(index..index + 1, 1, 250)]).unwrap();
         let changed = pages().iter().zip(&before).filter(|(after, before)| after != before).count();
-        assert!(changed <= 1, "commit {at}");
+        assert!(changed <= 1, "commit {index}");
     }
+
     assert_eq!(indexes(&open_uncached(&disk)), indexes(&log));
 }
 
 #[test]
-fn a_purge_removes_whole_files_and_the_rest_stands_alone() {
+fn a_purge_removes_whole_files_and_the_rest_is_self_contained() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
     log.write_now(vec![Write::Put(LogRecord::Vote, Bytes::from("vote"))]).unwrap();
-    for at in 0..100 {
-        log.write_now(vec![append(at..at + 1, 1, 1_000)]).unwrap();
+    for index in 0..100 {
+        log.write_now(vec![append(index..index + 1, 1, 1_000)]).unwrap();
     }
     let files = disk.files().unwrap();
     assert!(files.len() > 5 && files[0] == 1, "{files:?}");
+
     log.write_now(vec![purge(90)]).unwrap();
-    (0..files.len()).for_each(|_| log.tend(None));
-    let left = disk.files().unwrap();
-    assert!(left.len() < 4 && left[0] > files[3], "{left:?}");
+    for _ in 0..files.len() {
+        log.tend(None);
+    }
+    let remaining = disk.files().unwrap();
+    assert!(remaining.len() < 4 && remaining[0] > files[3], "{remaining:?}");
+
     let (log, recovered) = Log::open(Arc::new(disk.clone())).unwrap();
     assert_eq!(indexes(&log), (91..100).collect::<Vec<_>>());
     assert_eq!(recovered.records[&LogRecord::Vote], Bytes::from("vote"));
 
-    // A crash can bring back some of the files, in any order.
-    let again = MemoryDisk::new();
-    let mut log = open_uncached(&again);
+    // A crash can resurrect any subset of the removed files.
+    let second_disk = MemoryDisk::new();
+    let mut log = open_uncached(&second_disk);
     log.write_now(vec![Write::Put(LogRecord::Vote, Bytes::from("vote"))]).unwrap();
-    for at in 0..100 {
-        log.write_now(vec![append(at..at + 1, 1, 1_000)]).unwrap();
+    for index in 0..100 {
+        log.write_now(vec![append(index..index + 1, 1, 1_000)]).unwrap();
     }
-    again.remove(files[1]).unwrap();
-    let missing = open_error(&again).to_string();
+
+    second_disk.remove(files[1]).unwrap();
+    let missing = open_error(&second_disk).to_string();
     assert!(missing.contains("the entries before it are missing"), "{missing}");
+
     log.write_now(vec![purge(90)]).unwrap();
-    let (log, recovered) = Log::open(Arc::new(again)).unwrap();
+    let (log, recovered) = Log::open(Arc::new(second_disk)).unwrap();
     assert_eq!(indexes(&log), (91..100).collect::<Vec<_>>());
     assert_eq!(recovered.records[&LogRecord::Vote], Bytes::from("vote"));
 }
 
 #[test]
-fn a_missing_file_is_noticed_also_if_no_entry_follows_it() {
+fn a_missing_file_is_detected_even_if_no_entry_follows_it() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
     log.write_now(vec![append(0..5, 1, 9), purge(1)]).unwrap();
     let large = vec![7u8; disk.file_bytes() as usize];
     log.write_now(vec![Write::Put(LogRecord::Identity, large.into())]).unwrap();
     assert_eq!(disk.files().unwrap(), [1, 2]);
+
     disk.remove(1).unwrap();
     let missing = open_error(&disk).to_string();
     assert!(missing.contains("the entries before it are missing"), "{missing}");
 }
 
 #[test]
-fn no_file_is_removed_for_a_purge_that_may_be_only_in_memory() {
+fn no_file_is_removed_for_a_purge_that_may_not_be_durable() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
-    for at in 0..50 {
-        log.write_now(vec![append(at..at + 1, 1, 1_000)]).unwrap();
+    for index in 0..50 {
+        log.write_now(vec![append(index..index + 1, 1, 1_000)]).unwrap();
     }
+
     disk.fail_once();
     log.write_now(vec![purge(40)]).unwrap_err();
-    // Another process on the same machine finds the purge.
+
+    // The next process on the same machine sees the purge in the page cache.
     let mut log = open_uncached(&disk);
     assert_eq!(indexes(&log), (41..50).collect::<Vec<_>>());
     log.tend(None);
@@ -261,17 +283,19 @@ fn no_file_is_removed_for_a_purge_that_may_be_only_in_memory() {
 }
 
 #[test]
-fn a_commit_that_a_crash_cut_off_is_dropped_and_the_log_goes_on() {
-    for (kept, is_there) in [(0, false), (1, false), (2, false), (3, true)] {
+fn a_torn_commit_is_dropped_and_the_log_continues() {
+    for (kept, survives) in [(0, false), (1, false), (2, false), (3, true)] {
         let disk = MemoryDisk::new();
         let mut log = open_uncached(&disk);
         log.write_now(vec![append(0..3, 1, 400)]).unwrap();
         disk.fail_once();
         log.write_now(vec![append(3..5, 1, 2_000)]).unwrap_err();
         disk.crash(kept);
+
         let mut log = open_uncached(&disk);
-        let end = if is_there { 5 } else { 3 };
+        let end = if survives { 5 } else { 3 };
         assert_eq!(indexes(&log), (0..end).collect::<Vec<_>>(), "{kept}");
+
         log.write_now(vec![append(end..end + 2, 2, 900)]).unwrap();
         disk.crash(0);
         assert_eq!(indexes(&open_uncached(&disk)), (0..end + 2).collect::<Vec<_>>(), "{kept}");
@@ -279,29 +303,32 @@ fn a_commit_that_a_crash_cut_off_is_dropped_and_the_log_goes_on() {
 }
 
 #[test]
-fn what_a_failed_sync_left_in_memory_is_on_the_disk_before_anything_else_is_acknowledged() {
+fn data_from_a_failed_sync_is_made_durable_before_the_next_acknowledgement() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
     log.write_now(vec![append(0..3, 1, 400)]).unwrap();
     disk.fail_once();
     log.write_now(vec![append(3..5, 1, 400)]).unwrap_err();
-    // Another process on the same machine reads what the disk does not have.
+
+    // The next process on the same machine reads data that is not on disk.
     let mut log = open_uncached(&disk);
     assert_eq!(indexes(&log), [0, 1, 2, 3, 4]);
-    // Linux may forget such pages at any time, because it takes them for written.
+
+    // Linux may drop those pages at any time, because it considers them written.
     disk.crash(0);
     log.write_now(vec![append(5..6, 1, 400)]).unwrap();
     disk.crash(0);
     assert_eq!(indexes(&open_uncached(&disk)), [0, 1, 2, 3, 4, 5]);
 }
 
-/// Writes a log, in files of this directory, and returns the path of its only file and how much of that is used.
+/// Writes a log in `dir`. Returns the path of its only file, and the number of bytes used in it.
 fn written(dir: &std::path::Path) -> (std::path::PathBuf, usize) {
     let (mut log, _) = Log::open(open_files(dir)).unwrap();
     log.write_now(vec![Write::Put(LogRecord::Vote, Bytes::from("vote"))]).unwrap();
-    for at in 0..40 {
-        log.write_now(vec![append(at..at + 1, 1, 2_000)]).unwrap();
+    for index in 0..40 {
+        log.write_now(vec![append(index..index + 1, 1, 2_000)]).unwrap();
     }
+
     let file = dir.join("log/1");
     let used = std::fs::read(&file).unwrap().iter().rposition(|&byte| byte != 0).unwrap();
     (file, used + 1)
@@ -312,25 +339,28 @@ fn damage_anywhere_in_a_log_is_found_when_it_is_opened() {
     let dir = tempfile::tempdir().unwrap();
     let (file, used) = written(dir.path());
     let intact = std::fs::read(&file).unwrap();
-    let refused = |damaged: &[u8], what: &str| {
+
+    let assert_rejected = |damaged: &[u8], what: &str| {
         std::fs::write(&file, damaged).unwrap();
         let err = Log::open(open_files(dir.path())).err();
         let err = err.unwrap_or_else(|| panic!("{what} was not noticed"));
         assert!(is_damaged(&err), "{what}: {err}");
-        let line = err.to_string();
-        assert!(line.contains(dir.path().to_str().unwrap()) && line.contains("new node id"));
+        let message = err.to_string();
+        assert!(message.contains(dir.path().to_str().unwrap()) && message.contains("new node id"));
     };
+
     for part in (0..12).map(|part| part * (used - 1) / 11) {
-        // Between two pages nothing is written.
-        let at = part + intact[part..].iter().position(|&byte| byte != 0).unwrap();
+        // Skip the zero padding between pages, which no checksum covers.
+        let offset = part + intact[part..].iter().position(|&byte| byte != 0).unwrap();
         let mut damaged = intact.clone();
-        damaged[at] ^= 0x40;
-        refused(&damaged, &format!("byte {at}"));
-        refused(&intact[..part], &format!("an end at {part}"));
+        damaged[offset] ^= 0x40;
+        assert_rejected(&damaged, &format!("byte {offset}"));
+        assert_rejected(&intact[..part], &format!("an end at {part}"));
         let mut zeros = intact.clone();
         zeros[part..].fill(0);
-        refused(&zeros, &format!("zeros from {part}"));
+        assert_rejected(&zeros, &format!("zeros from {part}"));
     }
+
     std::fs::write(&file, &intact).unwrap();
     assert_eq!(read_all(&Log::open(open_files(dir.path())).unwrap().0).len(), 40);
     std::fs::remove_file(&file).unwrap();
@@ -338,7 +368,7 @@ fn damage_anywhere_in_a_log_is_found_when_it_is_opened() {
 }
 
 #[test]
-fn a_mark_that_did_not_reach_the_disk_is_no_reason_to_refuse() {
+fn a_missing_or_invalid_mark_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     written(dir.path());
     let mark = dir.path().join("log/mark");
@@ -346,37 +376,41 @@ fn a_mark_that_did_not_reach_the_disk_is_no_reason_to_refuse() {
         std::fs::write(&mark, bytes).unwrap();
         assert_eq!(Log::open(open_files(dir.path())).unwrap().1.bounds, Some((0, 39)));
     }
+
     std::fs::remove_file(&mark).unwrap();
     assert_eq!(Log::open(open_files(dir.path())).unwrap().1.bounds, Some((0, 39)));
 }
 
 #[test]
-fn damage_without_a_mark_is_told_from_an_end_by_what_follows() {
+fn without_a_mark_damage_is_detected_by_later_commits() {
     let dir = tempfile::tempdir().unwrap();
     let (file, used) = written(dir.path());
     std::fs::remove_file(dir.path().join("log/mark")).unwrap();
+
     let mut bytes = std::fs::read(&file).unwrap();
     bytes[used / 2..used / 2 + 5_000].fill(0);
     std::fs::write(&file, &bytes).unwrap();
     assert!(Log::open(open_files(dir.path())).is_err(), "commits after the gap are there");
+
     bytes[used / 2..].fill(0);
     std::fs::write(&file, &bytes).unwrap();
     assert!(Log::open(open_files(dir.path())).is_ok(), "nothing tells this from a power cut");
 }
 
 #[test]
-fn damage_met_by_a_reader_is_an_error_that_names_the_store() {
+fn damage_found_by_a_reader_is_an_error_that_names_the_store() {
     let disk = MemoryDisk::new();
     let mut log = open_uncached(&disk);
     log.write_now(vec![append(0..3, 1, 50)]).unwrap();
     disk.write(100, b"what").unwrap();
+
     let err = log.reader().read(0..3, usize::MAX).unwrap_err();
     assert_eq!(err.kind(), std::io::ErrorKind::InvalidData);
     assert!(err.to_string().contains("memory is damaged at log entry 0"), "{err}");
 }
 
 #[test]
-fn a_newer_format_is_refused_and_says_so() {
+fn a_newer_format_is_rejected_with_an_explanation() {
     let disk = MemoryDisk::new();
     open_uncached(&disk).write_now(vec![append(0..1, 1, 9)]).unwrap();
     disk.write(7, &[6]).unwrap();
@@ -385,58 +419,66 @@ fn a_newer_format_is_refused_and_says_so() {
         err.to_string()
             .ends_with("has format 6, this version reads formats up to 5: run the newer version")
     );
+
     disk.write(0, b"something else").unwrap();
     assert!(is_damaged(&open_error(&disk)));
 }
 
 #[test]
-fn a_directory_in_use_is_refused_in_one_line() {
+fn a_directory_in_use_is_rejected_with_a_one_line_error() {
     let dir = tempfile::tempdir().unwrap();
     let _first = open_files(dir.path());
     let err = LogFiles::open(dir.path()).err().unwrap();
     assert_eq!(err.kind(), io::ErrorKind::ResourceBusy);
     assert_eq!(err.to_string().lines().count(), 1);
-    // The lock that version 0.2 takes.
+
+    // Version 0.2 locks the same file, so it is locked out too.
     let mark = std::fs::File::open(dir.path().join("mark")).unwrap();
     assert_eq!(lock(mark, "the store").unwrap_err().kind(), io::ErrorKind::ResourceBusy);
 }
 
 #[test]
-fn optional_work_that_fails_does_not_stop_the_log() {
+fn failed_housekeeping_does_not_stop_the_log() {
     let disk = Arc::new(Stubborn::default());
     let (mut log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
-    for at in 0..50 {
-        log.write_now(vec![append(at..at + 1, 1, 1_000)]).unwrap();
+    for index in 0..50 {
+        log.write_now(vec![append(index..index + 1, 1, 1_000)]).unwrap();
     }
     let files = disk.files().unwrap().len();
+
     disk.refuse_to_tidy(true);
     log.write_now(vec![purge(48)]).unwrap();
     log.write_now(vec![append(50..51, 1, 1_000)]).unwrap();
     assert_eq!(disk.files().unwrap().len(), files);
+
     disk.refuse_to_tidy(false);
-    (0..files).for_each(|_| log.tend(None));
+    for _ in 0..files {
+        log.tend(None);
+    }
     assert!(disk.files().unwrap().len() < 3);
     assert_eq!(indexes(&log), [49, 50]);
 }
 
 #[test]
-fn files_that_have_disappeared_are_missing_and_a_directory_that_cannot_be_read_is_not_empty() {
+fn missing_files_are_reported_and_an_unreadable_directory_is_not_treated_as_empty() {
     let dir = tempfile::tempdir().unwrap();
     let disk = open_files(dir.path());
     let (mut log, _) = Log::open(disk.clone()).unwrap();
     log.write_now(vec![append(0..1, 1, 9)]).unwrap();
     assert_eq!(disk.missing(), None);
+
     let (file, aside) = (dir.path().join("log/1"), dir.path().join("log/aside"));
     std::fs::rename(&file, &aside).unwrap();
     assert_eq!(disk.missing().unwrap(), file.display().to_string());
-    // A copy is another file than the one that the log writes to.
+
+    // A copy is not the file that the log is writing to.
     std::fs::copy(&aside, &file).unwrap();
     assert!(disk.missing().is_some());
     std::fs::rename(&aside, &file).unwrap();
     assert_eq!(disk.missing(), None);
     drop((log, disk));
 
-    // A link to itself is there, but nobody can look into it.
+    // A symlink to itself exists, but cannot be read.
     let log = dir.path().join("log");
     std::fs::rename(&log, dir.path().join("elsewhere")).unwrap();
     std::os::unix::fs::symlink("log", &log).unwrap();

@@ -1,4 +1,4 @@
-//! What the tests of storage share.
+//! Shared helpers for the storage tests.
 
 mod legacy;
 mod log;
@@ -16,10 +16,12 @@ use parking_lot::{Condvar, Mutex};
 
 use super::{Disk, Log, LogEntry, LogFiles, MemoryDisk, Write};
 
-/// An entry whose bytes tell its index and the `flavour` of the history it belongs to.
+/// Builds an entry whose bytes depend on its index and on `flavour`, which tells different
+/// histories apart.
 fn entry(index: u64, flavour: u8, len: usize) -> LogEntry {
-    let bytes: Vec<u8> =
-        (0..len).map(|at| (index as u8) ^ flavour ^ (at as u8) ^ (at >> 8) as u8).collect();
+    let bytes: Vec<u8> = (0..len)
+        .map(|offset| (index as u8) ^ flavour ^ (offset as u8) ^ (offset >> 8) as u8)
+        .collect();
     LogEntry { index, bytes: bytes.into() }
 }
 
@@ -31,12 +33,12 @@ fn purge(upto: u64) -> Write {
     Write::Purge { upto, marker: Bytes::from(format!("purged {upto}")) }
 }
 
-/// Opens a log whose memory keeps nothing that is on the disk.
+/// Opens a log that caches no entries once they are on disk.
 fn open_uncached(disk: &MemoryDisk) -> Log {
     Log::open_with_cache(Arc::new(disk.clone()), 0).unwrap().0
 }
 
-/// Returns whether an error says that a record is damaged, and not only that something could not be read.
+/// Returns whether `err` reports damage, as opposed to a plain I/O error.
 fn is_damaged(err: &io::Error) -> bool {
     err.to_string().contains(" is damaged at ")
 }
@@ -55,16 +57,16 @@ fn open_files(dir: &std::path::Path) -> Arc<LogFiles> {
 
 type Hook = Box<dyn FnOnce() + Send>;
 
-/// A disk that can fail, hold every commit, or call a function just before a read.
+/// A disk that can fail commits, block them, or run a hook just before a read.
 #[derive(Default)]
 struct Stubborn {
     disk: MemoryDisk,
     fails: AtomicBool,
-    /// Whether it refuses to remove files and to write marks.
+    /// Whether removing files and writing the mark fail.
     is_untidy: AtomicBool,
     held: Mutex<bool>,
     released: Condvar,
-    /// The number of reads before the one that calls the function, and the function.
+    /// How many reads to let pass before running the hook, and the hook.
     before_read: Mutex<Option<(usize, Hook)>>,
 }
 

@@ -1,4 +1,4 @@
-//! Random writes, reopens and crashes, against a vector that does the same.
+//! A model-based test: random writes, reopens and crashes, compared with a plain vector.
 
 use std::sync::Arc;
 
@@ -28,10 +28,10 @@ enum Step {
         to: u64,
     },
     Reopen,
-    /// The power fails when everything is on the disk.
+    /// The power fails after everything is on disk.
     Crash,
-    /// The disk refuses the next write. Of its sectors, `kept` says which are there after a power cut; without one, the process
-    /// starts again.
+    /// The next write fails. With `Some`, a power cut follows, and `kept` selects the sectors that
+    /// survive. With `None`, only the process restarts.
     Fail {
         kept: Option<usize>,
     },
@@ -53,7 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Several steps may go into one write.
+/// Generates a script. The steps in each inner list form one write.
 fn script() -> impl Strategy<Value = Vec<Vec<Step>>> {
     prop::collection::vec(prop::collection::vec(step(), 1..4), 1..40)
 }
@@ -71,14 +71,15 @@ impl Model {
         self.purged.map_or(0, |purged| purged + 1)
     }
 
-    /// Returns the write of a step, done here already.
+    /// Applies `step` to the model, and returns the corresponding write.
     fn write(&mut self, step: &Step, flavour: u8) -> Option<Write> {
         let first = self.first();
         let end = first + self.entries.len() as u64;
+
         match *step {
             Step::Append { count, len } => {
                 let added: Vec<_> =
-                    (end..end + count as u64).map(|at| entry(at, flavour, len)).collect();
+                    (end..end + count as u64).map(|index| entry(index, flavour, len)).collect();
                 self.entries.extend(added.clone());
                 Some(Write::Append(added))
             }
@@ -103,7 +104,7 @@ impl Model {
             }
             Step::Committed(committed) => {
                 self.committed = Some(Bytes::from(vec![committed]));
-                self.committed.clone().map(|at| Write::Put(LogRecord::Committed, at))
+                self.committed.clone().map(|value| Write::Put(LogRecord::Committed, value))
             }
             Step::Read { .. } | Step::Reopen | Step::Crash | Step::Fail { .. } => None,
         }
@@ -126,7 +127,7 @@ impl Model {
     }
 }
 
-/// A log that can be closed, opened again and, in memory, crashed.
+/// A log that can be closed and reopened, and also crashed if it is in memory.
 struct Bench<'a> {
     log: Option<Log>,
     open: &'a dyn Fn() -> Arc<dyn Disk>,
@@ -135,15 +136,18 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// Opens the log again. It must be in one of these states, which is returned.
+    /// Reopens the log, asserts that it matches one of the `possible` models, and returns that
+    /// model.
     fn reopen(&mut self, possible: &[&Model]) -> Model {
         self.log = None;
         let (mut log, recovered) =
             Log::open_with_cache((self.open)(), self.cache_bytes_max).unwrap();
+
         let found = possible.iter().find(|model| model.is_recovered(&log, &recovered));
         let found =
             (*found.unwrap_or_else(|| panic!("{recovered:?} is none of {possible:?}"))).clone();
-        // As a node does before anything else.
+
+        // Like a node, make a commit before anything else.
         log.write_now(vec![Write::Put(LogRecord::Identity, Bytes::from("node"))]).unwrap();
         self.log = Some(log);
         found
@@ -155,10 +159,12 @@ impl Bench<'_> {
             let before = model.clone();
             let writes: Vec<_> =
                 steps.iter().filter_map(|step| model.write(step, flavour)).collect();
+
             let fails = steps.iter().find_map(|step| match step {
                 Step::Fail { kept } => Some(*kept),
                 _ => None,
             });
+
             let log = self.log.as_mut().unwrap();
             if let (Some(kept), Some(memory)) = (fails, self.memory) {
                 memory.fail_once();
@@ -169,6 +175,7 @@ impl Bench<'_> {
                 model = self.reopen(&[&before, &model]);
                 continue;
             }
+
             log.write_now(writes).unwrap();
             model.check(log);
             for step in steps {
@@ -178,6 +185,7 @@ impl Bench<'_> {
         self.reopen(&[&model]);
     }
 
+    /// Performs the steps that are not writes.
     fn look(&mut self, step: &Step, model: &mut Model) {
         match (step, self.memory) {
             (Step::Read { from, to }, _) => {

@@ -7,7 +7,7 @@ use super::super::{MemoryDisks, SnapshotPointer, SnapshotStore, StoredSnapshot};
 use super::is_damaged;
 use crate::limits::LOG_ROOM_BYTES;
 
-/// Pieces of awkward sizes, some compressible, some not.
+/// Returns chunks of awkward sizes, some compressible and some not.
 fn pieces(seed: u64) -> Vec<Vec<u8>> {
     let noise = |len: usize| {
         let mut state = seed | 1;
@@ -19,6 +19,7 @@ fn pieces(seed: u64) -> Vec<Vec<u8>> {
         };
         std::iter::repeat_with(next).take(len).collect::<Vec<u8>>()
     };
+
     vec![
         vec![],
         noise(1),
@@ -32,8 +33,8 @@ fn pieces(seed: u64) -> Vec<Vec<u8>> {
 
 fn keep(store: &SnapshotStore, generation: u64) -> StoredSnapshot {
     let mut writer = store.begin(generation, 0).unwrap();
-    for piece in pieces(generation) {
-        writer.push(&piece).unwrap();
+    for chunk in pieces(generation) {
+        writer.push(&chunk).unwrap();
     }
     writer.finish(Bytes::from("meta")).unwrap()
 }
@@ -47,16 +48,17 @@ fn read(store: &SnapshotStore, pointer: &SnapshotPointer) -> io::Result<Vec<Vec<
     std::iter::from_fn(|| reader.next_piece().transpose()).collect()
 }
 
-/// Runs a test on both kinds of store; `reopen` takes the current generation.
+/// Runs `test` both in memory and on disk. Its argument reopens the store, given the current
+/// generation.
 fn on_both(test: impl Fn(&dyn Fn(Option<u64>) -> SnapshotStore)) {
     let disks = MemoryDisks::new();
-    test(&|keep| SnapshotStore::in_memory(disks.clone(), keep).unwrap());
+    test(&|current| SnapshotStore::in_memory(disks.clone(), current).unwrap());
     let dir = tempfile::tempdir().unwrap();
-    test(&|keep| SnapshotStore::open(&dir.path().join("snap"), keep).unwrap());
+    test(&|current| SnapshotStore::open(&dir.path().join("snap"), current).unwrap());
 }
 
 #[test]
-fn a_snapshot_is_read_back_piece_by_piece_also_after_a_reopen() {
+fn a_snapshot_is_read_back_in_chunks_even_after_a_reopen() {
     on_both(|reopen| {
         let store = reopen(None);
         let pointer = write(&store, 3);
@@ -68,7 +70,7 @@ fn a_snapshot_is_read_back_piece_by_piece_also_after_a_reopen() {
 }
 
 #[test]
-fn an_empty_snapshot_has_no_pieces() {
+fn an_empty_snapshot_has_no_chunks() {
     on_both(|reopen| {
         let store = reopen(None);
         let pointer = store.begin(1, 0).unwrap().finish(Bytes::new()).unwrap().pointer;
@@ -77,14 +79,16 @@ fn an_empty_snapshot_has_no_pieces() {
 }
 
 #[test]
-fn unfinished_generations_go_at_the_next_start_and_earlier_ones_once_the_pointer_is_on_the_disk() {
+fn later_generations_are_removed_on_open_and_earlier_ones_on_cleanup() {
     on_both(|reopen| {
         let store = reopen(None);
         let pointers: Vec<_> = (1..=3).map(|generation| write(&store, generation)).collect();
         drop(store);
+
         let store = reopen(Some(2));
         assert_eq!(read(&store, &pointers[0]).unwrap(), pieces(1));
         assert!(read(&store, &pointers[2]).is_err_and(|err| is_damaged(&err)));
+
         let current = store.keep(pointers[1].clone()).unwrap();
         store.tidy().unwrap();
         assert!(read(&store, &pointers[0]).is_err_and(|err| is_damaged(&err)));
@@ -100,8 +104,10 @@ fn an_unfinished_snapshot_leaves_nothing() {
         let mut writer = store.begin(1, 0).unwrap();
         writer.push(&[1; 100]).unwrap();
         drop(writer);
+
         let pointer = SnapshotPointer { generation: 1, chunks: 1, ..Default::default() };
         assert!(read(&store, &pointer).is_err_and(|err| is_damaged(&err)));
+
         let pointer = write(&store, 1);
         assert_eq!(read(&store, &pointer).unwrap(), pieces(1));
     });
@@ -114,12 +120,15 @@ fn a_snapshot_in_use_is_neither_removed_nor_replaced() {
         let pointer = write(&store, 1);
         let mut reader = store.keep(pointer.clone()).unwrap().read().unwrap();
         let mut writer = store.begin(2, 0).unwrap();
+
         store.tidy().unwrap();
         let err = store.begin(1, 0).err().unwrap();
         assert_eq!(err.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(reader.next_piece().unwrap(), Some(vec![]));
+
         writer.push(&[1]).unwrap();
         let second = writer.finish(Bytes::new()).unwrap();
+
         drop(reader);
         store.tidy().unwrap();
         assert_eq!(read(&store, &second.pointer).unwrap(), [[1]]);
@@ -128,7 +137,7 @@ fn a_snapshot_in_use_is_neither_removed_nor_replaced() {
 }
 
 #[test]
-fn a_finished_snapshot_stays_as_long_as_it_is_kept() {
+fn a_finished_snapshot_stays_as_long_as_it_is_held() {
     on_both(|reopen| {
         let store = reopen(None);
         let (received, _) = (keep(&store, 1), write(&store, 2));
@@ -136,6 +145,7 @@ fn a_finished_snapshot_stays_as_long_as_it_is_kept() {
         store.tidy().unwrap();
         assert_eq!(read(&store, &received.pointer).unwrap(), pieces(1));
         assert_eq!(read(&store, &built.pointer).unwrap(), pieces(3));
+
         let pointer = received.pointer.clone();
         drop(received);
         store.tidy().unwrap();
@@ -145,7 +155,7 @@ fn a_finished_snapshot_stays_as_long_as_it_is_kept() {
 }
 
 #[test]
-fn a_pointer_to_another_content_is_noticed() {
+fn a_pointer_that_does_not_match_the_content_is_detected() {
     on_both(|reopen| {
         let store = reopen(None);
         let pointer = write(&store, 1);
@@ -167,14 +177,16 @@ fn a_flipped_bit_in_a_snapshot_is_found() {
     let pointer = write(&store, 1);
     let values = disks.open(1).unwrap();
     let (_, value) = values.read().unwrap().nth(2).unwrap().unwrap();
-    for at in [0, 4, 5, 30_000] {
+
+    for offset in [0, 4, 5, 30_000] {
         let mut bad = value.to_vec();
-        bad[at] ^= 1;
+        bad[offset] ^= 1;
         values.put(2, bad).unwrap();
         let err = read(&store, &pointer).unwrap_err();
         assert!(err.to_string().contains("snapshot 1 chunk 2"), "{err}");
         values.put(2, value.to_vec()).unwrap();
     }
+
     read(&store, &pointer).unwrap();
 }
 
@@ -188,14 +200,16 @@ fn a_finished_snapshot_survives_a_crash() {
 }
 
 #[test]
-fn a_snapshot_leaves_room_for_the_log() {
+fn a_snapshot_leaves_space_for_the_log() {
     let disks = MemoryDisks::new();
     let store = SnapshotStore::in_memory(disks.clone(), None).unwrap();
     disks.set_free_bytes(Some(LOG_ROOM_BYTES + 100));
     assert_eq!(store.begin(1, 101).err().unwrap().kind(), io::ErrorKind::StorageFull);
+
     let mut writer = store.begin(1, 100).unwrap();
     writer.push(&[1; 100]).unwrap();
-    // Something else needs the space meanwhile.
+
+    // Something else uses up the space in the meantime.
     disks.set_free_bytes(Some(LOG_ROOM_BYTES));
     assert_eq!(writer.push(&[1]).unwrap_err().kind(), io::ErrorKind::StorageFull);
     drop(writer);

@@ -10,10 +10,10 @@ use super::super::{Clock, Disk, Log, LogRecord, MemoryDisk, Write, spawn_writer,
 use super::{Stubborn, append, entry, open_files, read_all};
 use crate::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX};
 
-/// The size of entries that are read one by one.
+/// An entry size at which each entry needs its own disk read.
 const LARGE: usize = 40_000;
 
-/// A clock that advances by 150 µs each time it is asked.
+/// A clock that advances by 150 µs on every call.
 fn clock() -> Clock {
     let now = AtomicU64::new(0);
     Box::new(move || now.fetch_add(150, Ordering::Relaxed))
@@ -32,30 +32,37 @@ fn appended_entries_are_readable_before_they_are_durable() {
     let disk = Arc::new(Stubborn::default());
     let (log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
+
     disk.hold(true);
-    let (send, receive) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     handle.submit(
         vec![append(0..3, 1, 9)],
-        Box::new(move |result| send.send(result.is_ok()).unwrap()),
+        Box::new(move |result| sender.send(result.is_ok()).unwrap()),
     );
     assert_eq!(handle.reader().read(0..9, usize::MAX).unwrap().len(), 3);
-    assert_eq!(receive.try_recv(), Err(mpsc::TryRecvError::Empty));
+    assert_eq!(receiver.try_recv(), Err(mpsc::TryRecvError::Empty));
+
     disk.hold(false);
-    assert!(receive.recv().unwrap());
+    assert!(receiver.recv().unwrap());
     handle.close();
 }
 
 #[test]
-fn jobs_that_wait_share_one_commit_and_are_answered_in_order() {
+fn waiting_jobs_share_one_commit_and_complete_in_order() {
     let (handle, mut writer) = wal(open(MemoryDisk::new()), clock(), Box::new(|| {}));
     let order = Arc::new(Mutex::new(Vec::new()));
-    for at in 0..10 {
+    for index in 0..10 {
         let order = order.clone();
-        handle.submit(vec![append(at..at + 1, 1, 100)], Box::new(move |_| order.lock().push(at)));
+        handle.submit(
+            vec![append(index..index + 1, 1, 100)],
+            Box::new(move |_| order.lock().push(index)),
+        );
     }
+
     assert!(writer.step());
     assert!(!writer.step());
     assert_eq!(*order.lock(), (0..10).collect::<Vec<_>>());
+
     let stats = handle.stats();
     assert_eq!((stats.commits, stats.entries, stats.entry_bytes), (1, 10, 1000));
     assert_eq!((stats.commit_micros_recent, stats.commit_micros_sum), (150, 150));
@@ -63,22 +70,25 @@ fn jobs_that_wait_share_one_commit_and_are_answered_in_order() {
 }
 
 #[test]
-fn what_is_committed_costs_no_commit_and_is_never_known_before_the_entries_are_there() {
+fn the_commit_index_needs_no_extra_commit_and_never_precedes_its_entries() {
     let disk = MemoryDisk::new();
     let (handle, mut writer) = wal(open(disk.clone()), clock(), Box::new(|| {}));
     let committed =
         || Log::open(Arc::new(disk.clone())).unwrap().1.records.remove(&LogRecord::Committed);
-    for at in 0..3u8 {
-        handle.submit(vec![append(at.into()..u64::from(at) + 1, 1, 9)], ignore());
-        handle.note_committed(Bytes::from(vec![at]));
+
+    for index in 0..3u8 {
+        handle.submit(vec![append(index.into()..u64::from(index) + 1, 1, 9)], ignore());
+        handle.note_committed(Bytes::from(vec![index]));
     }
     assert_eq!(committed(), None);
     assert!(writer.step() && !writer.step());
     assert_eq!((committed(), handle.stats().commits), (Some(Bytes::from(vec![2])), 1));
-    // When there is nothing else to do, it is written beside the log.
+
+    // When the writer is idle, the commit index goes into the mark.
     handle.note_committed(Bytes::from(vec![9]));
     writer.tend();
     assert_eq!((committed(), handle.stats().commits), (Some(Bytes::from(vec![9])), 1));
+
     handle.note_committed(Bytes::from(vec![3]));
     handle.submit(vec![append(3..4, 1, 9)], ignore());
     assert!(writer.step());
@@ -89,10 +99,11 @@ fn what_is_committed_costs_no_commit_and_is_never_known_before_the_entries_are_t
 #[test]
 fn a_commit_takes_a_bounded_share_of_the_queue_and_a_large_job_alone() {
     let (handle, mut writer) = wal(open(MemoryDisk::new()), clock(), Box::new(|| {}));
-    for at in 0..10 {
-        let len = if at == 5 { WAL_COMMIT_BYTES_MAX * 2 } else { WAL_COMMIT_BYTES_MAX / 4 };
-        handle.submit(vec![append(at..at + 1, 1, len)], ignore());
+    for index in 0..10 {
+        let len = if index == 5 { WAL_COMMIT_BYTES_MAX * 2 } else { WAL_COMMIT_BYTES_MAX / 4 };
+        handle.submit(vec![append(index..index + 1, 1, len)], ignore());
     }
+
     let mut ends = Vec::new();
     while writer.step() {
         ends.push(handle.stats().entries);
@@ -106,10 +117,12 @@ fn after_a_failed_commit_nothing_is_acknowledged() {
     let (log, _) = Log::open(disk.clone()).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
     handle.write(vec![append(0..1, 1, 9)]).unwrap();
+
     disk.fail(true);
     let err = handle.write(vec![append(1..2, 1, 9)]).unwrap_err();
     assert_eq!(err.to_string(), "stubborn: the disk is full");
     assert_eq!(handle.broken(), Some(err.to_string()));
+
     disk.fail(false);
     for write in [
         append(2..3, 1, 9),
@@ -119,70 +132,79 @@ fn after_a_failed_commit_nothing_is_acknowledged() {
         let err = handle.write(vec![write]).unwrap_err();
         assert!(err.to_string().contains("failed earlier"), "{err}");
     }
+
     handle.close();
     assert_eq!(read_all(&open(disk.disk.clone())), [entry(0, 1, 9)]);
 }
 
 #[test]
-fn a_log_that_must_fail_acknowledges_nothing_more() {
+fn an_explicitly_failed_log_acknowledges_nothing_more() {
     let disk = Arc::new(Stubborn::default());
     let (log, _) = Log::open(disk.clone()).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
     handle.write(vec![append(0..1, 1, 9)]).unwrap();
-    // Also what the disk is working on.
+
+    // Even the commit that is in progress must fail.
     disk.hold(true);
-    let (send, receive) = mpsc::channel();
-    handle.submit(vec![append(1..2, 1, 9)], Box::new(move |result| send.send(result).unwrap()));
+    let (sender, receiver) = mpsc::channel();
+    handle.submit(vec![append(1..2, 1, 9)], Box::new(move |result| sender.send(result).unwrap()));
     handle.fail("the disk has gone".into());
     disk.hold(false);
-    assert_eq!(receive.recv().unwrap().unwrap_err().to_string(), "the disk has gone");
+
+    assert_eq!(receiver.recv().unwrap().unwrap_err().to_string(), "the disk has gone");
     assert!(handle.write(vec![append(2..3, 1, 9)]).is_err());
     handle.close();
 }
 
 #[test]
-fn a_full_queue_makes_the_caller_wait_until_there_is_room() {
+fn a_full_queue_makes_the_caller_wait_until_there_is_capacity() {
     let disk = Arc::new(Stubborn::default());
     let (log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
     let handle = spawn_writer(log, clock()).unwrap();
     disk.hold(true);
+
     let large = WAL_QUEUE_BYTES_MAX / 4 - 1000;
-    let answered = Arc::new(AtomicU64::new(0));
-    let (send, submitted) = mpsc::channel();
-    let jobs: Vec<_> = (0..8).map(|at| append(at..at + 1, 1, large)).collect();
+    let completed = Arc::new(AtomicU64::new(0));
+    let (sender, submitted) = mpsc::channel();
+    let jobs: Vec<_> = (0..8).map(|index| append(index..index + 1, 1, large)).collect();
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            for (job, at) in jobs.into_iter().zip(0..) {
-                let count = answered.clone();
+            for (job, index) in jobs.into_iter().zip(0..) {
+                let count = completed.clone();
                 let done = Box::new(move |_| {
                     count.fetch_add(1, Ordering::SeqCst);
                 });
                 handle.submit(vec![job], done);
-                send.send((at, answered.load(Ordering::SeqCst))).unwrap();
+                sender.send((index, completed.load(Ordering::SeqCst))).unwrap();
             }
-            drop(send);
+            drop(sender);
         });
-        // One is with the writer and four fill the queue: the next finds room when the writer comes for its second.
+
+        // The writer has one job, and four fill the queue. The next one only fits once the writer
+        // takes its second job.
         let mut waited = 0;
         for _ in 0..8 {
-            let (at, answered) = submitted.recv().unwrap();
-            assert!(answered + 5 > at, "{at} was taken with {answered} answered");
-            waited += u64::from(at > 4);
-            disk.hold(at < 4);
+            let (index, completed) = submitted.recv().unwrap();
+            assert!(completed + 5 > index, "{index} was taken with {completed} answered");
+            waited += u64::from(index > 4);
+            disk.hold(index < 4);
         }
         assert_eq!(waited, 3);
     });
+
     handle.close();
-    assert_eq!(answered.load(Ordering::SeqCst), 8);
+    assert_eq!(completed.load(Ordering::SeqCst), 8);
 }
 
 #[test]
-fn close_does_what_is_queued_and_refuses_the_rest() {
+fn close_finishes_queued_jobs_and_rejects_new_ones() {
     let disk = MemoryDisk::new();
     let handle = spawn_writer(open(disk.clone()), clock()).unwrap();
-    for at in 0..100 {
-        handle.submit(vec![append(at..at + 1, 1, 9)], ignore());
+    for index in 0..100 {
+        handle.submit(vec![append(index..index + 1, 1, 9)], ignore());
     }
+
     handle.close();
     assert_eq!(
         handle.write(vec![append(100..101, 1, 9)]).unwrap_err().kind(),
@@ -193,7 +215,7 @@ fn close_does_what_is_queued_and_refuses_the_rest() {
 }
 
 #[test]
-fn the_last_handle_ends_the_writer() {
+fn dropping_the_last_handle_closes_the_writer() {
     let (handle, writer) = wal(open(MemoryDisk::new()), clock(), Box::new(|| {}));
     let other = handle.clone();
     drop(handle);
@@ -203,44 +225,47 @@ fn the_last_handle_ends_the_writer() {
 }
 
 #[test]
-fn a_writer_that_is_gone_fails_the_jobs_it_leaves() {
+fn dropping_the_writer_fails_its_pending_jobs() {
     let (handle, writer) = wal(open(MemoryDisk::new()), clock(), Box::new(|| {}));
-    let (send, receive) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     handle.submit(
         vec![append(0..1, 1, 9)],
-        Box::new(move |result| send.send(result.is_err()).unwrap()),
+        Box::new(move |result| sender.send(result.is_err()).unwrap()),
     );
     drop(writer);
-    assert!(receive.recv().unwrap());
+    assert!(receiver.recv().unwrap());
 }
 
 #[test]
-fn a_read_that_the_log_is_cut_under_returns_no_mixture() {
+fn a_read_that_races_with_a_truncation_does_not_mix_histories() {
     for reads in 0..4 {
         let disk = Arc::new(Stubborn::default());
         let (mut log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
-        for at in 0..6 {
-            log.write_now(vec![append(at..at + 1, 1, LARGE)]).unwrap();
+        for index in 0..6 {
+            log.write_now(vec![append(index..index + 1, 1, LARGE)]).unwrap();
         }
+
         let reader = log.reader();
-        let cut = move || {
+        let truncate = move || {
             log.write_now(vec![Write::TruncateAfter(Some(0))]).unwrap();
             log.write_now(vec![append(1..6, 2, 9)]).unwrap();
         };
-        *disk.before_read.lock() = Some((reads, Box::new(cut)));
+        *disk.before_read.lock() = Some((reads, Box::new(truncate)));
+
         let mut expected = vec![entry(0, 1, LARGE)];
-        expected.extend((1..4).map(|at| entry(at, 2, 9)));
+        expected.extend((1..4).map(|index| entry(index, 2, 9)));
         assert_eq!(reader.read(0..4, usize::MAX).unwrap(), expected, "cut before read {reads}");
     }
 }
 
 #[test]
-fn a_read_that_a_purge_overtakes_returns_what_is_left() {
+fn a_read_that_races_with_a_purge_returns_the_remaining_entries() {
     let disk = Arc::new(Stubborn::default());
     let (mut log, _) = Log::open_with_cache(disk.clone(), 0).unwrap();
-    for at in 0..6 {
-        log.write_now(vec![append(at..at + 1, 1, LARGE)]).unwrap();
+    for index in 0..6 {
+        log.write_now(vec![append(index..index + 1, 1, LARGE)]).unwrap();
     }
+
     let reader = log.reader();
     let purge = move || log.write_now(vec![super::purge(3)]).unwrap();
     *disk.before_read.lock() = Some((2, Box::new(purge)));
@@ -248,11 +273,12 @@ fn a_read_that_a_purge_overtakes_returns_what_is_left() {
 }
 
 #[test]
-fn readers_see_one_history_while_the_log_is_cut_and_grows() {
+fn readers_see_one_history_while_the_log_is_truncated_and_extended() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::open_with_cache(open_files(dir.path()), 0).unwrap().0;
     let handle = spawn_writer(log, clock()).unwrap();
     handle.write(vec![append(0..20, 0, 9_000)]).unwrap();
+
     let rounds = 200u64;
     std::thread::scope(|scope| {
         let readers: Vec<_> = (0..2)
@@ -262,7 +288,8 @@ fn readers_see_one_history_while_the_log_is_cut_and_grows() {
                     let mut flavour = 0;
                     while flavour < (rounds % 251) as u8 {
                         let found = reader.read(0..u64::MAX, usize::MAX).unwrap();
-                        // Entries from 10 on all carry the flavour of one round, and rounds do not go back.
+                        // All entries from index 10 on must come from the same round, and rounds
+                        // never go backwards.
                         let Some(tail) = found.get(10..) else { panic!("{} entries", found.len()) };
                         let Some(first) = tail.first() else { continue };
                         let seen = first.bytes[0] ^ first.index as u8;
@@ -275,12 +302,15 @@ fn readers_see_one_history_while_the_log_is_cut_and_grows() {
                 })
             })
             .collect();
+
         for round in 1..=rounds {
             handle.submit(vec![Write::TruncateAfter(Some(9))], ignore());
             handle.submit(vec![append(10..15 + round % 5, round as u8, 9_000)], ignore());
         }
         handle.write(vec![]).unwrap();
-        readers.into_iter().for_each(|reader| reader.join().unwrap());
+        for reader in readers {
+            reader.join().unwrap();
+        }
     });
     handle.close();
 }
