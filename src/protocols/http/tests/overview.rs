@@ -1,72 +1,77 @@
-//! What people ask when something is wrong: which services have problems, what has happened, and where something runs.
+//! Tests of the requests that people use for troubleshooting: which services have problems, what
+//! has happened, and where something runs.
 
 use serde_json::{Value, json};
 
 use super::health::found_at;
 use super::{Bed, pass_until};
 
-async fn registered(bed: &Bed, token: &str, service: &str, id: &str, zone: &str) {
+async fn registered(api: &Bed, token: &str, service: &str, id: &str, zone: &str) {
     let provider =
         json!({"id": id, "host": format!("10.0.0.{id}"), "port": 8080, "metadata": {"zone": zone}});
-    assert_eq!(bed.register(token, service, provider).await.status, 201);
+    assert_eq!(api.register(token, service, provider).await.status, 201);
 }
 
-/// Returns this field of each item of a list.
+/// Returns the string `field` of each item in `list`.
 fn each<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
-    list.as_array().unwrap().iter().map(|one| one[field].as_str().unwrap()).collect()
+    list.as_array().unwrap().iter().map(|item| item[field].as_str().unwrap()).collect()
 }
 
 async fn three_services() -> (Bed, String) {
-    let bed = Bed::new().await;
-    let (_, token) = bed.session().await;
+    let api = Bed::new().await;
+    let (_, token) = api.session().await;
     for (service, id, zone) in
         [("api", "1", "a"), ("db", "2", "a"), ("db", "3", "b"), ("web", "4", "b")]
     {
-        registered(&bed, &token, service, id, zone).await;
+        registered(&api, &token, service, id, zone).await;
     }
-    (bed, token)
+    (api, token)
 }
 
 #[tokio::test]
 async fn the_worst_services_come_first() {
-    let (bed, _) = three_services().await;
-    found_at(&bed, "/services/db/providers/2", false).await;
-    found_at(&bed, "/services/web/providers/4", false).await;
-    let all = bed.get("/v1/overview").await.json();
-    assert_eq!(each(&all["services"], "name"), ["web", "db", "api"]);
-    assert_eq!(each(&all["services"], "condition"), ["down", "degraded", "ok"]);
-    assert_eq!(all["services"][1]["unhealthy"], 1);
+    let (api, _) = three_services().await;
+    found_at(&api, "/services/db/providers/2", false).await;
+    found_at(&api, "/services/web/providers/4", false).await;
+
+    let overview = api.get("/v1/overview").await.json();
+    assert_eq!(each(&overview["services"], "name"), ["web", "db", "api"]);
+    assert_eq!(each(&overview["services"], "condition"), ["down", "degraded", "ok"]);
+    assert_eq!(overview["services"][1]["unhealthy"], 1);
     assert_eq!(
-        all["totals"],
+        overview["totals"],
         json!({"services": 3, "troubled": 2, "down": 1, "providers": 4, "consumers": 0})
     );
-    let troubled = bed.get("/v1/overview?troubled=true&skip=1").await.json();
+
+    let troubled = api.get("/v1/overview?troubled=true&skip=1").await.json();
     assert_eq!(
         (each(&troubled["services"], "name"), &troubled["matched"]),
         (vec!["db"], &json!(2))
     );
-    let named = bed.get("/v1/overview?text=AP").await.json();
+    let named = api.get("/v1/overview?text=AP").await.json();
     assert_eq!(each(&named["services"], "name"), ["api"]);
-    // Pages that are sorted by name stay complete while problems come and go.
-    let page = bed.get("/v1/overview?namespace=&after=api&limit=1").await.json();
+
+    // Pagination by name skips no service, even while problems come and go.
+    let page = api.get("/v1/overview?namespace=&after=api&limit=1").await.json();
     assert_eq!((each(&page["services"], "name"), &page["next"]), (vec!["db"], &json!("db")));
-    let last = bed.get("/v1/overview?namespace=&after=db").await.json();
+    let last = api.get("/v1/overview?namespace=&after=db").await.json();
     assert_eq!((each(&last["services"], "name"), last.get("next")), (vec!["web"], None));
 }
 
 #[tokio::test]
-async fn a_service_whose_programs_report_a_failure_is_not_ok() {
-    let (bed, token) = three_services().await;
+async fn a_service_whose_providers_report_a_failure_is_not_ok() {
+    let (api, token) = three_services().await;
     let set = async |service: &str, id: &str, status: &str| {
         let host = format!("10.0.0.{id}");
         let provider = json!({"id": id, "host": host, "port": 8080, "status": status});
-        assert_eq!(bed.register(&token, service, provider).await.status, 200);
+        assert_eq!(api.register(&token, service, provider).await.status, 200);
     };
+
     set("db", "2", "out_of_service").await;
     set("web", "4", "out_of_service").await;
     set("api", "1", "starting").await;
     for uri in ["/v1/overview", "/v1/services"] {
-        let all = bed.get(uri).await.json();
+        let all = api.get(uri).await.json();
         let mut found: Vec<(&str, &str)> = each(&all["services"], "name")
             .into_iter()
             .zip(each(&all["services"], "condition"))
@@ -74,30 +79,33 @@ async fn a_service_whose_programs_report_a_failure_is_not_ok() {
         found.sort_unstable();
         assert_eq!(found, [("api", "ok"), ("db", "degraded"), ("web", "down")], "{uri}");
     }
-    set("db", "2", "up").await;
-    assert_eq!(bed.get("/v1/overview?troubled=true").await.json()["matched"], 1);
 
-    // What an operator takes out is no failure.
+    set("db", "2", "up").await;
+    assert_eq!(api.get("/v1/overview?troubled=true").await.json()["matched"], 1);
+
+    // An instance that an operator takes out of service does not count as a failure.
     let rule = json!({
         "pattern": "/services/db/providers/*", "instance": "3", "status": "out_of_service", "reason": "disk",
     });
-    let set = bed.send("PUT /v1/policies/overrides/disk", &[], rule.to_string()).await;
+    let set = api.send("PUT /v1/policies/overrides/disk", &[], rule.to_string()).await;
     assert_eq!(set.status, 200, "{}", set.text());
-    let is_noted =
-        || bed.node.local().get("/roost/effects").is_some_and(|all| all.num_children() == 1);
-    pass_until(&bed.node, "the override has an effect", is_noted).await;
-    assert_eq!(bed.get("/v1/overview?troubled=true").await.json()["matched"], 1);
+    let has_effect =
+        || api.node.local().get("/roost/effects").is_some_and(|all| all.num_children() == 1);
+    pass_until(&api.node, "the override has an effect", has_effect).await;
+    assert_eq!(api.get("/v1/overview?troubled=true").await.json()["matched"], 1);
 }
 
 #[tokio::test]
 async fn services_without_instances_do_not_fill_the_list() {
-    let (bed, token) = three_services().await;
+    let (api, token) = three_services().await;
+
     let leave = "DELETE /v1/services/api/providers/1";
-    let left = bed.send(leave, &[("roost-session", token.as_str())], "").await;
+    let left = api.send(leave, &[("roost-session", token.as_str())], "").await;
     assert!(left.status < 300, "{}", left.text());
+
     for uri in ["/v1/overview", "/v1/services"] {
         let names = async |query: &str| {
-            let all = bed.get(&format!("{uri}?{query}")).await.json();
+            let all = api.get(&format!("{uri}?{query}")).await.json();
             let mut names: Vec<String> =
                 each(&all["services"], "name").into_iter().map(str::to_owned).collect();
             names.sort_unstable();
@@ -109,9 +117,10 @@ async fn services_without_instances_do_not_fill_the_list() {
 }
 
 #[tokio::test]
-async fn a_search_finds_instances_by_all_that_people_know_of_them() {
-    let (bed, token) = three_services().await;
+async fn search_matches_address_metadata_and_session() {
+    let (api, token) = three_services().await;
     let session = token.split('.').next().unwrap();
+
     for (text, services, instances) in [
         ("10.0.0.3", vec![], vec!["3"]),
         ("10.0.0.3:8080", vec![], vec!["3"]),
@@ -120,195 +129,215 @@ async fn a_search_finds_instances_by_all_that_people_know_of_them() {
         ("db", vec!["db"], vec![]),
         (session, vec![], vec!["1", "2", "3", "4"]),
         ("zone=%C3%A4", vec![], vec![]),
-        // The names of fields are no text of the instance.
+        // JSON field names are not searchable.
         ("metadata", vec![], vec![]),
     ] {
-        let found = bed.get(&format!("/v1/search?text={text}")).await.json();
+        let found = api.get(&format!("/v1/search?text={text}")).await.json();
         assert_eq!(each(&found["services"], "name"), services, "{text}");
         assert_eq!(each(&found["instances"], "id"), instances, "{text}");
     }
-    let first = bed.get("/v1/search?text=zone=b&limit=1&count=true").await.json();
+
+    let first = api.get("/v1/search?text=zone=b&limit=1&count=true").await.json();
     assert_eq!(first["instance_count"], 2);
     let rest = format!("/v1/search?text=zone=b&after={}", first["next"].as_str().unwrap());
-    assert_eq!(each(&bed.get(&rest).await.json()["instances"], "id"), ["4"]);
-    assert_eq!(bed.get("/v1/search?text=%20").await.error(), (400, "bad_arguments".to_owned()));
+    assert_eq!(each(&api.get(&rest).await.json()["instances"], "id"), ["4"]);
+    assert_eq!(api.get("/v1/search?text=%20").await.error(), (400, "bad_arguments".to_owned()));
 }
 
 #[tokio::test]
 async fn a_search_finds_znodes_by_path_and_data_page_by_page() {
-    let (bed, _) = three_services().await;
-    bed.send("POST /v1/znodes/notes?parents=true", &[], "Call Zone=B first").await;
-    let find = async |query: &str| bed.get(&format!("/v1/search/znodes?{query}")).await;
+    let (api, _) = three_services().await;
+    api.send("POST /v1/znodes/notes?parents=true", &[], "Call Zone=B first").await;
+    let find = async |query: &str| api.get(&format!("/v1/search/znodes?{query}")).await;
+
     let path = "/services/db/providers/2";
     assert_eq!(each(&find("text=PROVIDERS/2").await.json()["znodes"], "path"), [path]);
     assert_eq!(each(&find("text=zone%20first").await.json()["znodes"], "path"), ["/notes"]);
+
     let first = find("text=providers&below=/services/db&limit=2").await.json();
     assert_eq!(each(&first["znodes"], "path"), ["/services/db/providers", path]);
-    // The page continues after a znode that no longer exists.
-    bed.send(&format!("DELETE /v1{}?force=true", path), &[], "").await;
+    // Pagination continues even if the cursor's znode has been deleted.
+    api.send(&format!("DELETE /v1{}?force=true", path), &[], "").await;
     assert_eq!(first["next"], path);
     let rest = find(&format!("text=providers&below=/services/db&after={path}")).await.json();
     assert_eq!(each(&rest["znodes"], "path"), ["/services/db/providers/3"]);
     assert_eq!(rest["next"], Value::Null);
+
     assert_eq!(find("text=a&below=/a&after=/b").await.status, 400);
     assert_eq!(find("text=a&below=/nowhere").await.status, 404);
 }
 
 #[tokio::test]
-async fn each_watch_of_a_znode_is_listed_by_what_it_is_told() {
-    let bed = Bed::new().await;
-    bed.send("POST /v1/znodes/a", &[], "").await;
+async fn watchers_are_listed_by_the_events_they_receive() {
+    let api = Bed::new().await;
+    api.send("POST /v1/znodes/a", &[], "").await;
     let counts = async || {
-        let all = bed.get("/v1/watchers/a").await.json();
-        ["data", "children"].map(|kind| all[kind].as_array().unwrap().len())
+        let watchers = api.get("/v1/watchers/a").await.json();
+        ["data", "children"].map(|kind| watchers[kind].as_array().unwrap().len())
     };
+
     assert_eq!(counts().await, [0, 0]);
-    let _data = bed.raw("GET /v1/watch?watch=data:/a", &[], "").await;
+    let _data = api.raw("GET /v1/watch?watch=data:/a", &[], "").await;
     assert_eq!(counts().await, [1, 0]);
-    let _subtree = bed.raw("GET /v1/watch?watch=subtree:/a", &[], "").await;
+    let _subtree = api.raw("GET /v1/watch?watch=subtree:/a", &[], "").await;
     assert_eq!(counts().await, [2, 1]);
-    let all = bed.get("/v1/watchers/a").await.json();
-    assert_eq!(all["children"][0]["address"], "127.0.0.1", "{all}");
+    let watchers = api.get("/v1/watchers/a").await.json();
+    assert_eq!(watchers["children"][0]["address"], "127.0.0.1", "{watchers}");
 
     // A client that may not read `/` sees the watch without the address.
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     let grant = json!({"may": "register", "pattern": "/a/**", "to": ["anyone"]}).to_string();
-    assert!(bed.send("PUT /v1/access/grants/a", &superuser, grant).await.status < 300);
-    let required = bed.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
+    assert!(api.send("PUT /v1/access/grants/a", &superuser, grant).await.status < 300);
+    let required = api.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
     assert_eq!(required.status, 200);
-    let all = bed.get("/v1/watchers/a").await.json();
-    let [watcher] = &all["children"].as_array().unwrap()[..] else { panic!("{all}") };
-    assert_eq!(watcher["address"], Value::Null, "{all}");
+    let watchers = api.get("/v1/watchers/a").await.json();
+    let [watcher] = &watchers["children"].as_array().unwrap()[..] else { panic!("{watchers}") };
+    assert_eq!(watcher["address"], Value::Null, "{watchers}");
 }
 
 #[tokio::test]
-async fn subscribers_on_one_host_are_not_all_named_after_one_program() {
-    let (bed, token) = three_services().await;
+async fn a_shared_address_does_not_identify_a_subscriber() {
+    let (api, token) = three_services().await;
     let caller = json!({"host": "127.0.0.1", "port": 80});
-    assert_eq!(bed.register(&token, "caller", caller).await.status, 201);
+    assert_eq!(api.register(&token, "caller", caller).await.status, 201);
     let runs = async || {
-        let all = bed.get("/v1/services/web/subscribers").await.json();
+        let all = api.get("/v1/services/web/subscribers").await.json();
         let all = all["subscribers"].as_array().unwrap().iter();
-        all.map(|one| one["runs"].clone()).collect::<Vec<Value>>()
+        all.map(|subscriber| subscriber["runs"].clone()).collect::<Vec<Value>>()
     };
-    let _first = bed.raw("GET /v1/services/web/subscribe", &[], "").await;
+
+    let _first = api.raw("GET /v1/services/web/subscribe", &[], "").await;
     assert_eq!(runs().await, [json!(["caller"])]);
-    let _second = bed.raw("GET /v1/services/web/subscribe", &[], "").await;
+    let _second = api.raw("GET /v1/services/web/subscribe", &[], "").await;
     assert_eq!(runs().await, [json!([]), json!([])]);
 }
 
 #[tokio::test]
-async fn an_overview_that_a_client_has_is_not_sent_again_until_a_service_changes() {
-    let (bed, token) = three_services().await;
-    let got = bed.get("/v1/overview").await;
-    let known = [("if-none-match", got.header("etag").unwrap())];
-    bed.send("POST /v1/znodes/other", &[], "").await;
-    assert_eq!(bed.send("GET /v1/overview", &known, "").await.status, 304);
-    registered(&bed, &token, "web", "5", "b").await;
-    assert_eq!(bed.send("GET /v1/overview", &known, "").await.status, 200);
+async fn the_overview_returns_304_until_a_service_changes() {
+    let (api, token) = three_services().await;
+    let response = api.get("/v1/overview").await;
+    let known = [("if-none-match", response.header("etag").unwrap())];
+
+    api.send("POST /v1/znodes/other", &[], "").await;
+    assert_eq!(api.send("GET /v1/overview", &known, "").await.status, 304);
+    registered(&api, &token, "web", "5", "b").await;
+    assert_eq!(api.send("GET /v1/overview", &known, "").await.status, 200);
 }
 
 #[tokio::test]
-async fn the_history_tells_who_came_and_who_went_and_how() {
-    let (bed, token) = three_services().await;
+async fn the_history_lists_each_kind_of_change() {
+    let (api, token) = three_services().await;
     let auth = [("roost-session", token.as_str())];
-    bed.send("DELETE /v1/services/db/providers/2", &auth, "").await;
-    found_at(&bed, "/services/db/providers/3", false).await;
-    found_at(&bed, "/services/db/providers/3", true).await;
+    api.send("DELETE /v1/services/db/providers/2", &auth, "").await;
+    found_at(&api, "/services/db/providers/3", false).await;
+    found_at(&api, "/services/db/providers/3", true).await;
     let removal = json!({"instance": "/services/db/providers/3"}).to_string();
-    assert_eq!(bed.post("/v1/deregister", removal).await.status, 200);
-    let history = bed.get("/v1/history?service=db").await.json();
+    assert_eq!(api.post("/v1/deregister", removal).await.status, 200);
+
+    let history = api.get("/v1/history?service=db").await.json();
     let changes = &history["changes"];
     let kinds = ["removed", "recovered", "unhealthy", "left", "registered", "registered"];
     assert_eq!(each(changes, "what"), kinds);
     assert_eq!((&changes[0]["left"], &changes[0]["ids"]), (&json!(0), &json!(["3"])));
-    assert_eq!(bed.get("/v1/history?limit=2").await.json()["changes"].as_array().unwrap().len(), 2);
-    // The totals do not depend on how many changes the answer has.
-    let sums = bed.get("/v1/history?service=db&sums=true&limit=1&minutes_each=2").await.json();
+    assert_eq!(api.get("/v1/history?limit=2").await.json()["changes"].as_array().unwrap().len(), 2);
+
+    // The totals do not depend on how many changes the response lists.
+    let sums = api.get("/v1/history?service=db&sums=true&limit=1&minutes_each=2").await.json();
     let registered = sums["minutes"].as_array().unwrap().iter();
-    let registered = registered.map(|one| one["counts"]["registered"].as_u64().unwrap_or(0));
+    let registered = registered.map(|bucket| bucket["counts"]["registered"].as_u64().unwrap_or(0));
     assert_eq!((registered.sum::<u64>(), each(&sums["changes"], "what")), (2, vec!["removed"]));
 }
 
 #[tokio::test]
-async fn instances_in_a_closed_list_are_in_no_summary() {
-    let (bed, _) = three_services().await;
-    found_at(&bed, "/services/db/providers/2", false).await;
-    let closed = r#"{"acl":[{"perms":"cdrwa","scheme":"ip","id":"10.9.9.9"}]}"#;
-    let set = bed.send("PUT /v1/acl/services/db/providers", &[], closed).await;
+async fn summaries_omit_unreadable_lists() {
+    let (api, _) = three_services().await;
+    found_at(&api, "/services/db/providers/2", false).await;
+    let private_acl = r#"{"acl":[{"perms":"cdrwa","scheme":"ip","id":"10.9.9.9"}]}"#;
+    let set = api.send("PUT /v1/acl/services/db/providers", &[], private_acl).await;
     assert_eq!(set.status, 200, "{}", set.json());
-    let history = bed.get("/v1/history").await.json();
+
+    let history = api.get("/v1/history").await.json();
     assert_eq!(each(&history["changes"], "service"), ["web", "api"]);
-    let all = bed.get("/v1/overview").await.json();
-    let services = all["services"].as_array().unwrap().iter();
-    assert!(services.map(|one| &one["unhealthy"]).all(|count| *count == 0), "{all}");
+    let overview = api.get("/v1/overview").await.json();
+    let services = overview["services"].as_array().unwrap().iter();
+    assert!(services.map(|service| &service["unhealthy"]).all(|count| *count == 0), "{overview}");
 }
 
 #[tokio::test]
 async fn a_client_can_ask_what_it_may_do() {
-    let bed = Bed::new().await;
-    let me = bed.get("/v1/whoami").await.json();
+    let api = Bed::new().await;
+    let me = api.get("/v1/whoami").await.json();
     assert_eq!(
         (&me["name"], &me["user"], &me["path"]),
         (&json!("ip:127.0.0.1"), &Value::Null, &json!("/"))
     );
     assert_eq!(me["may"].as_array().unwrap().len(), 7, "a new cluster is open: {me}");
+
     let ann = r#"{"password": "correct horse"}"#;
-    assert_eq!(bed.send("PUT /v1/access/users/ann", &[], ann).await.status, 200);
+    assert_eq!(api.send("PUT /v1/access/users/ann", &[], ann).await.status, 200);
     // `ann:correct horse`
-    let login = [("authorization", "Basic YW5uOmNvcnJlY3QgaG9yc2U=")];
-    let me = bed.send("GET /v1/whoami?path=/services", &login, "").await.json();
+    let credentials = [("authorization", "Basic YW5uOmNvcnJlY3QgaG9yc2U=")];
+    let me = api.send("GET /v1/whoami?path=/services", &credentials, "").await.json();
     assert_eq!((&me["name"], &me["user"]), (&json!("ann"), &json!("ann")));
     assert_eq!(me["patterns"][0]["pattern"], json!("/**"), "{me}");
 
     let grant = json!({"may": "steer", "pattern": "/services/**", "to": ["user:ann"]}).to_string();
-    assert_eq!(bed.send("PUT /v1/access/grants/on-call", &[], grant).await.status, 200);
+    assert_eq!(api.send("PUT /v1/access/grants/on-call", &[], grant).await.status, 200);
     let superuser = [("authorization", "Basic c3VwZXI6dGVzdA==")];
-    let required = bed.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
+    let required = api.send("PUT /v1/access/logins", &superuser, r#"{"required":true}"#).await;
     assert_eq!(required.status, 200);
-    let me = bed.send("GET /v1/whoami", &login, "").await.json();
+    let me = api.send("GET /v1/whoami", &credentials, "").await.json();
     assert_eq!(me["may"], json!([]), "she may do nothing that concerns the whole cluster");
     let steers = json!([{"pattern": "/services/**", "may": ["read", "follow", "steer"]}]);
     assert_eq!(me["patterns"], steers);
 }
 
 #[tokio::test]
-async fn a_script_that_must_log_in_gets_no_challenge_that_opens_a_window() {
-    let bed = Bed::new().await;
+async fn scripts_get_no_basic_challenge() {
+    let api = Bed::new().await;
     let wrong = ("authorization", "Basic !");
-    let got = bed.send("GET /v1/services", &[wrong], "").await;
-    assert!(got.status == 401 && got.header("www-authenticate").unwrap().starts_with("Basic"));
+    let response = api.send("GET /v1/services", &[wrong], "").await;
+    assert!(
+        response.status == 401 && response.header("www-authenticate").unwrap().starts_with("Basic")
+    );
+
     let script = [wrong, ("x-requested-with", "fetch")];
-    let got = bed.send("GET /v1/services", &script, "").await;
-    assert!(got.status == 401 && got.header("www-authenticate").unwrap().starts_with("Bearer"));
+    let response = api.send("GET /v1/services", &script, "").await;
+    assert!(
+        response.status == 401
+            && response.header("www-authenticate").unwrap().starts_with("Bearer")
+    );
 }
 
 #[tokio::test]
 async fn a_node_remembers_its_metrics() {
-    let bed = Bed::new().await;
-    let count = || bed.node.monitoring().samples().len();
-    pass_until(&bed.node, "there are two samples", || count() >= 2).await;
-    let samples = bed.get("/v1/cluster/samples").await.json();
+    let api = Bed::new().await;
+    let count = || api.node.monitoring().samples().len();
+    pass_until(&api.node, "there are two samples", || count() >= 2).await;
+
+    let samples = api.get("/v1/cluster/samples").await.json();
     let times = samples["at_ms"].as_array().unwrap().len();
     assert_eq!(samples["metrics"]["roost_zxid"].as_array().unwrap().len(), times);
-    let nodes = bed.get("/v1/cluster/nodes").await.json();
+    let nodes = api.get("/v1/cluster/nodes").await.json();
     assert!(nodes["nodes"][0]["metrics"]["roost_znodes"].as_f64().unwrap() > 0.0, "{nodes}");
 }
 
 #[tokio::test]
-async fn the_audit_can_be_read_from_its_end_and_searched() {
-    let bed = Bed::new().await;
+async fn the_audit_log_can_be_paged_backwards_and_searched() {
+    let api = Bed::new().await;
     for name in ["one", "two", "three"] {
         let policy =
             json!({"reason": format!("because of {name}"), "pattern": "/a/**", "grace_ms": 500});
         let uri = format!("PUT /v1/policies/disconnect/{name}");
-        assert_eq!(bed.send(&uri, &[], policy.to_string()).await.status, 200);
+        assert_eq!(api.send(&uri, &[], policy.to_string()).await.status, 200);
     }
-    let latest = bed.get("/v1/audit?latest=true&limit=1").await.json();
+
+    let latest = api.get("/v1/audit?latest=true&limit=1").await.json();
     assert_eq!(each(&latest["lines"], "reason"), ["because of three"]);
     let before = format!("/v1/audit?latest=true&limit=1&before={}", latest["next"]);
-    assert_eq!(each(&bed.get(&before).await.json()["lines"], "reason"), ["because of two"]);
-    let found = bed.get("/v1/audit?text=OF%20one").await.json();
+    assert_eq!(each(&api.get(&before).await.json()["lines"], "reason"), ["because of two"]);
+
+    let found = api.get("/v1/audit?text=OF%20one").await.json();
     assert_eq!(each(&found["lines"], "path"), ["/roost/policies/disconnect/one"]);
-    assert_eq!(bed.get("/v1/audit?before=3").await.status, 400);
+    assert_eq!(api.get("/v1/audit?before=3").await.status, 400);
 }

@@ -1,7 +1,8 @@
-//! The view of services where there are very many: what it says is right, and what it costs depends on what is asked for alone.
+//! Service reads at scale. The results must be correct, and the cost must depend only on what is
+//! requested.
 //!
-//! The cost is counted, in znodes that are looked up: asked of a tree in which nothing but the service is, the same question
-//! costs the same.
+//! Cost is measured in znode lookups. A request must cost the same as in a tree that contains
+//! nothing but the requested service.
 
 use std::ops::Range;
 
@@ -21,13 +22,13 @@ use crate::types::{
 };
 
 const SERVICES: usize = 500;
-/// Providers of each.
+/// The number of providers per service.
 const EACH: usize = 20;
-/// Of so many services one is of Dubbo's layout, the others of roost's own.
+/// One in this many services uses Dubbo's layout. The others use roost's own.
 const OF_DUBBO: usize = 4;
 const PAGE: usize = 100;
 
-/// Applies an op of a session.
+/// Applies `op` on behalf of `session`.
 pub(super) fn apply(tree: &mut Tree, session: SessionId, op: Op) -> Reply {
     let (origin, owner, authority) = (Default::default(), None, Vec::new());
     let txn = Txn { origin, session, owner, authority, idempotency_key: None, op };
@@ -45,15 +46,16 @@ pub(super) fn open(tree: &mut Tree) -> SessionId {
     }
 }
 
-/// Creates a znode and what is missing above it: an ephemeral of the session, if one is given.
+/// Creates a znode and its missing parents. It is ephemeral, unless `session` is `SessionId::NONE`.
 pub(super) fn create(tree: &mut Tree, session: SessionId, path: &str, data: &str) {
     let path = ZnodePath::parse(path).unwrap();
     let mut missing: Vec<_> = path.self_and_ancestors().skip(1).collect();
-    missing.retain(|above| tree.get(above).is_none());
-    let folders = missing.iter().rev().map(|above| ZnodePath::parse(above).unwrap());
+    missing.retain(|ancestor| tree.get(ancestor).is_none());
+    let folders = missing.iter().rev().map(|ancestor| ZnodePath::parse(ancestor).unwrap());
     for folder in folders.collect::<Vec<_>>() {
         make(tree, SessionId::NONE, &folder, None, CreateMode::Persistent);
     }
+
     let mode = if session.is_none() { CreateMode::Persistent } else { CreateMode::Ephemeral };
     make(tree, session, &path, Some(Data::new(data.as_bytes())), mode);
 }
@@ -85,6 +87,7 @@ fn list(service: usize) -> String {
     }
 }
 
+/// Returns the path and data of an instance's registration.
 fn entry(service: usize, instance: usize) -> (String, String) {
     let (list, host) = (list(service), host(service, instance));
     match service % OF_DUBBO {
@@ -93,7 +96,7 @@ fn entry(service: usize, instance: usize) -> (String, String) {
     }
 }
 
-/// Returns a tree with these services.
+/// Builds a tree with the given range of services.
 fn holding(services: Range<usize>) -> Tree {
     let mut tree = Tree::new();
     let sessions: Vec<SessionId> = (0..EACH).map(|_| open(&mut tree)).collect();
@@ -112,15 +115,16 @@ fn wanted(service: usize) -> Selection {
 
 #[tokio::test]
 async fn one_request_finds_an_instance_among_very_many() {
-    // More than a request with a filter examines.
+    // Create more instances than a filtered request examines.
     let services = ENTRIES_EXAMINED_MAX / EACH + 2;
-    let bed = Bed::over(Node::holding(holding(0..services)).await);
+    let api = Bed::over(Node::holding(holding(0..services)).await);
+
     let host = host(services - 1, EACH - 1);
-    let found = bed.get(&format!("/v1/search?text={host}")).await.json();
+    let found = api.get(&format!("/v1/search?text={host}")).await.json();
     assert_eq!((hosts(&found["instances"]), &found["next"]), (vec![&*host], &Value::Null));
 }
 
-/// Returns the view of a service and all that has changed of it since a zxid, and what each costs.
+/// Returns a service's full body and its delta since `since`, each with its cost.
 fn view(tree: &Tree, service: usize, since: Zxid) -> ((Value, u64), (Value, u64)) {
     let whole = looked_up::during(|| {
         let view = ServiceView::of(tree, &[], wanted(service)).unwrap();
@@ -135,27 +139,32 @@ fn view(tree: &Tree, service: usize, since: Zxid) -> ((Value, u64), (Value, u64)
     (whole, delta)
 }
 
-/// Returns the sign of the registrations that a view shows, made as docs/SERVICES.md says.
+/// Computes the checksum of a service's registrations, as `docs/SERVICES.md` describes.
 fn sign_of(view: &Value) -> String {
-    let signs = view["providers"].as_array().unwrap().iter().map(|one| {
-        let number = |field: &str| one[field].as_u64().unwrap();
-        registry::sign(one["id"].as_str().unwrap(), number("incarnation"), number("modified"))
+    let signs = view["providers"].as_array().unwrap().iter().map(|instance| {
+        let number = |field: &str| instance[field].as_u64().unwrap();
+        registry::sign(instance["id"].as_str().unwrap(), number("incarnation"), number("modified"))
     });
     format!("{:016x}", signs.fold(0, u64::wrapping_add))
 }
 
 fn hosts(list: &Value) -> Vec<&str> {
-    let mut hosts: Vec<_> =
-        list.as_array().unwrap().iter().map(|one| one["host"].as_str().unwrap()).collect();
+    let mut hosts: Vec<_> = list
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|instance| instance["host"].as_str().unwrap())
+        .collect();
     hosts.sort_unstable();
     hosts
 }
 
 #[tokio::test]
-async fn a_question_about_one_of_many_services_is_answered_right_and_costs_what_is_asked_for() {
+async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
     let tree = holding(0..SERVICES);
     assert_eq!(tree.ephemeral_count(), (SERVICES * EACH) as u64);
     assert_eq!(tree.services(), &tree.found_services());
+
     let last = tree.zxid();
     for service in [0, 1, 250, 251, SERVICES - 2, SERVICES - 1] {
         let ((whole, cost), (delta, delta_cost)) = view(&tree, service, last);
@@ -164,7 +173,7 @@ async fn a_question_about_one_of_many_services_is_answered_right_and_costs_what_
         assert_eq!(hosts(&whole["providers"]), expected, "{service}");
         assert_eq!((&whole["unparsable"], &whole["conflicts"]), (&json!([]), &json!([])));
         let providers = whole["providers"].as_array().unwrap().iter();
-        let newest = providers.map(|one| one["modified"].as_u64().unwrap()).max();
+        let newest = providers.map(|item| item["modified"].as_u64().unwrap()).max();
         assert_eq!((whole["revision"].as_u64(), &whole["sign"]), (newest, &json!(sign_of(&whole))));
         assert_eq!((&delta["upsert"], &delta["remove"]), (&json!([]), &json!([])), "{service}");
         assert_eq!(delta["sign"], whole["sign"]);
@@ -179,7 +188,7 @@ async fn a_question_about_one_of_many_services_is_answered_right_and_costs_what_
         assert!(cost < 10 * EACH as u64, "{cost} lookups");
     }
 
-    // One page of names with their numbers costs as much as these services do.
+    // A page of services with their counts costs only as much as those services do.
     let cost_of = |tree: &Tree, after: &str| {
         looked_up::during(|| {
             let named = tree.services().named("", "", after).take(100);
@@ -192,17 +201,21 @@ async fn a_question_about_one_of_many_services_is_answered_right_and_costs_what_
     assert_eq!(page, cost_of(&some, ""));
     assert_eq!(page.0, 100 * EACH);
 
-    // The same through the interface, page by page.
-    let bed = Bed::over(Node::holding(tree).await);
+    // Check the same through the API, page by page.
+    let api = Bed::over(Node::holding(tree).await);
     let mut names = Vec::new();
     let mut after = String::new();
     loop {
-        let page = bed.get(&format!("/v1/services?limit={PAGE}&after={after}")).await.json();
+        let page = api.get(&format!("/v1/services?limit={PAGE}&after={after}")).await.json();
         let services = page["services"].as_array().unwrap();
         assert!(services.len() <= PAGE);
-        for one in services {
-            assert_eq!((&one["providers"], &one["consumers"]), (&json!(EACH), &json!(0)), "{one}");
-            names.push(one["name"].as_str().unwrap().to_owned());
+        for item in services {
+            assert_eq!(
+                (&item["providers"], &item["consumers"]),
+                (&json!(EACH), &json!(0)),
+                "{item}"
+            );
+            names.push(item["name"].as_str().unwrap().to_owned());
         }
         match page["next"].as_str() {
             Some(next) => after = next.to_owned(),
@@ -210,30 +223,33 @@ async fn a_question_about_one_of_many_services_is_answered_right_and_costs_what_
         }
     }
     assert_eq!(names, (0..SERVICES).map(name).collect::<Vec<_>>());
-    let some = bed.get("/v1/services?prefix=service-04&limit=10000").await.json();
+    let some = api.get("/v1/services?prefix=service-04&limit=10000").await.json();
     assert_eq!(some["services"].as_array().unwrap().len(), 100);
 
-    // A change of one service does not change the versions of the others.
+    // A change to one service does not affect the versions of the others.
     let versions = async || {
         let body = json!({"services": names[100..200]}).to_string();
-        bed.post("/v1/versions", body).await.json()["versions"].clone()
+        api.post("/v1/versions", body).await.json()["versions"].clone()
     };
     let (before, changed) = (versions().await, 101);
-    let since = bed.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
-    let at = |instance: usize| format!("/v1/znodes{}", entry(changed, instance).0);
+
+    let since = api.get("/v1/version").await.json()["zxid"].as_u64().unwrap();
+    let instance_uri = |instance: usize| format!("/v1/znodes{}", entry(changed, instance).0);
     let moved = json!({"host": "10.99.0.1", "port": 20880}).to_string();
-    assert_eq!(bed.send(&format!("PUT {}", at(3)), &[], moved.clone()).await.status, 200);
-    assert_eq!(bed.send(&format!("DELETE {}", at(7)), &[], "").await.status, 200);
-    assert_eq!(bed.post(&at(EACH), moved.replace("99.0.1", "99.0.2")).await.status, 201);
+    assert_eq!(api.send(&format!("PUT {}", instance_uri(3)), &[], moved.clone()).await.status, 200);
+    assert_eq!(api.send(&format!("DELETE {}", instance_uri(7)), &[], "").await.status, 200);
+    assert_eq!(api.post(&instance_uri(EACH), moved.replace("99.0.1", "99.0.2")).await.status, 201);
+
     let uri = format!("/v1/services/{}", name(changed));
-    let delta = bed.get(&format!("{uri}?since={since}")).await.json();
+    let delta = api.get(&format!("{uri}?since={since}")).await.json();
     assert_eq!(hosts(&delta["upsert"]), ["10.99.0.1", "10.99.0.2"]);
     assert_eq!(delta["remove"], json!([entry(changed, 7).0]));
-    let whole = bed.get(&uri).await.json();
+    let whole = api.get(&uri).await.json();
     assert_eq!(whole["providers"].as_array().unwrap().len(), EACH);
     assert_eq!((&delta["full"], &delta["sign"]), (&json!(false), &json!(sign_of(&whole))));
+
     let after = versions().await;
-    let versions = |of: &Value| of.as_object().unwrap().clone();
+    let versions = |value: &Value| value.as_object().unwrap().clone();
     let (before, after) = (versions(&before), versions(&after));
     let differing: Vec<_> = after.iter().filter(|(name, now)| before[*name] != **now).collect();
     assert_eq!(differing.len(), 1, "{differing:?}");

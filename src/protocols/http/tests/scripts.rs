@@ -1,12 +1,15 @@
-//! Transcripts of requests and answers: `tests/scripts/http/*`, each over a cluster of its own. `UPDATE_GOLDENFILES=1` writes the answers
-//! again.
+//! Golden transcripts of requests and responses in `tests/scripts/http/`. Each runs against its own
+//! cluster. Set `UPDATE_GOLDENFILES=1` to rewrite the expected responses.
 //!
 //!     ann: [if-match: "0"] PUT /v1/znodes/a text | stat.version → 200 1
 //!
-//! is a request of the client `ann` with a header and a body, and a field of the answer to show; another client is nameless. The answer
-//! is the status, the code and message of an error, and these fields: see [`part`]. Instead of being shown, `name=field` is remembered:
-//! later lines can write `$name`. `until VALUE GET /… | field` repeats a request, while time passes, until the field has this value. The
-//! other lines are commands: see [`World::run`].
+//! This line is a request from the client `ann`, with a header and a body, followed by a response
+//! field to show. The client name is optional. After the arrow come the status, the code and
+//! message of any error, and the selected fields (see `select`).
+//!
+//! `name=field` stores a field instead of showing it, and later lines can refer to it as `$name`.
+//! `until VALUE GET /… | field` repeats a request, advancing the clock, until the field has that
+//! value. Other lines are commands: see [`World::run`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,16 +22,18 @@ use tokio::runtime::{Builder, Runtime};
 use super::requests::Request;
 use super::{Bed, Got, pass, settled};
 
-/// Values that are at least so long are shown by their names.
+/// Stored values of at least this length are shown as `$name` in responses.
 const NAMED_CHARS_MIN: usize = 9;
-/// How often a request is repeated, with a second in between.
+/// How many times `until` repeats a request, one second apart.
 const ATTEMPTS_MAX: usize = 60;
 
-/// What a transcript acts on.
+/// The state of a running transcript.
 struct World {
     bed: Bed,
-    /// The headers that a client always sends.
+    /// The headers that each client sends with every request.
     clients: BTreeMap<String, Vec<(String, String)>>,
+
+    /// The stored values, by name.
     named: BTreeMap<String, String>,
     runtime: Runtime,
 }
@@ -36,40 +41,42 @@ struct World {
 impl World {
     fn new() -> World {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let bed = runtime.block_on(Bed::new());
-        World { bed, clients: BTreeMap::new(), named: BTreeMap::new(), runtime }
+        let api = runtime.block_on(Bed::new());
+        World { bed: api, clients: BTreeMap::new(), named: BTreeMap::new(), runtime }
     }
 
-    /// Does what a line says, and returns the line with the answer.
+    /// Runs one line, and returns it with the actual response.
     fn run(&mut self, line: &str) -> String {
         let line = line.split(" → ").next().unwrap();
         let client = line.split_once(": ");
-        let client = client.filter(|(who, _)| who.chars().all(char::is_alphanumeric));
-        let (who, what) = client.unwrap_or(("", line));
-        let mut add = |name: &str, value: String| {
-            self.clients.entry(who.to_owned()).or_default().push((name.to_owned(), value));
+        let client =
+            client.filter(|(client_name, _)| client_name.chars().all(char::is_alphanumeric));
+        let (client_name, command) = client.unwrap_or(("", line));
+        let mut add_header = |name: &str, value: String| {
+            self.clients.entry(client_name.to_owned()).or_default().push((name.to_owned(), value));
         };
-        match what.split_once(' ').unwrap_or((what, "")) {
+
+        match command.split_once(' ').unwrap_or((command, "")) {
             ("" | "#", _) => {}
-            // Begins again with a new cluster.
+            // Starts over with a new cluster.
             ("anew", _) => *self = World::new(),
-            // Opens a session, whose token the client sends from now on. The client's name stands for its id.
+            // Opens a session, whose token the client sends from now on. `$client` is its ID.
             ("session", _) => {
                 let open = Request::parse(r#"POST /v1/sessions {"timeout_ms":60000}"#);
                 let opened = self.send(&open).json();
                 let text = |name: &str| opened[name].as_str().unwrap().to_owned();
-                self.named.insert(who.to_owned(), text("session"));
-                let headers = self.clients.entry(who.to_owned()).or_default();
+                self.named.insert(client_name.to_owned(), text("session"));
+                let headers = self.clients.entry(client_name.to_owned()).or_default();
                 headers.push(("roost-session".to_owned(), text("token")));
             }
-            // The client logs in from now on: login NAME:PASSWORD
-            ("login", login) => {
-                let text = base64::prelude::BASE64_STANDARD.encode(login);
-                add("authorization", format!("Basic {text}"));
+            // `login NAME:PASSWORD` makes the client send these credentials from now on.
+            ("login", credentials) => {
+                let text = base64::prelude::BASE64_STANDARD.encode(credentials);
+                add_header("authorization", format!("Basic {text}"));
             }
-            // The client logs in from now on with the token that has this name: bearer NAME
-            ("bearer", name) => add("authorization", format!("Bearer {}", self.named[name])),
-            _ => return format!("{line} → {}", self.ask(who, what)),
+            // `bearer NAME` makes the client send the token stored as `NAME` from now on.
+            ("bearer", name) => add_header("authorization", format!("Bearer {}", self.named[name])),
+            _ => return format!("{line} → {}", self.ask(client_name, command)),
         }
         line.to_owned()
     }
@@ -79,89 +86,99 @@ impl World {
         self.runtime.block_on(self.bed.send(&format!("{method} {uri}"), &headers, body.clone()))
     }
 
-    /// Sends a request, and returns what a transcript shows of the answer.
-    fn ask(&mut self, who: &str, line: &str) -> String {
+    /// Sends a request, and returns the response as a transcript shows it.
+    fn ask(&mut self, client_name: &str, line: &str) -> String {
         let fill = |text: String, (name, value): (&String, &String)| {
             text.replace(&format!("${name}"), value)
         };
         let line = self.named.iter().rev().fold(line.to_owned(), fill);
+
+        // Parse the request, the `until` prefix and the fields to show.
         let (request, fields) = line.split_once(" | ").unwrap_or((&line, ""));
         let awaited = request.strip_prefix("until ").and_then(|rest| rest.split_once(' '));
         let mut request = Request::parse(awaited.map_or(request, |(_, request)| request));
         let awaited = awaited.map(|(value, _)| serde_json::from_str::<Value>(value).unwrap());
-        request.headers.extend(self.clients.get(who).into_iter().flatten().cloned());
+        request.headers.extend(self.clients.get(client_name).into_iter().flatten().cloned());
         let fields: Vec<&str> = fields.split_whitespace().collect();
-        let mut got = self.send(&request);
+
+        let mut response = self.send(&request);
         for _ in 0..ATTEMPTS_MAX {
-            if awaited.as_ref().is_none_or(|value| part(&got, fields[0]) == *value) {
+            if awaited.as_ref().is_none_or(|value| part(&response, fields[0]) == *value) {
                 break;
             }
             self.runtime.block_on(async {
                 settled(&self.bed.node).await;
                 pass(Duration::from_secs(1)).await;
             });
-            got = self.send(&request);
+            response = self.send(&request);
         }
-        let mut answer = got.status.to_string();
-        if got.status >= 400 && !got.body.is_empty() {
-            let text = |name| part(&got, name).as_str().unwrap_or_default().to_owned();
-            answer += &format!(" {}: {}", text("code"), text("message"));
+
+        let mut output = response.status.to_string();
+        if response.status >= 400 && !response.body.is_empty() {
+            let text = |name| part(&response, name).as_str().unwrap_or_default().to_owned();
+            output += &format!(" {}: {}", text("code"), text("message"));
         }
         for field in fields {
             let Some((name, field)) = field.split_once('=') else {
-                answer += &format!(" {}", part(&got, field));
+                output += &format!(" {}", part(&response, field));
                 continue;
             };
-            let value = match part(&got, field) {
+            let value = match part(&response, field) {
                 Value::String(text) => text,
                 other => other.to_string(),
             };
             self.named.insert(name.to_owned(), value);
         }
+
         let long = self.named.iter().filter(|(_, value)| value.len() >= NAMED_CHARS_MIN);
-        long.fold(answer, |text, (name, value)| text.replace(value, &format!("${name}")))
+        long.fold(output, |text, (name, value)| text.replace(value, &format!("${name}")))
     }
 }
 
-/// Returns a part of an answer: `a.b` is a field of a field, `a.0` an item of a list, `a.*` all items, `a.#` their number, `@name` a header
-/// and `text` the whole body.
-fn part(got: &Got, path: &str) -> Value {
+/// Selects part of a response. `a.b` is a nested field, `a.0` an item of a list, `a.*` all items,
+/// and `a.#` their number. `@name` is a header, and `text` is the whole body.
+fn part(response: &Got, path: &str) -> Value {
     fn of(value: &Value, path: &str) -> Value {
         let (first, rest) = path.split_once('.').unwrap_or((path, ""));
         match (first, value) {
             ("", _) => value.clone(),
             ("#", Value::Array(items)) => json!(items.len()),
             ("*", Value::Array(items)) => items.iter().map(|item| of(item, rest)).collect(),
-            (at, Value::Array(items)) => {
-                let item = at.parse().ok().and_then(|at: usize| items.get(at));
+            (index, Value::Array(items)) => {
+                let item = index.parse().ok().and_then(|index: usize| items.get(index));
                 item.map_or(Value::Null, |item| of(item, rest))
             }
             _ => of(&value[first], rest),
         }
     }
+
     match path.strip_prefix('@') {
-        Some(name) => json!(got.header(name)),
-        None if path == "text" => json!(String::from_utf8_lossy(&got.body)),
-        None => serde_json::from_slice(&got.body).map_or(Value::Null, |body| of(&body, path)),
+        Some(name) => json!(response.header(name)),
+        None if path == "text" => json!(String::from_utf8_lossy(&response.body)),
+        None => serde_json::from_slice(&response.body).map_or(Value::Null, |body| of(&body, path)),
     }
 }
 
 #[test]
-fn the_interface_answers_as_the_transcripts_say() {
-    let mut wrong = Vec::new();
+fn responses_match_the_transcripts() {
+    let mut mismatches = Vec::new();
     for script in
         fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/scripts/http")).unwrap()
     {
         let (path, mut world) = (script.unwrap().path(), World::new());
         let text = fs::read_to_string(&path).unwrap();
         let lines: Vec<(&str, String)> = text.lines().map(|line| (line, world.run(line))).collect();
+
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-            let now = lines.iter().map(|(_, now)| format!("{now}\n"));
-            fs::write(&path, now.collect::<String>()).unwrap();
+            let actual = lines.iter().map(|(_, actual)| format!("{actual}\n"));
+            fs::write(&path, actual.collect::<String>()).unwrap();
             continue;
         }
-        let differing = lines.iter().filter(|(before, now)| before != now);
-        wrong.extend(differing.map(|(before, now)| format!("{path:?}:\n- {before}\n+ {now}")));
+
+        let differing = lines.iter().filter(|(expected, actual)| expected != actual);
+        mismatches.extend(
+            differing.map(|(expected, actual)| format!("{path:?}:\n- {expected}\n+ {actual}")),
+        );
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
