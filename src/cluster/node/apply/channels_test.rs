@@ -1,5 +1,6 @@
-//! Random histories of channels whose notices are delayed, next to channels whose notices are not: both get the same notices,
-//! never after an answer that shows the change, and never later than the window.
+//! A property test that runs random histories against two channel tables, one that delays
+//! notifications and one that does not. Both must deliver the same notifications. A delayed one
+//! must never arrive after a response that reveals the change, or later than its window.
 
 use proptest::prelude::*;
 
@@ -14,13 +15,13 @@ const LINES: usize = 3;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A channel reads something and watches it.
+    /// A channel reads a path and sets a watch on it.
     Read(usize, usize, WatchMode),
-    /// It looks, and has nothing to say that could show the state.
+    /// A channel polls, without sending anything that could reveal the state.
     Ping(usize),
-    /// A transaction with these events is applied, with this window.
+    /// A transaction with the given events is applied, with the given delay window.
     Apply(Vec<(EventKind, usize)>, u64),
-    /// So many ms pass.
+    /// The given number of milliseconds passes.
     Wait(u64),
 }
 
@@ -34,8 +35,9 @@ fn step() -> impl Strategy<Value = Step> {
     ]);
     let window_ms = prop::sample::select(WINDOWS_MS.to_vec());
     let events = prop::collection::vec((kind, 0..PATHS.len()), 1..3);
+
     prop_oneof![
-        4 => (0..LINES, 0..PATHS.len(), mode).prop_map(|(who, at, mode)| Step::Read(who, at, mode)),
+        4 => (0..LINES, 0..PATHS.len(), mode).prop_map(|(client, path, mode)| Step::Read(client, path, mode)),
         3 => (0..LINES).prop_map(Step::Ping),
         6 => (events, window_ms).prop_map(|(events, window_ms)| Step::Apply(events, window_ms)),
         3 => (0..15u64).prop_map(Step::Wait),
@@ -56,7 +58,8 @@ fn event(kind: EventKind, path: &str) -> Event {
     }
 }
 
-/// One connection: the notices that it has got, and the notices that it would have got without any window.
+/// One connection: the notifications that it has received, and those that it would have received
+/// without any delay.
 #[derive(Default)]
 struct Client {
     id: Option<WatcherId>,
@@ -64,12 +67,15 @@ struct Client {
     inbox: Inbox,
     expected: Vec<Notice>,
     is_rung: bool,
-    /// The time of the oldest change without a notice, ms.
+    /// The time of the oldest change that has not been delivered yet, in milliseconds.
     waits_since_ms: Option<u64>,
 }
 
 struct World {
+    /// The table under test, which delays notifications.
     paced: ChannelTable,
+
+    /// The reference table, which delivers immediately.
     plain: ChannelTable,
     clients: Vec<Client>,
     zxid: u64,
@@ -80,14 +86,15 @@ impl World {
     fn new() -> World {
         let (mut paced, mut plain) =
             (ChannelTable::new(Bounds::default()), ChannelTable::new(Bounds::default()));
-        let open = |channels: &mut ChannelTable, bell: &Arc<Notify>, at: usize| {
-            channels.open(owner(1, 1, at as u64), Arc::from([]), bell.clone()).unwrap()
+        let open = |channels: &mut ChannelTable, waker: &Arc<Notify>, index: usize| {
+            channels.open(owner(1, 1, index as u64), Arc::from([]), waker.clone()).unwrap()
         };
-        let clients = (0..LINES).map(|at| {
-            let bell = Arc::new(Notify::new());
-            let id = open(&mut paced, &bell, at);
-            assert_eq!(open(&mut plain, &Arc::new(Notify::new()), at), id);
-            Client { id: Some(id), bell, ..Client::default() }
+
+        let clients = (0..LINES).map(|index| {
+            let waker = Arc::new(Notify::new());
+            let id = open(&mut paced, &waker, index);
+            assert_eq!(open(&mut plain, &Arc::new(Notify::new()), index), id);
+            Client { id: Some(id), bell: waker, ..Client::default() }
         });
         let clients = clients.collect();
         World { paced, plain, clients, zxid: 0, now_ms: 0 }
@@ -99,35 +106,39 @@ impl World {
 
     fn run(&mut self, step: Step) {
         match step {
-            Step::Read(who, at, mode) => {
-                assert!(self.look(who, true), "its notices precede the state that it reads");
-                let client = &self.clients[who];
+            Step::Read(index, path_index, mode) => {
+                assert!(self.look(index, true), "its notices precede the state that it reads");
+                let client = &self.clients[index];
                 assert_eq!(Vec::from(client.inbox.notices.clone()), client.expected);
-                let (id, path) = (client.id.unwrap(), ZnodePath::parse(PATHS[at]).unwrap());
+                let (id, path) = (client.id.unwrap(), ZnodePath::parse(PATHS[path_index]).unwrap());
                 self.paced.watches.add(id, &path, mode).unwrap();
                 self.plain.watches.add(id, &path, mode).unwrap();
             }
-            Step::Ping(who) => drop(self.look(who, false)),
+            Step::Ping(index) => {
+                self.look(index, false);
+            }
             Step::Apply(events, window_ms) => self.apply(&events, window_ms),
             Step::Wait(ms) => {
                 self.now_ms += ms;
                 self.paced.release_until(self.now_ms);
             }
         }
+
         self.check();
     }
 
-    /// Returns whether it has all there is.
-    fn look(&mut self, who: usize, shows: bool) -> bool {
-        let at = self.at();
-        let client = &mut self.clients[who];
+    /// Polls a client's channel, and returns whether the client now has all of its notifications.
+    fn look(&mut self, index: usize, reveals_state: bool) -> bool {
+        let now = self.at();
+        let client = &mut self.clients[index];
         let id = client.id.unwrap();
         client.is_rung = false;
         self.paced.look(id, &mut client.inbox);
-        let has_all = self.paced.take(id, shows, || at, &mut client.inbox);
-        let told = Vec::from(client.inbox.notices.clone());
-        assert_eq!(has_all, told == client.expected);
-        assert!(client.expected.starts_with(&told), "in order");
+        let has_all = self.paced.take(id, reveals_state, || now, &mut client.inbox);
+
+        let received = Vec::from(client.inbox.notices.clone());
+        assert_eq!(has_all, received == client.expected);
+        assert!(client.expected.starts_with(&received), "in order");
         if has_all {
             client.waits_since_ms = None;
         }
@@ -136,8 +147,10 @@ impl World {
 
     fn apply(&mut self, events: &[(EventKind, usize)], window_ms: u64) {
         self.zxid += 1;
-        let events: Vec<Event> = events.iter().map(|(kind, at)| event(*kind, PATHS[*at])).collect();
+        let events: Vec<Event> =
+            events.iter().map(|(kind, path_index)| event(*kind, PATHS[*path_index])).collect();
         let timing = Timing { at: self.at(), window_ms, ..Timing::default() };
+
         let count = self.paced.fire(Zxid(self.zxid), &events, &timing, &Access::default(), |_| {
             ClientEvent::default()
         });
@@ -151,6 +164,7 @@ impl World {
             ),
             count
         );
+
         self.plain.take_ringing();
         for client in &mut self.clients {
             let (id, mut inbox) = (client.id.unwrap(), Inbox::default());
@@ -166,14 +180,16 @@ impl World {
         }
     }
 
-    /// Checks that each client with missing notices was woken, or will be woken before the longest window is over.
+    /// Checks that every client with undelivered notifications has been woken, or will be before
+    /// the longest window ends.
     fn check(&mut self) {
-        for bell in self.paced.take_ringing() {
-            let rung = self.clients.iter_mut().find(|client| Arc::ptr_eq(&client.bell, &bell));
-            let client = rung.expect("a bell of a channel");
+        for waker in self.paced.take_ringing() {
+            let woken = self.clients.iter_mut().find(|client| Arc::ptr_eq(&client.bell, &waker));
+            let client = woken.expect("a bell of a channel");
             assert!(!client.is_rung, "rung although it has not looked");
             client.is_rung = true;
         }
+
         let waiting = self.clients.iter().filter_map(|client| {
             let since_ms = client.waits_since_ms?;
             assert!(client.is_rung || since_ms + WINDOWS_MS[3] > self.now_ms, "held for too long");
@@ -186,17 +202,18 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
     #[test]
-    fn who_is_held_back_is_told_all_in_order_before_it_could_see_more_and_within_its_window(
+    fn delayed_notifications_arrive_in_order_and_in_time(
         steps in prop::collection::vec(step(), 1..120)
     ) {
         let mut world = World::new();
         for step in steps {
             world.run(step);
         }
+
         world.run(Step::Wait(WINDOWS_MS[3]));
-        for who in 0..LINES {
-            prop_assert!(world.look(who, false), "nobody is held back any more");
-            let id = world.clients[who].id.unwrap();
+        for index in 0..LINES {
+            prop_assert!(world.look(index, false), "nobody is held back any more");
+            let id = world.clients[index].id.unwrap();
             world.paced.close(id);
         }
         prop_assert_eq!(world.paced.counts(), (0, 0, 0));

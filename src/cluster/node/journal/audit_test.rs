@@ -10,7 +10,7 @@ use crate::policy::Denial;
 use crate::tree::Tree;
 use crate::types::{AclId, ClusterId, Op, Origin, Outcome, SessionId, Txn, TxnTime, Zxid};
 
-/// A tree whose transactions an audit hears of.
+/// A tree that reports its transactions to journals.
 struct Bed {
     tree: Tree,
     seq: u64,
@@ -28,12 +28,15 @@ impl Bed {
         let txn = Txn { origin, ..Txn::new(SessionId::NONE, authority, op) };
         let time = TxnTime { wall_ms: 7, cluster_ms: 7 };
         let Outcome::Applied(applied) = self.tree.apply(time, &txn) else { panic!("{txn:?}") };
+
         let change = AppliedChange::new(&self.tree, &txn, &applied);
-        audits.iter().for_each(|it| it.note(&change, Default::default));
+        for audit in audits {
+            audit.note(&change, Default::default);
+        }
     }
 }
 
-/// An audit of node 1 of this cluster.
+/// Returns a journal for node 1 of `cluster`.
 fn audit(cluster: ClusterId, file: Option<Writer>) -> Journal {
     Journal::new(peer::NodeIdentity::new(1, cluster, peer::Secret::new(b"a secret of tests")), file)
 }
@@ -42,7 +45,7 @@ fn file(dir: &Path, bytes_max: u64) -> AuditFile {
     AuditFile { path: dir.join("audit.log"), bytes_max, kept: 2 }
 }
 
-/// Returns the paths of the lines of a file.
+/// Returns the `path` field of each line in an audit file.
 fn written(path: PathBuf) -> Vec<String> {
     let text = std::fs::read_to_string(path).unwrap();
     let line = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap();
@@ -50,45 +53,49 @@ fn written(path: PathBuf) -> Vec<String> {
 }
 
 #[test]
-fn a_line_says_who_it_was_without_what_proves_it() {
-    let (audit, mut bed) = (audit(7, None), Bed::new());
-    bed.apply(
+fn line_names_the_client_without_its_secrets() {
+    let (audit, mut fixture) = (audit(7, None), Bed::new());
+    fixture.apply(
         &[&audit],
         Op::Multi(vec![create("/roost", ""), create("/roost/a", "{\"reason\":\"r\"}")]),
     );
-    bed.apply(&[&audit], Op::Multi(vec![create("/x", ""), create("/roost/a/b/c", "")]));
+    fixture.apply(&[&audit], Op::Multi(vec![create("/x", ""), create("/roost/a/b/c", "")]));
+
     let lines = audit.lines_after(0, 10);
-    let [made, refused] = &lines[..] else { panic!("{lines:?}") };
-    assert_eq!(made.who, ["digest:ann", "ip:10.0.0.1"]);
-    assert_eq!((made.op, made.path.as_str(), made.node), ("create", "/roost/a", 2));
-    assert_eq!((made.reason.as_deref(), made.zxid, made.result), (Some("r"), 1, "ok"));
-    assert_eq!((refused.path.as_str(), refused.result), ("/roost/a/b/c", "no_node"));
+    let [created, rejected] = &lines[..] else { panic!("{lines:?}") };
+    assert_eq!(created.who, ["digest:ann", "ip:10.0.0.1"]);
+    assert_eq!((created.op, created.path.as_str(), created.node), ("create", "/roost/a", 2));
+    assert_eq!((created.reason.as_deref(), created.zxid, created.result), (Some("r"), 1, "ok"));
+    assert_eq!((rejected.path.as_str(), rejected.result), ("/roost/a/b/c", "no_node"));
 }
 
 #[test]
-fn a_line_about_a_user_or_a_permission_says_what_was_set_without_secrets() {
-    let (audit, mut bed) = (audit(7, None), Bed::new());
+fn line_for_a_user_or_grant_omits_secrets() {
+    let (audit, mut fixture) = (audit(7, None), Bed::new());
     let parents = ["/roost", "/roost/access", "/roost/access/users", "/roost/access/grants"];
-    bed.apply(&[], Op::Multi(parents.map(|path| create(path, "")).into()));
+    fixture.apply(&[], Op::Multi(parents.map(|path| create(path, "")).into()));
+
     let user = r#"{"groups":["on-call"],"password":"$argon2id$","md5":"5f4d","set_by":"ann"}"#;
     let grant = r#"{"may":"steer","pattern":"/services/**","to":["group:on-call"],"set_by":"ann"}"#;
-    bed.apply(&[&audit], create("/roost/access/users/ben", user));
-    bed.apply(&[&audit], create("/roost/access/grants/on-call", grant));
+    fixture.apply(&[&audit], create("/roost/access/users/ben", user));
+    fixture.apply(&[&audit], create("/roost/access/grants/on-call", grant));
+
     let lines = audit.lines_after(0, 10);
-    let said = lines.iter().map(|line| serde_json::to_value(&line.policy).unwrap());
+    let logged = lines.iter().map(|line| serde_json::to_value(&line.policy).unwrap());
     let expected = [
         serde_json::json!({"groups": ["on-call"]}),
         serde_json::json!({"may": "steer", "pattern": "/services/**", "to": ["group:on-call"]}),
     ];
-    assert_eq!(said.collect::<Vec<_>>(), expected);
+    assert_eq!(logged.collect::<Vec<_>>(), expected);
 }
 
 #[test]
-fn denials_neither_push_out_what_was_done_nor_flood_the_file() {
+fn denials_neither_evict_changes_nor_flood_the_file() {
     let audit = audit(7, None);
-    let mut bed = Bed::new();
-    bed.apply(&[&audit], create("/roost", ""));
-    bed.apply(&[&audit], create("/roost/a", ""));
+    let mut fixture = Bed::new();
+    fixture.apply(&[&audit], create("/roost", ""));
+    fixture.apply(&[&audit], create("/roost/a", ""));
+
     let denial = Denial { rule: "r".into(), why: "w".into(), is_enforced: true };
     for second in 0..100 {
         for _ in 0..AUDIT_DENIALS_PER_S_MAX + 1 {
@@ -96,6 +103,7 @@ fn denials_neither_push_out_what_was_done_nor_flood_the_file() {
             audit.denied(at, (SessionId::NONE, &[]), ("write", "/p"), &denial);
         }
     }
+
     let lines = audit.lines_after(0, usize::MAX);
     assert_eq!((lines.len(), lines[0].op), (1 + AUDIT_LINES_MAX, "create"));
     assert_eq!(audit.line_counts().1, 100);
@@ -107,80 +115,91 @@ fn denials_neither_push_out_what_was_done_nor_flood_the_file() {
 }
 
 #[test]
-fn the_notes_about_lost_instances_do_not_push_out_what_people_did() {
+fn loss_records_do_not_evict_operator_actions() {
     let audit = audit(7, None);
-    let mut bed = Bed::new();
+    let mut fixture = Bed::new();
     for folder in ["/roost", "/roost/drains", "/roost/losses"] {
-        bed.apply(&[&audit], create(folder, ""));
+        fixture.apply(&[&audit], create(folder, ""));
     }
-    bed.apply(&[&audit], create("/roost/drains/a", ""));
+    fixture.apply(&[&audit], create("/roost/drains/a", ""));
+
     for n in 0..=AUDIT_LINES_MAX {
-        bed.apply(&[&audit], create(&format!("/roost/losses/{n}"), ""));
+        fixture.apply(&[&audit], create(&format!("/roost/losses/{n}"), ""));
     }
+
     let lines = audit.lines_after(0, usize::MAX);
     assert_eq!(lines.len(), 2 + AUDIT_LINES_MAX);
     assert!(lines.iter().any(|line| line.path == "/roost/drains/a"));
 }
 
 #[test]
-fn deletions_of_what_belongs_to_nobody_have_one_line_for_each_transaction() {
+fn deletions_of_unowned_znodes_get_one_line_per_transaction() {
     let audit = audit(7, None);
-    let mut bed = Bed::new();
-    let delete = |at: &str| Op::Delete { path: path(at), version: None };
-    for at in ["/config", "/config/db", "/config/job-0000000001"] {
-        bed.apply(&[&audit], create(at, ""));
+    let mut fixture = Bed::new();
+    let delete = |znode: &str| Op::Delete { path: path(znode), version: None };
+    for znode in ["/config", "/config/db", "/config/job-0000000001"] {
+        fixture.apply(&[&audit], create(znode, ""));
     }
-    bed.apply(&[&audit], delete("/config/job-0000000001"));
-    bed.apply(&[&audit], Op::Multi(vec![delete("/config/db"), delete("/config")]));
+
+    fixture.apply(&[&audit], delete("/config/job-0000000001"));
+    fixture.apply(&[&audit], Op::Multi(vec![delete("/config/db"), delete("/config")]));
     let lines = audit.lines_after(0, usize::MAX);
     let [line] = &lines[..] else { panic!("{lines:?}") };
     assert_eq!((line.op, line.path.as_str(), line.more), ("delete", "/config", 1));
     assert_eq!(line.who, ["digest:ann", "ip:10.0.0.1"]);
+
     for _ in 0..AUDIT_DELETIONS_PER_S_MAX {
-        bed.apply(&[&audit], create("/other", ""));
-        bed.apply(&[&audit], delete("/other"));
+        fixture.apply(&[&audit], create("/other", ""));
+        fixture.apply(&[&audit], delete("/other"));
     }
     assert_eq!(audit.lines_after(0, usize::MAX).len(), AUDIT_DELETIONS_PER_S_MAX);
 }
 
 #[test]
-fn the_end_of_an_instance_has_a_login_also_if_its_own_program_may_have_caused_it() {
+fn deregistration_names_the_client_even_if_it_may_be_the_provider() {
     let (mut tree, session) = with_session();
-    let at = "/services/web/providers/a";
-    put(&mut tree, session, at, r#"{"host":"10.0.0.1","port":1}"#);
-    let (audit, mut bed) = (audit(7, None), Bed { tree, seq: 0 });
-    // As for a client of Eureka, Consul or Nacos.
-    bed.apply(&[&audit], Op::CloseSession { session, unless_moved_from: None });
+    let instance = "/services/web/providers/a";
+    put(&mut tree, session, instance, r#"{"host":"10.0.0.1","port":1}"#);
+    let (audit, mut fixture) = (audit(7, None), Bed { tree, seq: 0 });
+
+    // This is how Eureka, Consul and Nacos clients deregister.
+    fixture.apply(&[&audit], Op::CloseSession { session, unless_moved_from: None });
     let lines = audit.lines_after(0, usize::MAX);
     let [line] = &lines[..] else { panic!("{lines:?}") };
-    assert_eq!((line.op, line.path.as_str(), line.who[0].as_str()), ("leave", at, "digest:ann"));
-    let kept = audit.kept.lock();
-    let happened = kept.history.latest_first().next().unwrap();
-    assert_eq!((happened.what.name(), happened.by.as_deref()), ("left", Some("digest:ann")));
+    assert_eq!(
+        (line.op, line.path.as_str(), line.who[0].as_str()),
+        ("leave", instance, "digest:ann")
+    );
+
+    let records = audit.kept.lock();
+    let entry = records.history.latest_first().next().unwrap();
+    assert_eq!((entry.what.name(), entry.by.as_deref()), ("left", Some("digest:ann")));
 }
 
 #[test]
-fn a_file_goes_on_where_it_ended_whatever_is_applied_again() {
+fn replaying_the_log_continues_the_file_without_duplicates() {
     let dir = tempfile::tempdir().unwrap();
     let open = || audit(7, Some(Writer::start(file(dir.path(), 1 << 20)).unwrap()));
-    let whole = audit(7, None);
+    let in_memory = audit(7, None);
     let mut expected = Vec::new();
-    // Each start applies all that there was again, and one transaction of two lines more.
+
+    // Each start replays all earlier transactions, and adds a new one with two lines.
     for starts in 1..=3 {
-        let (audit, mut bed) = (open(), Bed::new());
+        let (audit, mut fixture) = (open(), Bed::new());
         audit.restored(Zxid(0), 0);
-        bed.apply(&[&audit, &whole], create("/roost", ""));
+        fixture.apply(&[&audit, &in_memory], create("/roost", ""));
         for round in 0..starts {
             let (a, b) = (format!("/roost/a{round}"), format!("/roost/b{round}"));
-            bed.apply(&[&audit], Op::Multi(vec![create(&a, ""), create(&b, "")]));
+            fixture.apply(&[&audit], Op::Multi(vec![create(&a, ""), create(&b, "")]));
             if round + 1 == starts {
                 expected.extend([a, b]);
             }
         }
+
         audit.close();
         assert_eq!(written(dir.path().join("audit.log")), expected, "start {starts}");
         if starts == 2 {
-            // The power fails while the last line is written.
+            // Simulate a power failure that loses the last line.
             let path = dir.path().join("audit.log");
             let text = std::fs::read_to_string(&path).unwrap();
             let end = text.trim_end().rfind('\n').unwrap() + 1;
@@ -190,42 +209,46 @@ fn a_file_goes_on_where_it_ended_whatever_is_applied_again() {
 }
 
 #[test]
-fn a_file_of_an_earlier_cluster_hides_no_line_of_another() {
+fn lines_of_an_earlier_cluster_do_not_suppress_those_of_a_new_one() {
     let dir = tempfile::tempdir().unwrap();
     let run = |cluster, changes: u64| {
         let file = Writer::start(file(dir.path(), 1 << 20)).unwrap();
-        let (audit, mut bed) = (audit(cluster, Some(file)), Bed::new());
-        bed.apply(&[&audit], create("/roost", ""));
+        let (audit, mut fixture) = (audit(cluster, Some(file)), Bed::new());
+        fixture.apply(&[&audit], create("/roost", ""));
         for change in 0..changes {
-            bed.apply(&[&audit], create(&format!("/roost/{cluster}-{change}"), ""));
+            fixture.apply(&[&audit], create(&format!("/roost/{cluster}-{change}"), ""));
         }
         audit.close();
     };
+
     run(7, 5);
-    // Its zxids begin again, and it applies its log again when it starts again.
+    // The new cluster's zxids start over, and it replays its log after a restart.
     run(8, 2);
     run(8, 3);
+
     let expected: Vec<String> = (0..5).map(|n| format!("/roost/7-{n}")).collect();
     let expected = expected.into_iter().chain((0..3).map(|n| format!("/roost/8-{n}")));
     assert_eq!(written(dir.path().join("audit.log")), expected.collect::<Vec<_>>());
 }
 
 #[test]
-fn a_full_file_is_put_aside_and_the_oldest_goes() {
+fn full_file_is_rotated_and_the_oldest_is_deleted() {
     let dir = tempfile::tempdir().unwrap();
     let audit = audit(7, Some(Writer::start(file(dir.path(), 700)).unwrap()));
-    let mut bed = Bed::new();
-    bed.apply(&[], create("/roost", ""));
+    let mut fixture = Bed::new();
+    fixture.apply(&[], create("/roost", ""));
     for number in 0..20 {
-        bed.apply(&[&audit], create(&format!("/roost/{number}"), ""));
+        fixture.apply(&[&audit], create(&format!("/roost/{number}"), ""));
     }
     audit.close();
+
     let names = ["audit.log.2", "audit.log.1", "audit.log"];
     let kept: Vec<String> = names.iter().flat_map(|name| written(dir.path().join(name))).collect();
     let expected: Vec<String> =
         (20 - kept.len()..20).map(|number| format!("/roost/{number}")).collect();
     assert!(kept == expected && kept.len() < 20, "{kept:?}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 3);
+
     let unwritable = AuditFile { path: dir.path().join("no/such"), bytes_max: 700, kept: 2 };
     assert!(Writer::start(unwritable).err().unwrap().contains("audit.path"));
 }

@@ -14,7 +14,7 @@ use crate::types::{CreateMode, Data, Reply, SessionId};
 
 const BOUNDS: (usize, usize) = (1_000, 100);
 
-/// May ask everybody, and is not to.
+/// A prober that allows every address, and whose probes never complete.
 struct Idle;
 
 impl Prober for Idle {
@@ -27,38 +27,39 @@ impl Prober for Idle {
     }
 }
 
-/// May ask all addresses.
+/// Returns a scope that allows every address.
 fn reach() -> Reach {
     Reach { prober: Arc::new(Idle), members: None }
 }
 
-fn policy(tree: &mut Tree, name: &str, pattern: &str, when: &str) {
+/// Sets a TCP probe policy. `extra_fields` is appended to its JSON.
+fn policy(tree: &mut Tree, name: &str, pattern: &str, extra_fields: &str) {
     let json = format!(
-        r#"{{"set_by":"a","reason":"b","pattern":"{pattern}","probe":"tcp","networks":["10.0.0.0/8"]{when}}}"#
+        r#"{{"set_by":"a","reason":"b","pattern":"{pattern}","probe":"tcp","networks":["10.0.0.0/8"]{extra_fields}}}"#
     );
     put(tree, SessionId::NONE, &path_of(Kind::Probe, name), &json);
 }
 
 const ALWAYS: &str = r#","on":"continuous","interval_ms":1000"#;
 
-fn instance(list: &str, last: usize) -> String {
-    format!("{list}/10.0.0.{last}:80")
+fn instance(list: &str, last_octet: usize) -> String {
+    format!("{list}/10.0.0.{last_octet}:80")
 }
 
-/// Returns a tree with so many instances in each of these lists.
+/// Returns a tree with `count` instances in each of `lists`.
 fn with_instances(lists: &[&str], count: usize) -> Tree {
     let (mut tree, session) = with_session();
     for list in lists {
-        for last in 0..count {
-            put(&mut tree, session, &instance(list, last), "");
+        for last_octet in 0..count {
+            put(&mut tree, session, &instance(list, last_octet), "");
         }
     }
     tree
 }
 
-fn note(tree: &mut Tree, at: &str, works: bool) -> (ZnodePath, Zxid) {
-    let path = path(at);
-    let czxid = tree.get(at).unwrap().stat().czxid;
+fn note(tree: &mut Tree, instance: &str, works: bool) -> (ZnodePath, Zxid) {
+    let path = path(instance);
+    let czxid = tree.get(instance).unwrap().stat().czxid;
     apply(tree, SessionId::NONE, Op::SetHealth { path: path.clone(), czxid, works, term: 1 });
     (path, czxid)
 }
@@ -72,44 +73,52 @@ fn only_the_prevailing_policy_selects_instances_and_a_prober_is_needed() {
     let mut tree = with_instances(&["/a/x", "/a/y", "/b/x"], 2);
     policy(&mut tree, "all", "/a/**", ALWAYS);
     policy(&mut tree, "y", "/a/y", "");
+
     let selection = ProbeSelection::of(&tree, Some(&reach()), BOUNDS);
     assert_eq!(asked(&selection), ["/a/x/10.0.0.0:80", "/a/x/10.0.0.1:80"]);
     assert!(selection.is_whole && selection.dropped.is_empty());
-    let of_nobody = ProbeSelection::of(&tree, None, BOUNDS);
-    assert!(of_nobody.is_whole && of_nobody.wanted.is_empty());
+
+    let without_prober = ProbeSelection::of(&tree, None, BOUNDS);
+    assert!(without_prober.is_whole && without_prober.wanted.is_empty());
 }
 
 #[test]
-fn what_several_policies_mean_is_walked_once() {
+fn overlapping_patterns_are_scanned_once() {
     let mut tree = with_instances(&["/a/x", "/a-b", "/c"], 2);
     for (name, pattern) in
         [("1", "/a/**"), ("2", "/a/x"), ("3", "/a/*"), ("4", "/a-b"), ("5", "/c")]
     {
         policy(&mut tree, name, pattern, ALWAYS);
     }
+
     assert_eq!(places(&tree), ["/a", "/a-b", "/c"]);
-    // Of them three lists, one of them below another znode, and six instances: no more is walked.
+
+    // The scan visits only the one nested list and the six instances.
     let selection = ProbeSelection::of(&tree, Some(&reach()), (7, 6));
     assert!(selection.is_whole, "{selection:?}");
     assert_eq!(selection.wanted.len(), 6);
+
     policy(&mut tree, "6", "/**", ALWAYS);
     assert_eq!(places(&tree), ["/"]);
 }
 
 #[test]
-fn new_programs_are_known_without_a_search_of_all() {
+fn new_providers_are_found_without_a_full_scan() {
     let (mut tree, session) = with_session();
-    let mut inspector = Inspector::new(Some(Arc::new(Idle)));
-    (inspector.known, inspector.misses_programs) = (Some(Arc::new(tree.clone())), false);
+    let mut checker = Inspector::new(Some(Arc::new(Idle)));
+    checker.known = Some(Arc::new(tree.clone()));
+    checker.misses_programs = false;
+
     put(&mut tree, session, &instance("/services/web/providers", 1), "");
-    inspector.learn(&Arc::new(tree.clone()), 0);
-    assert!(!inspector.programs.is_empty() && !inspector.misses_programs);
+    checker.learn(&Arc::new(tree.clone()), 0);
+    assert!(!checker.programs.is_empty() && !checker.misses_programs);
+
     policy(&mut tree, "all", "/a", "");
-    inspector.learn(&Arc::new(tree), 0);
-    assert!(inspector.misses_programs, "the policy says how to ask the known ones");
+    checker.learn(&Arc::new(tree), 0);
+    assert!(checker.misses_programs, "the policy says how to ask the known ones");
 }
 
-/// Returns the path and the data of an instance of a Consul client with one check.
+/// Returns the path and data of a Consul instance that has one check.
 fn registration(check: HealthCheck) -> (String, String) {
     let service =
         CheckedService { id: check.id.clone(), checks: vec![check], ..Default::default() };
@@ -119,15 +128,15 @@ fn registration(check: HealthCheck) -> (String, String) {
     (format!("/services/web/providers/{}@10.0.0.7", service.id), data)
 }
 
-/// Registers such an instance, which is noted as unhealthy.
+/// Registers a Consul instance with `check`, and marks it as unhealthy.
 fn consul_instance(tree: &mut Tree, session: SessionId, check: HealthCheck) -> ZnodePath {
-    let (at, data) = registration(check);
-    put(tree, session, &at, &data);
-    note(tree, &at, false).0
+    let (instance, data) = registration(check);
+    put(tree, session, &instance, &data);
+    note(tree, &instance, false).0
 }
 
 #[test]
-fn the_health_of_an_instance_that_reports_is_not_that_of_probes() {
+fn instance_with_a_ttl_check_is_neither_probed_nor_dropped() {
     let (mut tree, session) = with_session();
     let ttl = HealthCheck { id: "ttl".to_owned(), ttl_ms: Some(1), ..HealthCheck::default() };
     let probe = Some("tcp://10.0.0.7:80".to_owned());
@@ -135,15 +144,17 @@ fn the_health_of_an_instance_that_reports_is_not_that_of_probes() {
     consul_instance(&mut tree, session, ttl);
     let probed = consul_instance(&mut tree, session, tcp);
     policy(&mut tree, "all", "/services/**", ALWAYS);
+
     let selection = ProbeSelection::of(&tree, Some(&reach()), BOUNDS);
     assert_eq!(asked(&selection), [probed.as_str()]);
     assert!(selection.is_whole && selection.dropped.is_empty(), "{selection:?}");
+
     let dropped = ProbeSelection::of(&tree, None, BOUNDS).dropped;
     assert_eq!(dropped.into_iter().map(|(path, _)| path).collect::<Vec<_>>(), [probed]);
 }
 
 #[test]
-fn checks_that_another_interface_has_written_have_the_same_limits() {
+fn checks_written_through_another_protocol_have_the_same_limits() {
     let (mut tree, session) = with_session();
     for interval_ms in [0, u64::MAX] {
         let (id, probe) = (interval_ms.to_string(), Some("tcp://10.0.0.7:80".to_owned()));
@@ -151,8 +162,9 @@ fn checks_that_another_interface_has_written_have_the_same_limits() {
         let check = HealthCheck { id, probe, interval_ms, timeout_ms, ..HealthCheck::default() };
         consul_instance(&mut tree, session, check);
     }
+
     let wanted = ProbeSelection::of(&tree, Some(&reach()), BOUNDS).wanted;
-    let intervals: Vec<u64> = wanted.values().map(|asking| asking.rounds.interval_ms).collect();
+    let intervals: Vec<u64> = wanted.values().map(|config| config.rounds.interval_ms).collect();
     assert_eq!(intervals, [PROBE_INTERVAL_MS_MIN, PROBE_INTERVAL_MS_MAX]);
 }
 
@@ -163,6 +175,7 @@ fn checks_of_consul_clients_come_before_instances_that_policies_select() {
     let (id, probe) = ("tcp".to_owned(), Some("tcp://10.0.0.7:80".to_owned()));
     let check = HealthCheck { id, probe, ..HealthCheck::default() };
     let checked = consul_instance(&mut tree, SessionId::NONE, check);
+
     let selection = ProbeSelection::of(&tree, Some(&reach()), (1_000, 1));
     assert_eq!(asked(&selection), [checked.as_str()]);
 }
@@ -172,22 +185,28 @@ fn instances_beyond_a_limit_are_not_probed_and_stay_healthy() {
     let mut tree = with_instances(&["/a"], 4);
     policy(&mut tree, "all", "/a", ALWAYS);
     let failing: Vec<_> =
-        (0..4).map(|last| note(&mut tree, &instance("/a", last), false)).collect();
-    let whole = ProbeSelection::of(&tree, Some(&reach()), (4, 4));
-    assert!(whole.is_whole && whole.wanted.len() == 4 && whole.dropped.is_empty(), "{whole:?}");
+        (0..4).map(|last_octet| note(&mut tree, &instance("/a", last_octet), false)).collect();
+
+    let complete = ProbeSelection::of(&tree, Some(&reach()), (4, 4));
+    assert!(
+        complete.is_whole && complete.wanted.len() == 4 && complete.dropped.is_empty(),
+        "{complete:?}"
+    );
+
     for bounds in [(3, 4), (4, 3)] {
         let selection = ProbeSelection::of(&tree, Some(&reach()), bounds);
         assert!(!selection.is_whole && selection.wanted.len() == 3, "{selection:?}");
         assert_eq!(selection.dropped, failing[3..]);
     }
-    let (at, czxid) = &failing[3];
-    note(&mut tree, at.as_str(), true);
-    assert_eq!(tree.health(at, *czxid).0, Health::Healthy);
+
+    let (last_path, czxid) = &failing[3];
+    note(&mut tree, last_path.as_str(), true);
+    assert_eq!(tree.health(last_path, *czxid).0, Health::Healthy);
     assert!(ProbeSelection::of(&tree, Some(&reach()), (3, 4)).dropped.is_empty());
 }
 
 #[test]
-fn who_could_not_be_asked_is_not_known_to_fail() {
+fn address_that_could_not_be_probed_is_inconclusive() {
     let refused = || "refused".to_owned();
     for (found, expected) in [
         (&[ProbeOutcome::Answers, ProbeOutcome::Unasked][..], Some(Ok(None))),
@@ -198,15 +217,17 @@ fn who_could_not_be_asked_is_not_known_to_fail() {
         let probed = found.iter().map(|found| (*found, refused())).collect();
         assert_eq!(outcome(probed, true), expected, "{found:?}");
     }
+
     assert_eq!(outcome(vec![(ProbeOutcome::Silent, refused())], false), Some(Err(String::new())));
 }
 
 #[tokio::test]
-async fn an_instance_is_removed_when_its_check_has_failed_for_its_time() {
+async fn instance_is_removed_after_its_check_has_failed_long_enough() {
     let node = Node::probing(Tree::new(), Some(Arc::new(Idle))).await;
     node.pass(5_000).await;
     let open = Op::OpenSession { timeout_ms: 30_000, password: [0; 16], owner: None };
     let Reply::Session { session, .. } = node.done(SessionId::NONE, open).await else { panic!() };
+
     let check = HealthCheck {
         id: "tcp".to_owned(),
         probe: Some("tcp://10.0.0.7:80".to_owned()),
@@ -218,13 +239,16 @@ async fn an_instance_is_removed_when_its_check_has_failed_for_its_time() {
     for at in ["/services", "/services/web", "/services/web/providers"] {
         node.done(SessionId::NONE, create(at, "")).await;
     }
+
     let (path, data) = (path(&at), Some(Data::new(data.as_bytes())));
     let (parent, name) = (path.parent().unwrap(), path.name().to_owned());
     let mode = CreateMode::Ephemeral;
     node.done(session, Op::Create { parent, name, data, acl: Vec::new(), mode }).await;
+
     let czxid = node.local().get(&at).unwrap().stat().czxid;
     let term = node.leadership().term;
     node.done(SessionId::NONE, Op::SetHealth { path, czxid, works: false, term }).await;
+
     node.pass(50_000).await;
     assert!(node.local().get(&at).is_some());
     node.pass(20_000).await;

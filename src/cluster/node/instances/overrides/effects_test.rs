@@ -13,8 +13,8 @@ const CONFIGURATORS: &str = "/dubbo/com.a.Demo/configurators";
 const SPRING: &str = r#"{"name":"app","id":"i","address":"10.0.0.5","port":8080,"payload":{
     "@class":"org.springframework.cloud.zookeeper.discovery.ZookeeperInstance","metadata":{"zone":"a"}}}"#;
 
-fn delete(tree: &mut Tree, at: &str) {
-    apply(tree, SessionId::NONE, Op::Delete { path: path(at), version: None });
+fn delete(tree: &mut Tree, znode: &str) {
+    apply(tree, SessionId::NONE, Op::Delete { path: path(znode), version: None });
 }
 
 fn set_override(tree: &mut Tree, name: &str, pattern: &str, terms: &str) {
@@ -22,7 +22,7 @@ fn set_override(tree: &mut Tree, name: &str, pattern: &str, terms: &str) {
     put(tree, SessionId::NONE, &path_of(Kind::Overrides, name), &json);
 }
 
-/// Does what is planned, and checks that nothing is left to do then.
+/// Applies all planned ops, and checks that a second run finds nothing to do.
 fn settle(tree: &mut Tree) {
     for op in plan(tree) {
         apply(tree, SessionId::NONE, op);
@@ -34,33 +34,42 @@ fn settle(tree: &mut Tree) {
     assert_eq!(config_center::plan(tree), [], "one look is enough");
 }
 
+/// Returns the decoded URLs of the configurators.
 fn configured(tree: &Tree) -> Vec<String> {
-    let all = tree.get(CONFIGURATORS).into_iter().flat_map(|all| all.children());
-    all.map(|path| percent_decode_str(path.name()).decode_utf8().unwrap().into_owned()).collect()
+    let children = tree.get(CONFIGURATORS).into_iter().flat_map(|list| list.children());
+    children
+        .map(|path| percent_decode_str(path.name()).decode_utf8().unwrap().into_owned())
+        .collect()
 }
 
 #[test]
-fn consumers_of_a_dubbo_provider_are_told_of_an_override_until_it_goes() {
+fn dubbo_override_has_a_configurator_until_it_is_removed() {
     let (mut tree, session) = with_session();
     let provider = format!("{PROVIDERS}/{PROVIDER}");
     put(&mut tree, session, &provider, "10.0.0.5");
     assert!(!is_needed(&tree) && plan(&tree).is_empty());
+
     set_override(&mut tree, "o", "/dubbo/*/providers/*", r#""ip":"10.0.0.5","weight":0"#);
     set_override(&mut tree, "no", "/dubbo/*/providers/*", r#""ip":"10.0.0.6","weight":0"#);
     set_override(&mut tree, "see", "/dubbo/**", r#""status":"out_of_service","mode":"observe""#);
     settle(&mut tree);
+
     let observed = |tree: &Tree| -> Vec<(String, String)> {
-        observed(tree).into_iter().map(|one| (one.policy, one.path.to_string())).collect()
+        observed(tree)
+            .into_iter()
+            .map(|observation| (observation.policy, observation.path.to_string()))
+            .collect()
     };
-    let seen = [("see".to_owned(), provider.clone())];
-    assert_eq!(observed(&tree), seen, "once, and not what its configurators say");
+    let expected = [("see".to_owned(), provider.clone())];
+    assert_eq!(observed(&tree), expected, "once, and not what its configurators say");
+
     let url = "override://10.0.0.5:20880/com.a.Demo?category=configurators&dynamic=false&enabled=true&priority=1000000\
         &weight=0&group=g&version=1.0&roost=o";
     assert_eq!(configured(&tree), [url]);
     let configurator = tree.get(CONFIGURATORS).unwrap().children().next().unwrap().clone();
     assert_eq!(tree.get(configurator.as_str()).unwrap().ephemeral_owner(), None);
 
-    // The provider restarts: its configurator stays.
+    // The configurator survives a restart of the provider.
     delete(&mut tree, &provider);
     settle(&mut tree);
     assert_eq!(configured(&tree), [url]);
@@ -81,20 +90,22 @@ fn consumers_of_a_dubbo_provider_are_told_of_an_override_until_it_goes() {
         r#""ip":"10.0.0.5","status":"out_of_service""#,
     );
     settle(&mut tree);
-    // Not `disabled=true`: some consumers would never call it again.
-    let out = "roost.status=out_of_service&weight=0";
-    assert_eq!(configured(&tree), [url.replace("weight=0", out)]);
+    // The rule avoids `disabled=true`, because some consumers would never call the provider again.
+    let out_of_service = "roost.status=out_of_service&weight=0";
+    assert_eq!(configured(&tree), [url.replace("weight=0", out_of_service)]);
+
     delete(&mut tree, &path_of(Kind::Overrides, "o"));
     settle(&mut tree);
     assert_eq!(configured(&tree), Vec::<String>::new());
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
 }
 
-/// Notes and announces that an instance is leaving.
-fn drain(tree: &mut Tree, session: SessionId, at: &str) -> ZnodePath {
-    let at = path(at);
+/// Starts a drain of the instance at `instance`: writes its effects and its record. Returns the
+/// path of the record.
+fn drain(tree: &mut Tree, session: SessionId, instance: &str) -> ZnodePath {
+    let instance = path(instance);
     let (set_by, reason) = ("a".to_owned(), "b".to_owned());
-    let czxid = tree.get(at.as_str()).unwrap().stat().czxid.0;
+    let czxid = tree.get(instance.as_str()).unwrap().stat().czxid.0;
     let drain = Drain {
         czxid,
         session: session.to_string(),
@@ -103,47 +114,53 @@ fn drain(tree: &mut Tree, session: SessionId, at: &str) -> ZnodePath {
         expires_at_ms: 0,
         is_overdue: false,
     };
-    let ops = of_drain(tree, &at, &drain).unwrap();
+
+    let ops = of_drain(tree, &instance, &drain).unwrap();
     apply(tree, SessionId::NONE, Op::Multi(ops));
-    let note = Drain::note_of(&at).unwrap();
-    put(tree, SessionId::NONE, note.as_str(), std::str::from_utf8(&drain.to_data()).unwrap());
-    note
+    let record = Drain::note_of(&instance).unwrap();
+    put(tree, SessionId::NONE, record.as_str(), std::str::from_utf8(&drain.to_data()).unwrap());
+    record
 }
 
 #[test]
-fn an_override_lies_over_what_a_client_of_etcd_has_registered_and_leaves_its_data() {
+fn override_of_an_etcd_instance_leaves_its_stored_value_unchanged() {
     let (tree, session) = with_session();
     let mut tree = tree.with_all_features();
-    for (at, data) in [
+
+    for (key, data) in [
         ("/etcd/user.rpc/=7587870094321234567", "10.0.0.5:80"),
         ("/etcd/service/shop/=1", r#"{"Op":0,"Addr":"10.0.0.5:80","Metadata":null}"#),
     ] {
-        put(&mut tree, session, at, data);
+        put(&mut tree, session, key, data);
         set_override(&mut tree, "o", "/etcd/**", r#""weight":0,"labels":{"zone":"b"}"#);
         settle(&mut tree);
+
         let shown = |tree: &Tree| {
-            let (at, znode) = (path(at), tree.get(at).unwrap());
+            let (key, znode) = (path(key), tree.get(key).unwrap());
             assert_eq!(znode.bytes(), Some(data.as_bytes()));
-            let (list, _) = tree.layouts().entry_at(&at).unwrap();
-            let one = tree.instance(&list, &at, znode.bytes(), Default::default()).unwrap();
-            (one.instance.weight, one.instance.metadata.get("zone").cloned())
+            let (list, _) = tree.layouts().entry_at(&key).unwrap();
+            let entry = tree.instance(&list, &key, znode.bytes(), Default::default()).unwrap();
+            (entry.instance.weight, entry.instance.metadata.get("zone").cloned())
         };
         assert_eq!(shown(&tree), (0, Some("b".to_owned())));
+
         delete(&mut tree, &path_of(Kind::Overrides, "o"));
         settle(&mut tree);
         assert_eq!(shown(&tree), (100, None));
         assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
     }
-    // A lock is no instance.
+
+    // A lock is not an instance.
     put(&mut tree, session, "/etcd/lock/=a0000000000007", "10.0.0.5:80");
     set_override(&mut tree, "o", "/etcd/lock/*", r#""weight":0"#);
     settle(&mut tree);
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
 }
 
-/// Since Dubbo 2.7, a provider applies the rules too: it removes its URL and registers a changed one.
+/// Since Dubbo 2.7, a provider applies the rules too: it removes its URL and registers a modified
+/// one.
 #[test]
-fn a_dubbo_provider_that_registers_a_changed_url_is_still_leaving() {
+fn a_dubbo_provider_that_registers_a_changed_url_is_still_draining() {
     let (mut tree, session) = with_session();
     let [old, new, other] =
         ["", "%26weight%3D0", "%26pid%3D2"].map(|change| format!("{PROVIDERS}/{PROVIDER}{change}"));
@@ -152,24 +169,28 @@ fn a_dubbo_provider_that_registers_a_changed_url_is_still_leaving() {
     settle(&mut tree);
     let rule = configured(&tree);
     assert!(rule.len() == 1 && rule[0].contains("weight=0"), "{rule:?}");
+
     delete(&mut tree, &old);
     settle(&mut tree);
     assert_eq!(configured(&tree), rule, "between the two registrations");
+
     put(&mut tree, session, &new, "");
     settle(&mut tree);
     assert_eq!(configured(&tree), rule);
-    let note = Drain::note_of(&path(&old)).unwrap();
-    let noted = Drain::read(tree.get(note.as_str()).unwrap().data().unwrap()).unwrap();
-    let at = match whereabouts(&tree, &path(&old), &noted) {
+
+    let record = Drain::note_of(&path(&old)).unwrap();
+    let recorded = Drain::read(tree.get(record.as_str()).unwrap().data().unwrap()).unwrap();
+    let location = match whereabouts(&tree, &path(&old), &recorded) {
         Whereabouts::At(path, _) => path.to_string(),
         _ => "gone".to_owned(),
     };
-    assert_eq!(at, new, "this one is removed at the deadline");
+    assert_eq!(location, new, "this one is removed at the deadline");
 
-    // A restarted provider has another session, and gets traffic.
+    // A restarted provider has a new session, so it receives traffic again.
     apply(&mut tree, SessionId::NONE, Op::CloseSession { session, unless_moved_from: None });
     settle(&mut tree);
     assert_eq!(configured(&tree), Vec::<String>::new());
+
     let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
     let Reply::Session { session: next, .. } = apply(&mut tree, SessionId::NONE, open) else {
         panic!()
@@ -181,9 +202,10 @@ fn a_dubbo_provider_that_registers_a_changed_url_is_still_leaving() {
 
 const CENTER: &str = "/dubbo/config/dubbo";
 
-/// Returns the znodes of Dubbo's configuration centre and, of each, the addresses, services and weights in its rules.
+/// Returns the addresses, services and weight of each rule, for each znode in Dubbo's config
+/// center.
 fn center(tree: &Tree) -> BTreeMap<String, Vec<String>> {
-    let files = tree.get(CENTER).into_iter().flat_map(|all| all.children());
+    let files = tree.get(CENTER).into_iter().flat_map(|parent| parent.children());
     let rules = |path: &ZnodePath| {
         let rules = json_of(tree.get(path.as_str()).unwrap()).unwrap();
         let rule = |rule: &Value| {
@@ -199,18 +221,19 @@ fn center(tree: &Tree) -> BTreeMap<String, Vec<String>> {
     files.map(rules).collect()
 }
 
-/// Consumers since Dubbo 3 find providers by application, and read only the configuration centre.
+/// Since Dubbo 3, consumers discover providers by application and read only the config center.
 #[test]
-fn consumers_that_discover_by_application_find_the_rules_in_the_configuration_centre() {
+fn consumers_that_discover_by_application_find_the_rules_in_the_config_center() {
     let (mut tree, session) = with_session();
     let provider = format!("{PROVIDERS}/{PROVIDER}");
     put(&mut tree, session, &provider, "");
     let consumer = "consumer%3A%2F%2F10.0.0.9%2Fcom.a.Demo%3Fapplication%3Dshop";
     put(&mut tree, session, &format!("/dubbo/com.a.Demo/consumers/{consumer}"), "");
-    let own = format!("{CENTER}/pay.configurators");
-    put(&mut tree, SessionId::NONE, &own, "configVersion: v2.7\nconfigs: []\n");
+    let handwritten = format!("{CENTER}/pay.configurators");
+    put(&mut tree, SessionId::NONE, &handwritten, "configVersion: v2.7\nconfigs: []\n");
     let consumer = consumer.replace("shop", "pay");
     put(&mut tree, session, &format!("/dubbo/com.a.Demo/consumers/{consumer}"), "");
+
     set_override(&mut tree, "o", "/dubbo/**", r#""weight":5"#);
     settle(&mut tree);
     assert_eq!(
@@ -218,30 +241,33 @@ fn consumers_that_discover_by_application_find_the_rules_in_the_configuration_ce
         1,
         "older nodes would not delete the rules"
     );
+
     tree = tree.with_all_features();
     settle(&mut tree);
     let rule = |weight: u32| format!(r#"["10.0.0.5:20880"] ["g/com.a.Demo:1.0"] "{weight}""#);
-    let delete_own = |tree: &mut Tree| {
-        let version = tree.get(&own).unwrap().stat().version;
-        assert_eq!(version, 0, "what somebody else wrote stays");
-        delete(tree, &own);
-    };
-    delete_own(&mut tree);
+
+    let version = tree.get(&handwritten).unwrap().stat().version;
+    assert_eq!(version, 0, "what somebody else wrote stays");
+    delete(&mut tree, &handwritten);
     settle(&mut tree);
+
     let files = |rules: &[String]| -> BTreeMap<String, Vec<String>> {
         let names = ["com.a.Demo:1.0:g", "pay", "shop"];
         names.map(|name| (name.to_owned(), rules.to_vec())).into()
     };
     assert_eq!(center(&tree), files(&[rule(5)]));
 
-    // A drain adds its rule in the transaction that announces it, so that consumers that read it count as informed.
-    let note = drain(&mut tree, session, &provider);
+    // A drain adds its rule in its own transaction, so that consumers that read the rule count as
+    // notified.
+    let record = drain(&mut tree, session, &provider);
     assert_eq!(center(&tree), files(&[rule(0), rule(5)]));
     settle(&mut tree);
     assert_eq!(center(&tree), files(&[rule(0)]), "the override has nothing left to say");
-    delete(&mut tree, note.as_str());
+
+    delete(&mut tree, record.as_str());
     settle(&mut tree);
     assert_eq!(center(&tree), files(&[rule(5)]));
+
     delete(&mut tree, &path_of(Kind::Overrides, "o"));
     settle(&mut tree);
     assert_eq!(center(&tree), BTreeMap::new());
@@ -249,7 +275,7 @@ fn consumers_that_discover_by_application_find_the_rules_in_the_configuration_ce
 }
 
 #[test]
-fn an_instance_of_a_dubbo_application_is_drained_for_all_interfaces_that_it_offers() {
+fn an_instance_of_a_dubbo_application_is_drained_for_all_interfaces_that_it_provides() {
     let (mut tree, session) = with_session();
     tree = tree.with_all_features();
     let instance = "/services/shop/10.0.0.5:20880";
@@ -261,6 +287,7 @@ fn an_instance_of_a_dubbo_application_is_drained_for_all_interfaces_that_it_offe
     }
     let consumer = "consumer%3A%2F%2F10.0.0.9%2Fcom.a.Demo%3Fapplication%3Dtill%26version%3D2";
     put(&mut tree, session, &format!("/dubbo/com.a.Demo/consumers/{consumer}"), "");
+
     drain(&mut tree, session, instance);
     settle(&mut tree);
     assert_eq!(configured(&tree).len(), 1);
@@ -271,7 +298,7 @@ fn an_instance_of_a_dubbo_application_is_drained_for_all_interfaces_that_it_offe
     assert_eq!(value(&tree, instance, "/payload/metadata/instance_status"), "OUT_OF_SERVICE");
 }
 
-/// Returns the parameters of the configurators without their targets.
+/// Returns the parameters of each configurator, without its target.
 fn words(tree: &Tree) -> Vec<String> {
     let parameters = |url: String| {
         let (_, rest) = url.split_once("&priority=").unwrap();
@@ -281,7 +308,7 @@ fn words(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
-fn of_several_overrides_of_a_dubbo_provider_only_the_one_with_the_last_word_says_it() {
+fn only_the_override_with_precedence_sets_a_dubbo_parameter() {
     let (mut tree, session) = with_session();
     let provider = format!("{PROVIDERS}/{PROVIDER}");
     put(&mut tree, session, &provider, "");
@@ -289,24 +316,29 @@ fn of_several_overrides_of_a_dubbo_provider_only_the_one_with_the_last_word_says
     set_override(&mut tree, "all", "/dubbo/**", all);
     settle(&mut tree);
     assert_eq!(words(&tree), ["1000000&weight=5&zone=b by all"]);
+
     set_override(&mut tree, "one", "/dubbo/com.a.Demo/providers/*", r#""status":"draining""#);
     settle(&mut tree);
-    let drains = "disabled=false&roost.status=draining&weight=0 by one".to_owned();
-    assert_eq!(words(&tree), [format!("1000000&{drains}"), "1000000&zone=b by all".to_owned()]);
+    let draining_rule = "disabled=false&roost.status=draining&weight=0 by one".to_owned();
+    assert_eq!(
+        words(&tree),
+        [format!("1000000&{draining_rule}"), "1000000&zone=b by all".to_owned()]
+    );
+
     delete(&mut tree, &path_of(Kind::Overrides, "one"));
     settle(&mut tree);
     assert_eq!(words(&tree), ["1000000&weight=5&zone=b by all"]);
 
-    // An instance that is out of service gets no traffic, whatever its weight.
-    let out = r#""status":"out_of_service","weight":7"#;
-    set_override(&mut tree, "one", "/dubbo/com.a.Demo/providers/*", out);
+    // An instance that is out of service receives no traffic, regardless of its weight.
+    let out_of_service = r#""status":"out_of_service","weight":7"#;
+    set_override(&mut tree, "one", "/dubbo/com.a.Demo/providers/*", out_of_service);
     settle(&mut tree);
-    let out = "1000000&roost.status=out_of_service&weight=0 by one".to_owned();
-    assert_eq!(words(&tree), [out, "1000000&zone=b by all".to_owned()]);
+    let out_of_service = "1000000&roost.status=out_of_service&weight=0 by one".to_owned();
+    assert_eq!(words(&tree), [out_of_service, "1000000&zone=b by all".to_owned()]);
     delete(&mut tree, &path_of(Kind::Overrides, "one"));
     settle(&mut tree);
 
-    // Who leaves comes behind all of them from the start.
+    // A drain takes precedence over all overrides from the start.
     let czxid = tree.get(&provider).unwrap().stat().czxid.0;
     let (set_by, reason) = ("a".to_owned(), "b".to_owned());
     let drain = Drain {
@@ -317,81 +349,101 @@ fn of_several_overrides_of_a_dubbo_provider_only_the_one_with_the_last_word_says
         expires_at_ms: 0,
         is_overdue: false,
     };
+
     let ops = of_drain(&tree, &path(&provider), &drain).unwrap();
     apply(&mut tree, SessionId::NONE, Op::Multi(ops));
-    let leaves = format!("1000001&{}drain/{czxid}", drains.strip_suffix("one").unwrap());
-    assert_eq!(words(&tree), ["1000000&weight=5&zone=b by all".to_owned(), leaves.clone()]);
-    let note = Drain::note_of(&path(&provider)).unwrap();
-    put(&mut tree, SessionId::NONE, note.as_str(), std::str::from_utf8(&drain.to_data()).unwrap());
+    let drain_rule = format!("1000001&{}drain/{czxid}", draining_rule.strip_suffix("one").unwrap());
+    assert_eq!(words(&tree), ["1000000&weight=5&zone=b by all".to_owned(), drain_rule.clone()]);
+
+    let record = Drain::note_of(&path(&provider)).unwrap();
+    put(
+        &mut tree,
+        SessionId::NONE,
+        record.as_str(),
+        std::str::from_utf8(&drain.to_data()).unwrap(),
+    );
     settle(&mut tree);
-    assert_eq!(words(&tree), ["1000000&zone=b by all".to_owned(), leaves]);
+    assert_eq!(words(&tree), ["1000000&zone=b by all".to_owned(), drain_rule]);
 }
 
 #[test]
-fn consumers_in_a_namespace_or_below_another_root_are_told_where_they_look() {
+fn configurators_are_written_under_the_providers_own_root() {
     for root in ["/ns/red/dubbo", "/rpc", "/halls/7/rpc"] {
         let (mut tree, session) = with_session();
         put(&mut tree, session, &format!("{root}/com.a.Demo/providers/{PROVIDER}"), "10.0.0.5");
         set_override(&mut tree, "o", &format!("{root}/**"), r#""weight":0"#);
         settle(&mut tree);
-        let below = tree.get(format!("{root}/com.a.Demo/configurators").as_str());
-        let told =
-            below.unwrap_or_else(|| panic!("{root}")).children().next().unwrap().name().to_owned();
-        let url = percent_decode_str(&told).decode_utf8().unwrap();
+
+        let list = tree.get(format!("{root}/com.a.Demo/configurators").as_str());
+        let name =
+            list.unwrap_or_else(|| panic!("{root}")).children().next().unwrap().name().to_owned();
+        let url = percent_decode_str(&name).decode_utf8().unwrap();
         assert!(url.starts_with("override://10.0.0.5:20880/com.a.Demo?"), "{url}");
+
         delete(&mut tree, &path_of(Kind::Overrides, "o"));
         settle(&mut tree);
-        assert!(tree.get(&format!("{root}/com.a.Demo/configurators/{told}")).is_none());
+        assert!(tree.get(&format!("{root}/com.a.Demo/configurators/{name}")).is_none());
     }
 }
 
 #[test]
-fn what_people_wrote_among_the_configurators_is_left_alone() {
+fn handwritten_configurators_are_left_alone() {
     let (mut tree, session) = with_session();
     put(&mut tree, session, &format!("{PROVIDERS}/{PROVIDER}"), "");
-    let own = format!("{CONFIGURATORS}/override%3A%2F%2F0.0.0.0%2Fcom.a.Demo%3Ftimeout%3D5");
-    put(&mut tree, SessionId::NONE, &own, "");
+    let handwritten =
+        format!("{CONFIGURATORS}/override%3A%2F%2F0.0.0.0%2Fcom.a.Demo%3Ftimeout%3D5");
+    put(&mut tree, SessionId::NONE, &handwritten, "");
+
     set_override(&mut tree, "o", "/dubbo/**", r#""weight":5"#);
     settle(&mut tree);
     assert_eq!(configured(&tree).len(), 2);
+
     delete(&mut tree, &path_of(Kind::Overrides, "o"));
     settle(&mut tree);
     assert_eq!(configured(&tree), ["override://0.0.0.0/com.a.Demo?timeout=5"]);
 }
 
-fn value(tree: &Tree, at: &str, pointer: &str) -> Value {
-    json_of(tree.get(at).unwrap()).unwrap().pointer(pointer).cloned().unwrap_or(Value::Null)
+fn value(tree: &Tree, instance: &str, pointer: &str) -> Value {
+    json_of(tree.get(instance).unwrap()).unwrap().pointer(pointer).cloned().unwrap_or(Value::Null)
 }
 
 #[test]
-fn an_instance_of_spring_cloud_shows_the_status_and_then_its_own_again_and_keeps_its_owner() {
+fn spring_cloud_instance_keeps_its_owner_and_regains_its_own_status() {
     let (mut tree, session) = with_session();
-    let at = "/services/app/i";
-    put(&mut tree, session, at, SPRING);
+    let instance = "/services/app/i";
+    put(&mut tree, session, instance, SPRING);
+
     set_override(&mut tree, "o", "/services/app/*", r#""instance":"i","status":"out_of_service""#);
     settle(&mut tree);
     let status = "/payload/metadata/instance_status";
-    assert_eq!(value(&tree, at, status), "OUT_OF_SERVICE");
-    assert_eq!(tree.get(at).unwrap().ephemeral_owner(), Some(session));
-    assert_eq!(value(&tree, at, "/payload/metadata/zone"), "a");
+    assert_eq!(value(&tree, instance, status), "OUT_OF_SERVICE");
+    assert_eq!(tree.get(instance).unwrap().ephemeral_owner(), Some(session));
+    assert_eq!(value(&tree, instance, "/payload/metadata/zone"), "a");
 
-    // It registers again, and says itself that it is up.
-    delete(&mut tree, at);
+    // The instance registers again, this time with its own status `UP`.
+    delete(&mut tree, instance);
     settle(&mut tree);
-    put(&mut tree, session, at, &SPRING.replace(r#""zone":"a""#, r#""instance_status":"UP""#));
+    put(
+        &mut tree,
+        session,
+        instance,
+        &SPRING.replace(r#""zone":"a""#, r#""instance_status":"UP""#),
+    );
     settle(&mut tree);
-    assert_eq!(value(&tree, at, status), "OUT_OF_SERVICE");
+    assert_eq!(value(&tree, instance, status), "OUT_OF_SERVICE");
+
     delete(&mut tree, &path_of(Kind::Overrides, "o"));
     settle(&mut tree);
-    assert_eq!(value(&tree, at, status), "UP", "what it said itself");
+    assert_eq!(value(&tree, instance, status), "UP", "what it said itself");
     assert_eq!(tree.get(EFFECTS).unwrap().num_children(), 0);
 }
 
 #[test]
-fn a_provider_of_roost_stands_as_the_most_special_override_says_and_then_as_it_says_itself() {
+fn native_provider_follows_the_most_specific_override_and_then_its_own_values() {
     let (mut tree, session) = with_session();
-    let at = "/services/web/providers/a";
-    put(&mut tree, session, at, r#"{"host":"10.0.0.5","port":80,"weight":70}"#);
+    let instance = "/services/web/providers/a";
+    put(&mut tree, session, instance, r#"{"host":"10.0.0.5","port":80,"weight":70}"#);
+
     set_override(&mut tree, "all", "/services/**", r#""weight":0,"labels":{"a/b":"c"}"#);
     set_override(
         &mut tree,
@@ -400,19 +452,22 @@ fn a_provider_of_roost_stands_as_the_most_special_override_says_and_then_as_it_s
         r#""weight":30,"status":"draining""#,
     );
     settle(&mut tree);
-    let shown =
-        |tree: &Tree| ["/weight", "/status", "/metadata/a~1b"].map(|it| value(tree, at, it));
+    let shown = |tree: &Tree| {
+        ["/weight", "/status", "/metadata/a~1b"].map(|pointer| value(tree, instance, pointer))
+    };
     assert_eq!(shown(&tree), [json!(30), json!("draining"), json!("c")]);
-    assert_eq!(tree.get(at).unwrap().ephemeral_owner(), Some(session));
+    assert_eq!(tree.get(instance).unwrap().ephemeral_owner(), Some(session));
 
     delete(&mut tree, &path_of(Kind::Overrides, "web"));
     settle(&mut tree);
     assert_eq!(shown(&tree), [json!(0), Value::Null, json!("c")]);
-    // It replaces its data, as a registration that is repeated does.
-    let again = Data::new(br#"{"host":"10.0.0.5","port":80,"weight":55}"#);
-    apply(&mut tree, session, Op::SetOwn { path: path(at), data: Some(again) });
+
+    // The provider replaces its data, as a repeated registration does.
+    let new_data = Data::new(br#"{"host":"10.0.0.5","port":80,"weight":55}"#);
+    apply(&mut tree, session, Op::SetOwn { path: path(instance), data: Some(new_data) });
     settle(&mut tree);
-    assert_eq!(value(&tree, at, "/weight"), 0);
+    assert_eq!(value(&tree, instance, "/weight"), 0);
+
     delete(&mut tree, &path_of(Kind::Overrides, "all"));
     settle(&mut tree);
     assert_eq!(shown(&tree), [json!(55), Value::Null, Value::Null]);
