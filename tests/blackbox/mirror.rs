@@ -1,4 +1,4 @@
-//! `roost mirror` between real servers.
+//! Tests `roost mirror` between real servers.
 
 use std::fs;
 use std::process::Command;
@@ -16,7 +16,7 @@ use crate::zookeeper_server::{ZooKeeperServer, is_installed};
 
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 
-/// A node of roost with a port for ZooKeeper's protocol.
+/// Starts a single roost node with a ZooKeeper listener.
 async fn cluster() -> Cluster {
     let plan = |node: &mut Node, ports: &Ports| {
         node.more = format!("[zk]\nlisten = \"127.0.0.1:{}\"\n{SUPER}", ports.get(2));
@@ -28,17 +28,17 @@ fn zk(cluster: &Cluster) -> String {
     format!("127.0.0.1:{}", cluster.ports.get(2))
 }
 
-/// Runs `roost mirror` with words that spaces part.
+/// Runs `roost mirror` with the space-separated arguments in `line`.
 async fn mirror(line: &str) -> Ran {
     let words: Vec<&str> = ["mirror"].into_iter().chain(line.split(' ')).collect();
     roost("", &words).await
 }
 
-/// Runs `roost mirror`, which must work. Returns its output.
+/// Runs `roost mirror`, asserts that it succeeds, and returns its output.
 async fn mirrors(line: &str) -> String {
-    let ran = mirror(line).await;
-    assert_eq!(ran.code, 0, "{line}: {ran:?}");
-    ran.out
+    let result = mirror(line).await;
+    assert_eq!(result.code, 0, "{line}: {result:?}");
+    result.out
 }
 
 async fn create(client: &Client, path: &str, mode: Mode) {
@@ -51,25 +51,28 @@ async fn has(client: &Client, path: &str) -> bool {
     client.get(path, ReadOptions::Linearizable).await.is_ok()
 }
 
-async fn until(client: &Client, path: &str, is_there: bool) {
-    let what = format!("{path} is there: {is_there}");
-    eventually(&what, async || (has(client, path).await == is_there).then_some(())).await;
+/// Waits until `path` exists, or until it is gone if `should_exist` is false.
+async fn until(client: &Client, path: &str, should_exist: bool) {
+    let description = format!("{path} is there: {should_exist}");
+    eventually(&description, async || (has(client, path).await == should_exist).then_some(()))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_follows_its_source() {
+async fn a_mirror_keeps_the_target_in_sync() {
     let (source, mut target) = (cluster().await, cluster().await);
     let sides = format!("--from {} --to {}", zk(&source), zk(&target));
     let (from, to) = (source.client_from(0), target.client_from(0));
     create(&from, "/app/old", Mode::Persistent).await;
+
     let log = log_in(target.dir.path(), "mirror");
     let line = format!("mirror {sides} --follow");
     let start = || Process::roost(&line.split(' ').collect::<Vec<_>>(), "", &log);
-    let mut follower = start();
+    let mut mirror_process = start();
     until(&to, "/app/old", true).await;
-    follower.says("current").await;
+    mirror_process.says("current").await;
 
-    // Ephemeral znodes, data, and what is deleted.
+    // Ephemeral znodes and data changes are mirrored.
     let session = from.open_session(600_000).await.unwrap();
     let provider = from.with_session(&session.token);
     create(&provider, "/app/provider", Mode::Ephemeral).await;
@@ -82,55 +85,64 @@ async fn a_copy_follows_its_source() {
         (copy.payload.0.as_deref() == Some(b"new")).then_some(())
     })
     .await;
-    // One provider registers itself in the target, in place of its copy.
+
+    // One provider registers directly in the target, replacing its mirrored copy.
     to.delete("/app/moves", None).await.unwrap();
     let moved = to.open_session(600_000).await.unwrap();
     create(&to.with_session(&moved.token), "/app/moves", Mode::Ephemeral).await;
 
-    // Changes while no mirror runs, and in a target that restarts.
-    follower.signal(Signal::SIGINT);
-    assert!(follower.exit().await.success());
+    // The mirror catches up with changes that it missed while it was stopped, or while the target
+    // restarted.
+    mirror_process.signal(Signal::SIGINT);
+    assert!(mirror_process.exit().await.success());
     assert!(has(&to, "/app/provider").await, "consumers keep their providers");
     create(&to, "/of-the-target", Mode::Persistent).await;
     from.close_session(&session.token).await.unwrap();
     from.delete("/app/old", None).await.unwrap();
-    let mut follower = start();
+
+    let mut mirror_process = start();
     until(&to, "/app/old", false).await;
     until(&to, "/app/provider", false).await;
     assert!(has(&to, "/app/moves").await && has(&to, "/of-the-target").await);
+
     target.nodes[0].stop().await;
     create(&from, "/app/later", Mode::Persistent).await;
     target.nodes[0].spawn();
     target.all_ready().await;
     until(&to, "/app/later", true).await;
 
-    let ran = mirror(&format!("{sides} --verify")).await;
-    assert!(ran.code == 1 && ran.out.contains("/of-the-target: only the target has it"), "{ran:?}");
+    let result = mirror(&format!("{sides} --verify")).await;
+    assert!(
+        result.code == 1 && result.out.contains("/of-the-target: only the target has it"),
+        "{result:?}"
+    );
     to.delete("/of-the-target", None).await.unwrap();
     assert!(mirrors(&format!("{sides} --verify")).await.contains("are equal"));
 
-    // Two mirrors in a circle would never end.
-    let circle = format!("--from {} --to {} --follow --existing merge", zk(&target), zk(&source));
-    mirror(&circle).await.fails_in_one_line(1, &["in a circle"]);
-    follower.signal(Signal::SIGINT);
-    assert!(follower.exit().await.success());
+    // Two mirrors in a cycle would copy each other's changes forever.
+    let reverse = format!("--from {} --to {} --follow --existing merge", zk(&target), zk(&source));
+    mirror(&reverse).await.fails_in_one_line(1, &["in a circle"]);
+
+    mirror_process.signal(Signal::SIGINT);
+    assert!(mirror_process.exit().await.success());
     mirrors(&format!("--finish --to {}", zk(&target))).await;
-    let left = to.get("/zookeeper", ReadOptions::Linearizable).await.unwrap();
-    assert_eq!(left.stat.num_children, 2, "{left:?}");
+    let system_dir = to.get("/zookeeper", ReadOptions::Linearizable).await.unwrap();
+    assert_eq!(system_dir.stat.num_children, 2, "{system_dir:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_copied_is_refused_and_nothing_changes() {
+async fn an_impossible_copy_is_rejected_and_changes_nothing() {
     let (source, target) = (cluster().await, cluster().await);
     let (a, b) = (zk(&source), zk(&target));
     let (from, to) = (source.client_from(0), target.client_from(0));
     create(&from, "/a/b", Mode::Persistent).await;
     create(&to, "/a/c", Mode::Persistent).await;
+
     let fails = async |line: String, texts: &[&str]| {
-        let ran = mirror(&line).await;
+        let result = mirror(&line).await;
         println!("{line}");
         let code = if texts[0] == "unreachable" { 3 } else { 1 };
-        ran.fails_in_one_line(code, texts);
+        result.fails_in_one_line(code, texts);
     };
     let state = async |client: &Client| {
         let mut all = Vec::new();
@@ -140,6 +152,7 @@ async fn what_cannot_be_copied_is_refused_and_nothing_changes() {
         }
         all
     };
+
     let before = (state(&from).await, state(&to).await);
     fails(format!("--from {a} --to {b}"), &["already has /a", "--as", "--existing"]).await;
     fails(format!("--from {a} --to {b} --path /none"), &["no /none"]).await;
@@ -166,25 +179,27 @@ async fn what_cannot_be_copied_is_refused_and_nothing_changes() {
     fails(line, &["snapshot.0", "not a snapshot"]).await;
     assert_eq!((state(&from).await, state(&to).await), before);
 
-    // `--existing` decides whether the target keeps its own data. Large data are sent alone, and count like other data.
+    // `--existing` decides whether the target keeps its own data. A large znode is sent in its own
+    // request, but is counted like any other.
     let large = Create { path: "/a/large".into(), data: vec![1; 1_040_000], ..Create::default() };
     from.create(&large).await.unwrap();
     let merged = mirrors(&format!("--from {a} --to {b} --existing merge")).await;
     assert!(merged.contains("2 created, 0 changed"), "{merged}");
     assert!(has(&to, "/a/b").await && has(&to, "/a/c").await);
     let verify = format!("--from {a} --to {b} --verify");
-    let ran = mirror(&verify).await;
-    assert!(ran.code == 1 && ran.out == "/a/c: only the target has it\n", "{ran:?}");
+    let result = mirror(&verify).await;
+    assert!(result.code == 1 && result.out == "/a/c: only the target has it\n", "{result:?}");
     assert!(mirrors(&format!("{verify} --existing merge")).await.contains("are equal"));
-    // A copy whose original is gone is still a difference.
+
+    // A copy whose original was deleted still counts as a difference.
     from.delete("/a/b", None).await.unwrap();
-    let ran = mirror(&format!("{verify} --existing merge")).await;
-    assert!(ran.code == 1 && ran.out == "/a/b: only the target has it\n", "{ran:?}");
+    let result = mirror(&format!("{verify} --existing merge")).await;
+    assert!(result.code == 1 && result.out == "/a/b: only the target has it\n", "{result:?}");
     create(&from, "/a/b", Mode::Persistent).await;
     mirrors(&format!("--from {a} --to {b} --existing replace")).await;
     assert!(has(&to, "/a/b").await && !has(&to, "/a/c").await);
 
-    // The copy is deleted together with its parents. The next run copies it again.
+    // If the copy is deleted along with its parents, the next run recreates it.
     let deep = format!("--from {a} --to {b} --path /a --as /deep/er/copy");
     mirrors(&deep).await;
     for path in ["/deep/er/copy/large", "/deep/er/copy/b", "/deep/er/copy", "/deep/er", "/deep"] {
@@ -194,10 +209,11 @@ async fn what_cannot_be_copied_is_refused_and_nothing_changes() {
     assert!(has(&to, "/deep/er/copy/b").await);
 }
 
-/// Forwards the connections of clients to a server, and reports an old version of the server.
+/// Starts a proxy to `server` that claims to be an old ZooKeeper version. Returns its address.
 async fn old_version_of(server: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
+
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let server = server.clone();
@@ -207,6 +223,7 @@ async fn old_version_of(server: String) -> String {
                 if &word == b"srvr" {
                     return client.write_all(b"Zookeeper version: 3.5.9-x, built on 2021").await;
                 }
+
                 let mut server = TcpStream::connect(server).await?;
                 server.write_all(&word).await?;
                 copy_bidirectional(&mut client, &mut server).await.map(drop)
@@ -217,15 +234,16 @@ async fn old_version_of(server: String) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_without_recursive_watches_is_followed() {
+async fn a_source_without_recursive_watches_is_mirrored() {
     let cluster = cluster().await;
     let (client, old) = (cluster.client_from(0), old_version_of(zk(&cluster)).await);
     create(&client, "/a/x", Mode::Persistent).await;
     let log = log_in(cluster.dir.path(), "mirror");
     let line = format!("mirror --from {old} --to {} --path /a --as /b --follow", zk(&cluster));
-    let mut follower = Process::roost(&line.split(' ').collect::<Vec<_>>(), "", &log);
-    follower.says("current").await;
-    // Each twice, because a watch of an old server reports one change.
+    let mut mirror_process = Process::roost(&line.split(' ').collect::<Vec<_>>(), "", &log);
+    mirror_process.says("current").await;
+
+    // Make each change twice, because an old server's watches fire only once.
     for _ in 0..2 {
         create(&client, "/a/x/y/z", Mode::Persistent).await;
         until(&client, "/b/x/y/z", true).await;
@@ -234,6 +252,7 @@ async fn a_source_without_recursive_watches_is_followed() {
         }
         until(&client, "/b/x", false).await;
     }
+
     for data in ["1", "2"] {
         client.set("/a", data.into(), None).await.unwrap();
         eventually("the new data", async || {
@@ -245,17 +264,19 @@ async fn a_source_without_recursive_watches_is_followed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_login_for_another_registry_need_not_be_an_argument() {
+async fn credentials_for_another_registry_can_come_from_the_environment() {
     let dir = tempfile::tempdir().unwrap();
-    for (before_host, variable, is_warned) in [("", "a-token", false), ("a-token@", "", true)] {
-        // It never answers.
+    for (userinfo, variable, is_warned) in [("", "a-token", false), ("a-token@", "", true)] {
+        // A fake Consul server that never responds.
         let consul = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = consul.local_addr().unwrap().to_string();
+
         let mut command = Command::new(ROOST);
-        let url = format!("http://{before_host}{address}");
+        let url = format!("http://{userinfo}{address}");
         command.args(["mirror", "--consul", &url, "--to", "127.0.0.1:1"]);
         command.env("ROOST_FROM_AUTH", variable);
         let process = Process::spawn(command, &log_in(dir.path(), "mirror"));
+
         let accepted = tokio::time::timeout(PATIENCE, consul.accept()).await;
         let (mut client, _) = accepted.expect("the mirror connects").unwrap();
         let mut request = vec![0; 4_096];
@@ -267,9 +288,9 @@ async fn the_login_for_another_registry_need_not_be_an_argument() {
 }
 
 #[tokio::test]
-async fn a_mirror_between_a_server_and_itself_is_refused() {
-    let ran = mirror("--eureka http://127.0.0.1:1/eureka/ --to 127.0.0.1:2,127.0.0.1:1").await;
-    ran.fails_in_one_line(2, &["127.0.0.1:1 is on both sides", "--to"]);
+async fn a_mirror_between_a_server_and_itself_is_rejected() {
+    let result = mirror("--eureka http://127.0.0.1:1/eureka/ --to 127.0.0.1:2,127.0.0.1:1").await;
+    result.fails_in_one_line(2, &["127.0.0.1:1 is on both sides", "--to"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -277,10 +298,12 @@ async fn a_tree_moves_to_zookeeper_and_back() {
     if !is_installed() {
         return;
     }
+
     let cluster = cluster().await;
     let (address, client) = (zk(&cluster), cluster.client_from(0));
     let dir = cluster.dir.path().join("zookeeper");
     let mut zookeeper = ZooKeeperServer::start(&dir, cluster.ports.get(10));
+
     let rule = "digest:ann:RYbu6l5aZwqon8VWmkcGvezdzfc=:cdrwa".parse().unwrap();
     let secret = Create { path: "/t/secret".into(), acl: vec![rule], ..Create::default() };
     create(&client, "/t/plain", Mode::Persistent).await;
@@ -288,6 +311,7 @@ async fn a_tree_moves_to_zookeeper_and_back() {
     create(&client, "/t/container/child", Mode::Persistent).await;
     create(&client, "/t/box", Mode::Container).await;
     create(&client, "/t/box/child", Mode::Persistent).await;
+
     let job = Create {
         path: "/t/queue/job-".into(),
         sequential: true,
@@ -298,34 +322,38 @@ async fn a_tree_moves_to_zookeeper_and_back() {
         let job = client.create(&job).await.unwrap();
         client.delete(&job.path, None).await.unwrap();
     }
-    // Its child keeps it until it has arrived.
+
+    // The child keeps the TTL znode from expiring before it has been copied.
     create(&client, "/t/ttl", Mode::Ttl).await;
     create(&client, "/t/ttl/child", Mode::Persistent).await;
 
     let backup = cluster.dir.path().join("backup").display().to_string();
     let saved = roost(&cluster.endpoints(), &["--auth=super:test", "backup", &backup]).await;
     assert_eq!(saved.code, 0, "{saved:?}");
-    let there = format!(
+
+    let to_zookeeper = format!(
         "--from {address} --to {} --path /t --from-auth super:test --to-auth ann:pw",
         zookeeper.address
     );
     eventually("ZooKeeper opens sessions", async || {
-        let ran = mirror(&format!("{there} --kinds-from {backup}")).await;
-        (ran.code == 0).then_some(())
+        let result = mirror(&format!("{to_zookeeper} --kinds-from {backup}")).await;
+        (result.code == 0).then_some(())
     })
     .await;
-    assert!(mirrors(&format!("{there} --verify")).await.contains("are equal"));
+    assert!(mirrors(&format!("{to_zookeeper} --verify")).await.contains("are equal"));
 
-    // Back from its files, killed as it was.
+    // Copy the tree back from the files of the killed ZooKeeper server.
     zookeeper.process.kill9();
     let data = dir.join("data").display().to_string();
     let back = format!("--to {address} --path /t --as /back --to-auth super:test");
     mirrors(&format!("--from-files {data} {back}")).await;
+
     let superuser = client.with_credentials("super", "test");
     let copy = superuser.acl("/back/secret", ReadOptions::Linearizable).await.unwrap();
     assert_eq!(copy.acl, secret.acl);
     let job = Create { path: "/back/queue/job-".into(), ..job };
     assert_eq!(client.create(&job).await.unwrap().path, "/back/queue/job-0000000003");
+
     for (parent, is_kept) in [("ttl", false), ("box", false), ("container", true)] {
         let parent = format!("/back/{parent}");
         client.delete(&format!("{parent}/child"), None).await.unwrap();
@@ -335,7 +363,7 @@ async fn a_tree_moves_to_zookeeper_and_back() {
     }
     assert!(has(&client, "/back/container").await);
 
-    // And from the running server, with what has changed since.
+    // Then copy from the running server, which also brings back what was deleted in the meantime.
     zookeeper.restart();
     let from = format!("--from {} --from-auth ann:pw", zookeeper.address);
     eventually("ZooKeeper is back", async || {
@@ -344,10 +372,11 @@ async fn a_tree_moves_to_zookeeper_and_back() {
     .await;
     assert!(has(&client, "/back/ttl/child").await);
 
-    // A damaged file is named.
+    // The error for a damaged file includes its path.
     zookeeper.process.kill9();
-    let logs = fs::read_dir(dir.join("data/version-2")).unwrap().map(|it| it.unwrap().path());
-    let mut logs: Vec<_> = logs.filter(|it| it.display().to_string().contains("/log.")).collect();
+    let logs = fs::read_dir(dir.join("data/version-2")).unwrap().map(|path| path.unwrap().path());
+    let mut logs: Vec<_> =
+        logs.filter(|path| path.display().to_string().contains("/log.")).collect();
     logs.sort();
     let mut bytes = fs::read(&logs[0]).unwrap();
     bytes[100] ^= 1;

@@ -1,5 +1,6 @@
-//! The ordinary mistakes of operators on a secured cluster, each with its repair, while clients of each kind are connected. No living
-//! provider may disappear, and the cause has to be named.
+//! Tests common operator mistakes on a secured cluster, and how each is repaired, while clients of
+//! every kind are connected. No live provider may disappear, and roost must report the cause of
+//! each problem.
 
 use std::fs;
 use std::path::Path;
@@ -20,9 +21,9 @@ use crate::harness::{
 use crate::tls::certificates;
 use crate::zookeeper::ZooKeeper;
 
-/// How long a client may be silent: longer than a mistake lasts before it is repaired here.
+/// The clients' session timeout, which is longer than any mistake here takes to repair.
 const TTL: Duration = Duration::from_secs(20);
-/// Time between two signs of life of the client without a login.
+/// The heartbeat interval of the unauthenticated client.
 const BEAT: Duration = Duration::from_millis(500);
 const LEGACY: &str = "/services/legacy/providers/zookeeper";
 
@@ -30,7 +31,7 @@ fn zk_port(id: u64, ports: &Ports) -> u16 {
     ports.get(10 + u16::try_from(id).unwrap())
 }
 
-/// Gives a node the certificate in these files.
+/// Installs the certificate and key called `name` from the directory `certs` on a node.
 fn install(node_dir: &Path, certs: &str, name: &str) {
     for kind in ["crt", "key"] {
         let new = node_dir.join(format!("new.{kind}"));
@@ -48,7 +49,7 @@ fn secured(node: &mut Node, ports: &Ports, certs: &str) {
     );
 }
 
-/// An operator who runs commands with these environment variables.
+/// An operator who runs commands with the environment variables in `env`.
 struct Operator {
     endpoints: String,
     env: Vec<(&'static str, String)>,
@@ -64,15 +65,16 @@ impl Operator {
     }
 
     async fn ok(&self, line: &str) -> String {
-        let ran = self.run(line).await;
-        assert_eq!(ran.code, 0, "{line}: {ran:?}");
-        ran.out
+        let result = self.run(line).await;
+        assert_eq!(result.code, 0, "{line}: {result:?}");
+        result.out
     }
 
-    /// Returns the finding of this kind, if `roost doctor` has one.
+    /// Returns the `roost doctor` finding with the given `code`, if there is one.
     async fn finding(&self, code: &str) -> Option<Value> {
-        let ran = self.run("--json doctor").await;
-        let checkup: Value = serde_json::from_str(&ran.out).unwrap_or_else(|_| panic!("{ran:?}"));
+        let result = self.run("--json doctor").await;
+        let checkup: Value =
+            serde_json::from_str(&result.out).unwrap_or_else(|_| panic!("{result:?}"));
         let findings = checkup["findings"].as_array().expect("a list");
         findings.iter().find(|finding| finding["code"] == code).cloned()
     }
@@ -83,58 +85,67 @@ impl Operator {
 }
 
 fn says(finding: &Value, texts: &[&str]) {
-    let told = finding.to_string();
+    let json = finding.to_string();
     for text in texts {
-        assert!(told.contains(text), "{text:?} is missing: {told}");
+        assert!(json.contains(text), "{text:?} is missing: {json}");
     }
 }
 
-/// Notes every provider that disappears, as a consumer sees it.
+/// Records the path of every provider that disappears, from a consumer's point of view.
 pub(crate) fn watch_losses(client: Client) -> Arc<Mutex<Vec<String>>> {
     let lost = Arc::new(Mutex::new(Vec::new()));
-    let noted = lost.clone();
+    let recorded = lost.clone();
+
     tokio::spawn(async move {
         let filter = WatchFilter { kind: WatchKind::Subtree, path: "/services".to_owned() };
         let mut watch = client.watch(&[filter], None);
         loop {
             if let Ok(WatchEvent::Change(change)) = watch.next().await {
-                let gone = change.changes.iter().filter(|it| it.kind == ChangeKind::Deleted);
-                noted.lock().extend(gone.map(|it| it.path.clone()));
+                let deleted =
+                    change.changes.iter().filter(|znode| znode.kind == ChangeKind::Deleted);
+                recorded.lock().extend(deleted.map(|znode| znode.path.clone()));
             }
         }
     });
+
     lost
 }
 
-/// The services of the providers that use roost's own clients, and their ports.
+/// The service and port of each provider that uses one of roost's own clients.
 type Expected = Vec<(&'static str, u16)>;
 
 /// Waits until all providers are listed.
 async fn all_there(client: &Client, expected: &Expected) {
     eventually("the providers", async || {
         for (name, port) in expected {
-            let found = client.service(name).await.ok()?;
-            found.providers.iter().any(|one| one.port == *port).then_some(())?;
+            let service = client.service(name).await.ok()?;
+            if !service.providers.iter().any(|provider| provider.port == *port) {
+                return None;
+            }
         }
         Some(())
     })
     .await;
 }
 
-/// Returns providers in other languages, with their services and ports. Where a language is not installed, its provider is left out.
+/// Returns the commands that start providers in other languages, with their services and ports.
+/// Languages that are not installed are skipped.
 fn other_languages() -> Vec<(&'static str, u16, Command)> {
     let clients = concat!(env!("CARGO_MANIFEST_DIR"), "/clients");
     let ttl_s = TTL.as_secs();
+
     let mut python = Command::new("python3");
     python.env("PYTHONPATH", format!("{clients}/python/src")).arg("-c").arg(format!(
         "import roost, signal\nroost.register('python', host='10.0.0.3', port=9003, ttl={ttl_s}).start()\nsignal.pause()"
     ));
+
     let mut javascript = Command::new("node");
     javascript.args(["--input-type=module", "--eval"]).arg(format!(
         "import {{ register }} from {:?}; await register('javascript', {{ host: '10.0.0.4', port: 9004, ttl: {ttl_s}000 }}); \
          setTimeout(() => {{}}, 600000)",
         format!("{clients}/javascript/roost.js")
     ));
+
     let is_installed = |(name, _, program): &(&str, u16, Command)| {
         let found = Command::new(program.get_program()).arg("--version").output().is_ok();
         assert!(found || std::env::var_os("CI").is_none(), "{name} is not installed");
@@ -145,7 +156,7 @@ fn other_languages() -> Vec<(&'static str, u16, Command)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
+async fn every_operator_mistake_is_reported_and_loses_no_live_provider() {
     let (_dir, certs) = certificates().await;
     let plain = Shell { endpoints: String::new() };
     plain.ok(&format!("cert node --dir {certs} elsewhere.example")).await;
@@ -155,28 +166,32 @@ async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
     let [admin_file, apps_file] =
         ["admin", "apps"].map(|name| cluster.dir.path().join(name).display().to_string());
 
-    // Clients of each kind. The one of ZooKeeper's protocol has no login.
+    // Start clients of every kind. The ZooKeeper client has no credentials.
     fs::write(&admin_file, open.ok("access user admin").await).unwrap();
     fs::write(&apps_file, open.ok("access user apps").await).unwrap();
     open.ok("access grant administer '/**' --to user:admin").await;
     open.ok("access grant register '/services/**' --to user:apps").await;
+
     let registry = Registry::new("a", &cluster.endpoints_from(1)).unwrap();
     let registry = registry.with_login_file(apps_file.as_ref()).unwrap();
     let registration = Registration { host: "10.0.0.1".into(), port: 9001, ..Default::default() };
     let service = ServiceProvider { name: "web".to_owned(), registration };
     let options = RegistrarOptions { ttl: TTL, ..RegistrarOptions::default() };
     let _sdk = Registrar::start(&[registry], vec![service], &options);
+
     let ttl_ms = TTL.as_millis().to_string();
     let run = ["run", "--auth-file", &apps_file, "--service", "api", "--addr", "10.0.0.2:9002"];
     let run = [&run[..], &["--timeout-ms", &ttl_ms, "--"], &LASTING].concat();
     let _run = Process::roost(&run, &endpoints, &log_in(cluster.dir.path(), "run.log"));
+
     let mut expected: Expected = vec![("web", 9001), ("api", 9002)];
     let mut others = Vec::new();
-    for (name, port, mut program) in other_languages() {
-        program.env("ROOST_ENDPOINTS", &endpoints).env("ROOST_AUTH_FILE", &apps_file);
-        others.push(Process::spawn(program, &log_in(cluster.dir.path(), name)));
+    for (name, port, mut provider_command) in other_languages() {
+        provider_command.env("ROOST_ENDPOINTS", &endpoints).env("ROOST_AUTH_FILE", &apps_file);
+        others.push(Process::spawn(provider_command, &log_in(cluster.dir.path(), name)));
         expected.push((name, port));
     }
+
     let servers: Vec<u16> = (1..=3).map(|id| zk_port(id, &cluster.ports)).collect();
     let mut legacy = ZooKeeper::connect(servers, TTL.as_millis() as i32).await;
     open.ok("create -p /services/legacy/providers").await;
@@ -184,13 +199,14 @@ async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
     let session = legacy.session().to_string();
     legacy.may_expire = true;
     tokio::spawn(async move {
-        // Clients of ZooKeeper give a sign of life now and then.
-        let mut beats = tokio::time::interval(BEAT);
+        // ZooKeeper clients send periodic heartbeats.
+        let mut heartbeats = tokio::time::interval(BEAT);
         loop {
-            beats.tick().await;
+            heartbeats.tick().await;
             legacy.version(LEGACY).await;
         }
     });
+
     let client = cluster.client_from(0).with_login_file(admin_file.as_ref()).unwrap();
     all_there(&client, &expected).await;
     let lost = watch_losses(client.clone());
@@ -198,81 +214,93 @@ async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
     let as_user =
         |name, value: String| Operator { endpoints: endpoints.clone(), env: vec![(name, value)] };
     let admin = as_user("ROOST_AUTH_FILE", admin_file.clone());
-    // An operator who can read the data of a node, and has no other login.
+    // An operator who can read a node's data directory, but has no other credentials.
     let owner = as_user("ROOST_DATA_DIR", cluster.nodes[0].data_dir().display().to_string());
 
-    // Logins are required while a provider has none.
-    let ran = admin.run("access require").await;
-    assert_eq!(ran.code, 1, "{ran:?}");
+    // Mistake: requiring authentication while a provider has no credentials.
+    let result = admin.run("access require").await;
+    assert_eq!(result.code, 1, "{result:?}");
     for text in ["127.0.0.1", &session, LEGACY, "--force"] {
-        assert!(ran.err.contains(text), "{text:?} is missing: {ran:?}");
+        assert!(result.err.contains(text), "{text:?} is missing: {result:?}");
     }
     let grant = admin.ok("access grant register '/services/**' --to anyone").await;
     admin.ok("access require").await;
     assert!(admin.ok("access clients").await.contains(&session));
-    // The grant on which it depends is revoked too early.
-    let ran = admin.run(&format!("access revoke {}", grant.trim())).await;
-    assert!(ran.code == 1 && ran.err.contains(&session) && ran.err.contains("--force"), "{ran:?}");
 
-    // The password is replaced before the programs have the new one. `roost doctor` names the password, not the network.
-    let ran = admin.run("access user apps --new-password").await;
-    assert!(ran.code == 1 && ran.err.contains("(apps)"), "{ran:?}");
-    assert!(ran.err.contains("--keep-old") && ran.err.contains("--force"), "{ran:?}");
+    // Mistake: revoking the grant that this provider depends on too early.
+    let result = admin.run(&format!("access revoke {}", grant.trim())).await;
+    assert!(
+        result.code == 1 && result.err.contains(&session) && result.err.contains("--force"),
+        "{result:?}"
+    );
+
+    // Mistake: replacing a password before the applications have the new one. `roost doctor` must
+    // blame the password, not the network.
+    let result = admin.run("access user apps --new-password").await;
+    assert!(result.code == 1 && result.err.contains("(apps)"), "{result:?}");
+    assert!(result.err.contains("--keep-old") && result.err.contains("--force"), "{result:?}");
     let renewed = admin.ok("access user apps --new-password --force").await;
     says(&owner.finds("refused_clients").await, &["127.0.0.1", "the password of", "apps"]);
     fs::write(&apps_file, renewed).unwrap();
 
-    // A backup of the secured cluster needs no login where the data are.
+    // On the machine that has the data, backing up the secured cluster needs no credentials.
     let backup = cluster.dir.path().join("nightly").display().to_string();
-    let ran = owner.run(&format!("backup {backup}")).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
-    let ran = owner.run("create /not-by-this x").await;
-    assert_eq!(ran.code, 1, "it only reads: {ran:?}");
-    // Elsewhere, a copy of a credential is enough, and serves only its purpose.
+    let result = owner.run(&format!("backup {backup}")).await;
+    assert_eq!(result.code, 0, "{result:?}");
+    let result = owner.run("create /not-by-this x").await;
+    assert_eq!(result.code, 1, "it only reads: {result:?}");
+
+    // Elsewhere, a copy of a credential file is enough, but each file only serves its own purpose.
     let [reading, saving] = ["credential", "backup-credential"].map(|name| {
         let copy = cluster.nodes[0].data_dir().join(name).display().to_string();
         as_user("ROOST_AUTH_FILE", copy)
     });
     saving.ok(&format!("backup {backup}")).await;
-    for (user, command, why) in [
+    for (user, command, reason) in [
         (&reading, format!("backup {backup}"), "backup-credential"),
         (&reading, "create /not-by-this x".to_owned(), "permits only to read"),
         (&saving, "ls /".to_owned(), "permits only to make and restore backups"),
     ] {
-        let ran = user.run(&command).await;
-        assert!(ran.code == 1 && ran.err.contains(why), "{ran:?}");
+        let result = user.run(&command).await;
+        assert!(result.code == 1 && result.err.contains(reason), "{result:?}");
     }
 
-    // A certificate for another name is installed. The node keeps the one that its clients accept.
+    // Mistake: installing a certificate for the wrong name. The node keeps using the one that its
+    // clients accept.
     install(&cluster.nodes[0].dir, &certs, "elsewhere.example");
     says(&owner.finds("certificate_files").await, &["node 1", "lacks the name 127.0.0.1"]);
     let config = cluster.nodes[0].dir.join("node.toml").display().to_string();
-    let ran = roost("", &["serve", "--check", "--config", &config]).await;
-    ran.fails_in_one_line(1, &["tls.certificate", "lacks 127.0.0.1"]);
+    let result = roost("", &["serve", "--check", "--config", &config]).await;
+    result.fails_in_one_line(1, &["tls.certificate", "lacks 127.0.0.1"]);
+
     let secure = format!("https://{}", cluster.nodes[0].endpoint());
     let ca = format!("{certs}/ca.crt");
-    let ran = roost(&secure, &["--ca", &ca, "--auth-file", &admin_file, "ls", "/"]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let result = roost(&secure, &["--ca", &ca, "--auth-file", &admin_file, "ls", "/"]).await;
+    assert_eq!(result.code, 0, "{result:?}");
+
     install(&cluster.nodes[0].dir, &certs, "127.0.0.1");
     let is_solved = async || owner.finding("certificate_files").await.is_none().then_some(());
     eventually("the right certificate is accepted", is_solved).await;
 
-    // The certificate comes from another authority, which only the operator knows to be the right one.
+    // The new certificate comes from a different CA. Only the operator can know whether that is
+    // intended, so the node waits for SIGHUP.
     let other = format!("{certs}/other");
     for line in ["ca", "node 127.0.0.1"] {
         plain.ok(&format!("cert {line} --dir {other}")).await;
     }
+
     let other_ca = format!("{other}/ca.crt");
     let read = ["--ca", &other_ca, "--auth-file", &admin_file, "ls", "/"];
     assert_eq!(roost(&secure, &read).await.code, 3, "its client does not know the node's");
     says(&owner.finds("refused_clients").await, &["does not know the authority"]);
+
     install(&cluster.nodes[0].dir, &other, "127.0.0.1");
     says(&owner.finds("certificate_files").await, &["another authority", "SIGHUP"]);
     cluster.nodes[0].process().signal(Signal::SIGHUP);
     eventually("the new authority", async || (roost(&secure, &read).await.code == 0).then_some(()))
         .await;
 
-    // A configuration is checked before the restart that would fail.
+    // `--check` catches an invalid configuration before a restart would fail on it.
     let node = &cluster.nodes[0];
     let wrong = node.config().replace("127.0.0.1:", "roost-1:");
     let file = cluster.dir.path().join("wrong.toml").display().to_string();
@@ -280,10 +308,11 @@ async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
     let check = async |file: &str| roost("", &["serve", "--check", "--config", file]).await;
     check(&file).await.fails_in_one_line(1, &["http.listen", "is not an address to listen on"]);
     fs::write(&file, node.config()).unwrap();
-    let ran = check(&file).await;
-    assert!(ran.code == 0 && ran.out.contains("node 1 can restart with this"), "{ran:?}");
+    let result = check(&file).await;
+    assert!(result.code == 0 && result.out.contains("node 1 can restart with this"), "{result:?}");
 
-    // Two nodes hang, so that no node has a leader. Nothing expires, and all clients go on afterwards.
+    // Two nodes hang, so the cluster has no leader. Nothing expires, and all clients continue
+    // afterwards.
     for node in &mut cluster.nodes[1..] {
         node.process().signal(Signal::SIGSTOP);
     }
@@ -295,7 +324,8 @@ async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
     all_there(&client, &expected).await;
     assert_eq!(*lost.lock(), [""; 0], "living providers have disappeared");
 
-    // Two disks are lost. The empty nodes name the node that has the data, before an operator creates a new registry.
+    // Two disks are lost. The empty nodes point to the node that still has the data, before an
+    // operator can create a new registry by mistake.
     for node in &mut cluster.nodes[..2] {
         node.kill9();
         fs::remove_dir_all(node.data_dir()).unwrap();
@@ -304,6 +334,7 @@ async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
     for node in &mut cluster.nodes[..2] {
         node.up().await;
     }
+
     let empty = Shell { endpoints: cluster.nodes[0].endpoint() };
     eventually("the warning", async || {
         empty.run("status").await.out.contains("node 3 still has the data").then_some(())
@@ -313,17 +344,18 @@ async fn no_mistake_of_an_operator_stays_silent_or_costs_a_living_provider() {
         |node: &Node| format!("--member {}=127.0.0.1:{},{}", node.id, node.peer, node.endpoint());
     let init = format!("init {} {}", member(&cluster.nodes[0]), member(&cluster.nodes[1]));
     empty.fails(1, &init, &["node 3 still has the data", "roost backup --offline"]).await;
-    // The message describes the repair.
+
+    // Follow the repair that the message describes.
     let survivor = &mut cluster.nodes[2];
     survivor.stop().await;
     let data_dir = survivor.data_dir().display().to_string();
     let saved = cluster.dir.path().join("saved").display().to_string();
-    let ran = roost("", &["backup", "--offline", &data_dir, &saved]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let result = roost("", &["backup", "--offline", &data_dir, &saved]).await;
+    assert_eq!(result.code, 0, "{result:?}");
     fs::remove_dir_all(data_dir).unwrap();
     survivor.spawn();
     survivor.up().await;
-    let ran = roost(&endpoints, &["restore", &saved]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let result = roost(&endpoints, &["restore", &saved]).await;
+    assert_eq!(result.code, 0, "{result:?}");
     all_there(&client, &expected).await;
 }

@@ -1,5 +1,5 @@
-//! What clients and operators do during the rolling upgrade from version 0.5.0, whose rules for
-//! locks, drains and overrides differ from those of feature level 5.
+//! Exercises clients and operator commands during a rolling upgrade from version 0.5.0, whose rules
+//! for locks, drains and overrides differ from those of feature level 5.
 
 use serde_json::json;
 
@@ -8,7 +8,7 @@ use crate::harness::{Cluster, Node, Shell, eventually};
 use crate::upgrade::{etcd_port, zk_port};
 use crate::zookeeper::{EPHEMERAL, SEQUENTIAL, ZooKeeper};
 
-/// The value of a lock that version 0.5.0 takes for an instance.
+/// A lock value that version 0.5.0 mistakes for an instance.
 const HOLDER: &str = r#"{"host":"192.0.2.9","port":80}"#;
 
 /// Makes the node at index `leader` the leader, then uses locks, elections, instances, drains and
@@ -25,9 +25,9 @@ pub(crate) async fn use_registry(cluster: &Cluster, round: usize, leader: usize)
     .await;
 
     let mut expiring = Vec::new();
-    for (place, node) in cluster.nodes.iter().enumerate() {
-        let name = format!("r{round}n{place}");
-        let etcd = Etcd { port: etcd_port(cluster, place) };
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let name = format!("r{round}n{index}");
+        let etcd = Etcd { port: etcd_port(cluster, index) };
 
         contend_in_etcd(&etcd, &name).await;
         steer_etcd_instances(&etcd, node, &name).await;
@@ -50,7 +50,8 @@ pub(crate) async fn use_registry(cluster: &Cluster, round: usize, leader: usize)
     }
 }
 
-/// Acquires locks and wins elections with the services and with the recipes of client libraries.
+/// Acquires locks and wins elections, both through etcd's services and with the recipes of client
+/// libraries.
 async fn contend_in_etcd(etcd: &Etcd, name: &str) {
     let lease = etcd.grant().await;
     let lock = json!({ "name": encode(&format!("{name}-lock")), "lease": lease });
@@ -118,7 +119,7 @@ async fn abandon_session(cluster: &Cluster, node: &Node, name: &str) -> String {
     client.session().to_string()
 }
 
-/// Checks that an upgraded node of a mixed cluster restores data, but no numbered znode that new
+/// Checks that an upgraded node in a mixed cluster restores data, but no sequential znodes that new
 /// ones would collide with.
 pub(crate) async fn undo_reports_the_lost_counter(node: &Node) {
     let shell = Shell { endpoints: node.endpoint() };
@@ -130,8 +131,8 @@ pub(crate) async fn undo_reports_the_lost_counter(node: &Node) {
     shell.ok("rm /mixed/queue/n-0000000000").await;
     shell.ok("rm -r /mixed").await;
 
-    let ran = shell.run("undo /mixed").await;
-    assert!(ran.code == 1 && ran.err.contains("every member runs roost 0.6.0"), "{ran:?}");
+    let result = shell.run("undo /mixed").await;
+    assert!(result.code == 1 && result.err.contains("every member runs roost 0.6.0"), "{result:?}");
     assert_eq!(shell.ok("get /mixed/config").await.trim(), "blue");
     assert_eq!(shell.ok("ls /mixed/queue").await, "[]\n");
 }

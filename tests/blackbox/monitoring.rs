@@ -1,4 +1,4 @@
-//! The files for Prometheus and Grafana in `config/monitoring`.
+//! Tests the Prometheus and Grafana files in `config/monitoring`.
 
 use std::collections::BTreeSet;
 
@@ -14,29 +14,34 @@ const DASHBOARD: &str = include_str!("../../config/monitoring/grafana-dashboard.
 
 const MANUAL: &str = include_str!("../../docs/MONITORING.md");
 
-/// Creates the user for Prometheus as the manual says, with the login of an administrator. Returns its token.
+/// Creates the Prometheus user with the commands from the manual, authenticated as `admin`. Returns
+/// its token.
 async fn prometheus(endpoints: &str, admin: &str) -> String {
     let mut token = String::new();
     let commands = MANUAL.lines().filter_map(|line| line.strip_prefix("    roost access "));
     for command in commands {
         let words = shlex::split(&format!("access {command}")).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        let ran = roost_with(endpoints, &[("ROOST_AUTH", admin)], &words).await;
-        assert_eq!(ran.code, 0, "{command}: {ran:?}");
-        token = ran.out.trim().to_owned();
+        let result = roost_with(endpoints, &[("ROOST_AUTH", admin)], &words).await;
+        assert_eq!(result.code, 0, "{command}: {result:?}");
+        token = result.out.trim().to_owned();
     }
     token
 }
 
-/// Returns the metrics of a node with all interfaces, as the user for Prometheus sees them after a service has lost its provider.
+/// Returns the metrics of a node with all listeners, as the Prometheus user sees them after a
+/// service has lost its provider.
 async fn metrics() -> String {
     let (_dir, certs) = certificates().await;
     let with_all = |node: &mut Node, _: &Ports| {
-        let open = INTERFACES.iter().map(|it| format!("[{}]\nlisten = \"127.0.0.1:0\"\n", it.name));
+        let open = INTERFACES
+            .iter()
+            .map(|listener| format!("[{}]\nlisten = \"127.0.0.1:0\"\n", listener.name));
         node.more = sections(&certs, &open.collect::<String>());
     };
     let cluster = Cluster::planned(1..=1, with_all).await;
     let endpoints = cluster.endpoints();
+
     let run = ["run", "--service", "web", "--timeout-ms", "1000", "--addr", "127.0.0.1:9001", "--"];
     let log = log_in(cluster.dir.path(), "web.log");
     let mut provider = Process::roost(&[&run[..], &LASTING].concat(), &endpoints, &log);
@@ -46,13 +51,15 @@ async fn metrics() -> String {
     })
     .await;
     provider.kill9();
+
     let open = Shell { endpoints: endpoints.clone() };
     let admin = open.ok("access user admin").await.trim().to_owned();
     open.ok("access grant administer '/**' --to user:admin").await;
     let token = prometheus(&endpoints, &admin).await;
     let required = ["access", "require", "--force"];
-    let ran = roost_with(&endpoints, &[("ROOST_AUTH", &admin)], &required).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let result = roost_with(&endpoints, &[("ROOST_AUTH", &admin)], &required).await;
+    assert_eq!(result.code, 0, "{result:?}");
+
     let url = format!("{}/metrics", client.endpoint());
     let http = reqwest::Client::new();
     eventually("the alert about a service without providers", async || {
@@ -63,11 +70,12 @@ async fn metrics() -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_metric_has_a_meaning() {
+async fn every_metric_is_documented() {
     let metrics = metrics().await;
     let helps = metrics.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' '));
     let present: BTreeSet<&str> = helps.map(|(name, _)| name).collect();
     let listed: BTreeSet<&str> = roost::metrics::all().map(|(name, _)| name).collect();
+
     let differences: Vec<_> = listed.symmetric_difference(&present).collect();
     assert!(differences.is_empty(), "metrics.txt is not up to date: {differences:#?}");
 }
@@ -75,17 +83,19 @@ async fn each_metric_has_a_meaning() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn alerts_and_dashboard_use_metrics_that_a_node_has() {
     let metrics = metrics().await;
-    // Some have no value on a new node, only a type.
+    // Some metrics have only a type and no value on a new node.
     let name = |line: &'_ str| match line.strip_prefix("# TYPE ") {
         Some(rest) => rest.split(' ').next().map(str::to_owned),
         None => line.split(['{', ' ']).next().map(str::to_owned),
     };
-    let had: BTreeSet<String> = metrics.lines().filter_map(name).collect();
-    let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    let words = ALERTS.split(|c| !is_name(c)).chain(DASHBOARD.split(|c| !is_name(c)));
+    let exported: BTreeSet<String> = metrics.lines().filter_map(name).collect();
+
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let words = ALERTS.split(|c| !is_name_char(c)).chain(DASHBOARD.split(|c| !is_name_char(c)));
     let used: BTreeSet<&str> =
         words.filter(|word| word.starts_with("roost_") || word.starts_with("process_")).collect();
     assert!(used.len() > 20, "{used:?}");
-    let missing: Vec<_> = used.iter().filter(|name| !had.contains(**name)).collect();
+
+    let missing: Vec<_> = used.iter().filter(|name| !exported.contains(**name)).collect();
     assert!(missing.is_empty(), "no node has {missing:?}");
 }

@@ -1,18 +1,20 @@
-//! An operator changes instances and sessions by hand, and the audit shows who did what and why.
+//! Tests an operator's manual changes to instances and sessions, and that the audit log shows who
+//! did what and why.
 
 use roost::client::model::Registration;
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, Shell, eventually};
 
-/// Providers of the service whose sessions become silent, and how many of these are held.
+/// How many providers stop sending heartbeats, and how many of them removal protection holds.
 const FRAIL: (u16, usize) = (5, 2);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn instances_are_overridden_drained_and_taken_out_by_hand_and_the_audit_says_why() {
+async fn manual_overrides_drains_and_deregistrations_are_audited_with_their_reasons() {
     let cluster = Cluster::start(1).await;
     let shell = Shell { endpoints: cluster.endpoints() };
-    // Their sessions' timeouts pass while the other verbs are at work.
+
+    // These sessions time out while the other commands are being tested.
     for port in 1..=FRAIL.0 {
         let client = cluster.client_from(0);
         let session = client.open_session(1_000).await.unwrap();
@@ -20,11 +22,13 @@ async fn instances_are_overridden_drained_and_taken_out_by_hand_and_the_audit_sa
             Registration { host: "10.0.1.1".into(), port, ..Registration::default() };
         client.with_session(&session.token).register("frail", &registration).await.unwrap();
     }
+
     let token = shell.ok("session open --timeout-ms 600000").await;
     for host in ["10.0.0.5", "10.0.0.6"] {
         let line = format!("service register web --addr {host}:80 --meta zone=b --session {token}");
         shell.ok(line.trim()).await;
     }
+
     overridden(&shell).await;
     drained(&shell).await;
     taken_out(&shell, token.trim()).await;
@@ -48,11 +52,13 @@ async fn overridden(shell: &Shell) {
     })
     .await;
     assert_eq!(provider(shell, "10.0.0.6").await.unwrap()["weight"], before["weight"]);
+
     let table = shell.ok("override ls").await;
     assert!(table.lines().count() == 2 && table.contains("its disk is slow"), "{table}");
     let listed = shell.json("override ls").await;
     let policy = &listed["policies"][0]["policy"];
     assert_eq!((&policy["ip"], &policy["weight"]), (&json!("10.0.0.5"), &json!(7)), "{listed}");
+
     assert_eq!(shell.ok("override rm slow").await, "");
     eventually("its end", async || {
         let after = provider(shell, "10.0.0.5").await?;
@@ -60,6 +66,7 @@ async fn overridden(shell: &Shell) {
         (is_as_before("weight") && is_as_before("metadata")).then_some(())
     })
     .await;
+
     shell.fails(4, "override rm slow", &["no_node", "overrides/slow"]).await;
     let nothing = "override set x --service web --reason r";
     shell.fails(1, nothing, &["bad_arguments", "status"]).await;
@@ -67,9 +74,9 @@ async fn overridden(shell: &Shell) {
 }
 
 async fn matches_nothing(shell: &Shell, line: &str) {
-    let ran = shell.run(line).await;
-    assert!(ran.code == 0 && ran.out.is_empty(), "{line}: {ran:?}");
-    assert!(ran.err.contains("no instance matches"), "{line}: {ran:?}");
+    let result = shell.run(line).await;
+    assert!(result.code == 0 && result.out.is_empty(), "{line}: {result:?}");
+    assert!(result.err.contains("no instance matches"), "{line}: {result:?}");
 }
 
 async fn drained(shell: &Shell) {
@@ -79,22 +86,25 @@ async fn drained(shell: &Shell) {
         (provider(shell, "10.0.0.6").await?["status"] == "draining").then_some(())
     })
     .await;
+
     let path = "/services/web/providers/10.0.0.6:80";
     let again = shell.json(&format!("drain {path} --no-wait --deadline 1d")).await;
     assert_eq!((&again["path"], &again["notified"]), (&json!(path), &json!(0)));
     shell.fails(4, "drain --service web 10.0.0.7:80", &["no_node", "10.0.0.7:80"]).await;
     is_no_usage(shell, &format!("drain {path} --deadline 2d")).await;
 
-    // The whole host, and back.
+    // End the drain, then drain a whole host and end that too.
     let status = async || provider(shell, "10.0.0.6").await.unwrap()["status"].clone();
     let ended = format!("{path} gets traffic again\n");
     assert_eq!(shell.ok("drain --service web 10.0.0.6:80 --end").await, ended);
     eventually("its traffic", async || (status().await == "up").then_some(())).await;
     shell.fails(4, &format!("drain {path} --end"), &["no_node", "not draining"]).await;
+
     let drained = shell.ok("drain --ip 10.0.0.6 --deadline 1h --reason 'the host restarts'").await;
     assert_eq!(drained, format!("draining {path}: 0 consumers notified, 0 not yet\n"));
     eventually("that it is draining", async || (status().await == "draining").then_some(())).await;
     assert_eq!(shell.ok("drain --selector zone=b --end --reason 'it is back'").await, ended);
+
     matches_nothing(shell, "drain --ip 10.0.0.99").await;
     is_no_usage(shell, "drain --service web").await;
     shell.fails(2, "drain 10.0.0.6:80 --end", &["--service"]).await;
@@ -104,20 +114,24 @@ async fn drained(shell: &Shell) {
 async fn taken_out(shell: &Shell, token: &str) {
     let path = "/services/web/providers/10.0.0.5:80";
     let line = "deregister --ip 10.0.0.5 --block 2h --reason 'the host burns'";
-    let said = |verbs: [&str; 2]| {
+    let expected_output = |verbs: [&str; 2]| {
         format!("{} {path}\n{} /roost/tombstones/ip=10.0.0.5@%2F**\n", verbs[0], verbs[1])
     };
+
     let dry = shell.ok(&format!("{line} --dry-run")).await;
-    assert_eq!(dry, said(["would remove", "would block by"]));
+    assert_eq!(dry, expected_output(["would remove", "would block by"]));
     assert!(provider(shell, "10.0.0.5").await.is_some());
-    assert_eq!(shell.ok(line).await, said(["removed", "blocked by"]));
+
+    assert_eq!(shell.ok(line).await, expected_output(["removed", "blocked by"]));
     assert!(provider(shell, "10.0.0.5").await.is_none());
     let register = format!("service register web --addr 10.0.0.5:80 --session {token}");
     shell.fails(1, &register, &["no_auth"]).await;
+
     let by_label = "deregister --selector zone=b --service web --reason 'the zone is closed'";
     let done = shell.json(by_label).await;
     assert_eq!(done["removed"], json!(["/services/web/providers/10.0.0.6:80"]), "{done}");
     matches_nothing(shell, &format!("{by_label} --dry-run")).await;
+
     let opened = shell.json("session open --timeout-ms 600000").await;
     let (session, token) = (opened["session"].as_str().unwrap(), opened["token"].as_str().unwrap());
     let register = |port| format!("service register web --addr 10.0.0.8:{port} --session {token}");
@@ -127,33 +141,40 @@ async fn taken_out(shell: &Shell, token: &str) {
     assert_eq!(shell.ok("deregister --instance 10.0.0.8:1").await, removed(1));
     assert_eq!(shell.ok(&format!("deregister --session {session}")).await, removed(2));
     shell.fails(1, &format!("session show {session}"), &["session_expired"]).await;
+
     is_no_usage(shell, "deregister --reason r").await;
     is_no_usage(shell, "deregister --ip 10.0.0.5 --selector a=b").await;
 }
 
-/// Some of the silent sessions have expired. The others are held until an operator confirms that they are dead.
+/// Some of the unresponsive sessions have expired. The others are held until an operator confirms
+/// that their providers are gone.
 async fn held(shell: &Shell) {
     let ls = eventually("the held sessions", async || {
         let ls = shell.json("protection ls").await;
         (ls["suspects"].as_array().unwrap().len() == FRAIL.1).then_some(ls)
     })
     .await;
+
     let session = |index: usize| ls["suspects"][index]["session"].as_str().unwrap();
     let table = shell.ok("protection ls").await;
     let service = "/services/frail/providers";
-    for said in ["SUSPECT", session(0), session(1), service] {
-        assert!(table.contains(said), "{said:?} is not in: {table}");
+    for expected in ["SUSPECT", session(0), session(1), service] {
+        assert!(table.contains(expected), "{expected:?} is not in: {table}");
     }
+
     is_no_usage(shell, "protection confirm --reason r").await;
     is_no_usage(shell, &format!("protection confirm {} --all --reason r", session(0))).await;
     is_no_usage(shell, "protection confirm --all").await;
     let unknown = "protection confirm 0x0100000000000099 --reason r";
     shell.fails(4, unknown, &["no_node"]).await;
-    let one = format!("protection confirm {} --reason 'unplugged'", session(0));
-    assert_eq!(shell.ok(&one).await, format!("{}\n", session(0)));
-    let of_service = format!("protection confirm --service {service} --reason 'the rack is off'");
-    let confirmed = shell.json(&of_service).await;
+
+    let confirm_one = format!("protection confirm {} --reason 'unplugged'", session(0));
+    assert_eq!(shell.ok(&confirm_one).await, format!("{}\n", session(0)));
+    let confirm_service =
+        format!("protection confirm --service {service} --reason 'the rack is off'");
+    let confirmed = shell.json(&confirm_service).await;
     assert_eq!((&confirmed["ended"], &confirmed["more"]), (&json!([session(1)]), &json!(false)));
+
     assert_eq!(shell.ok("protection confirm --all --reason 'nobody is left'").await, "");
     let sessions = shell.ok("session ls").await;
     assert!(!sessions.contains(session(0)) && !sessions.contains(session(1)), "{sessions}");
@@ -162,7 +183,7 @@ async fn held(shell: &Shell) {
 async fn audited(shell: &Shell) {
     let table = shell.ok("audit").await;
     assert!(table.starts_with("SEQ"), "{table}");
-    for (op, path, why) in [
+    for (op, path, reason) in [
         ("create", "/roost/policies/overrides/slow", "its disk is slow"),
         ("create", "/roost/drains/", "a restart"),
         ("create", "/roost/tombstones/ip=10.0.0.5@%2F**", "the host burns"),
@@ -170,17 +191,19 @@ async fn audited(shell: &Shell) {
         ("deregister", "/services/web/providers/10.0.0.6:80", ""),
         ("delete", "/roost/suspects/", ""),
     ] {
-        let is_it =
-            |line: &&str| [op, path, why, "ip:127.0.0.1"].iter().all(|it| line.contains(it));
-        assert!(table.lines().find(is_it).is_some(), "{op} {path} {why} is not in:\n{table}");
+        let is_match =
+            |line: &&str| [op, path, reason, "ip:127.0.0.1"].iter().all(|text| line.contains(text));
+        assert!(table.lines().find(is_match).is_some(), "{op} {path} {reason} is not in:\n{table}");
     }
+
     let audit = shell.json("audit").await;
     let lines = audit["lines"].as_array().unwrap();
-    // The cluster may have noted more since the table was printed.
+    // The audit log may have grown since the table was printed.
     let seqs = lines.iter().map(|line| line["seq"].to_string());
     let rows: Vec<&str> =
         table.lines().skip(1).filter_map(|row| row.split_whitespace().next()).collect();
     assert_eq!(rows, seqs.take(rows.len()).collect::<Vec<_>>());
+
     let second = shell.json(&format!("audit --after {} --limit 1", lines[0]["seq"])).await;
     assert_eq!(second["lines"], json!([lines[1]]));
     let found = shell.ok("audit SLOW 'its disk'").await;
@@ -189,8 +212,11 @@ async fn audited(shell: &Shell) {
     assert!(shell.ok("audit slow restart").await.ends_with("\n(none)\n"));
 }
 
-/// Runs a command with wrong arguments. It must do nothing, and print its usage.
+/// Asserts that `line` is rejected as a usage error, without any output.
 async fn is_no_usage(shell: &Shell, line: &str) {
-    let ran = shell.run(line).await;
-    assert!(ran.code == 2 && ran.out.is_empty() && ran.err.contains("error: "), "{line}: {ran:?}");
+    let result = shell.run(line).await;
+    assert!(
+        result.code == 2 && result.out.is_empty() && result.err.contains("error: "),
+        "{line}: {result:?}"
+    );
 }

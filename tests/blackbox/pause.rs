@@ -1,5 +1,5 @@
-//! SIGSTOP: if the leader or the whole cluster is paused, no session ends whose client has renewed it. This is the fourth rule of
-//! `roost::session`.
+//! Tests pausing the leader or the whole cluster with SIGSTOP. No session whose client has renewed
+//! it may expire. This is the fourth rule of `roost::session`.
 
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use crate::harness::{Cluster, eventually};
 
 const TIMEOUT_MS: u64 = 3_000;
 const TIMEOUT: Duration = Duration::from_millis(TIMEOUT_MS);
-/// The timeout of sessions whose clients use only the paused leader. No other node hears of them meanwhile, so they have only the timeout
-/// that the next leader gives them. If it were as long as the pause, the leader would have to hear of them within an election after the
-/// pause, and a busy machine is too slow for that.
+/// The timeout of the sessions whose clients use only the paused leader. No other node gets their
+/// heartbeats, so they only have the fresh timeout that the next leader gives them. If it were
+/// merely as long as the pause, their heartbeats would have to reach the leader within one election
+/// after the pause, which is too tight on a busy machine.
 const HELD_MS: u64 = 4 * TIMEOUT_MS;
 
-/// Opens a session through this client, with one ephemeral.
+/// Opens a session through `client` and creates one ephemeral znode in it.
 async fn open(client: &Client, path: &str, timeout_ms: u64) -> OpenedSession {
     let opened = client.open_session(timeout_ms).await.unwrap();
     assert_eq!(opened.timeout_ms, timeout_ms);
@@ -27,14 +28,14 @@ async fn open(client: &Client, path: &str, timeout_ms: u64) -> OpenedSession {
     opened
 }
 
-/// Renews a session six times per timeout, for as long as it is not aborted; ends at an error.
+/// Renews a session six times per timeout until it is aborted. The task returns the first error.
 fn keep(client: Client, token: String) -> JoinHandle<roost::client::Error> {
     tokio::spawn(async move {
         loop {
             if let Err(error) = client.renew_session(&token).await {
                 return error;
             }
-            // As a client does between its renewals.
+            // The interval between renewals, as in a real client.
             sleep(TIMEOUT / 6).await;
         }
     })
@@ -46,17 +47,20 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
     let leader = cluster.leader().await;
     let paused = &cluster.nodes[leader];
     let elsewhere = [1, 2].map(|offset| cluster.nodes[(leader + offset) % 3].client());
+
     let mut keepers = Vec::new();
     for index in 0..10 {
         let client = elsewhere[index % 2].clone();
         let session = open(&client, &format!("/elsewhere-{index}"), TIMEOUT_MS).await;
         keepers.push(keep(client, session.token));
     }
+
     let mut held = Vec::new();
     for index in 0..5 {
         let session = open(&paused.client(), &format!("/held-{index}"), HELD_MS).await;
         held.push((paused.client(), session));
     }
+
     paused.process.as_ref().unwrap().signal(Signal::SIGSTOP);
     let stopped = Instant::now();
     let pending: Vec<_> = held
@@ -67,12 +71,13 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
             tokio::spawn(async move { client.renew_session(&token).await })
         })
         .collect();
+
     eventually("another leader", async || {
         let cluster = elsewhere[0].cluster().await.ok()?;
         (cluster.leader.is_some() && cluster.leader != Some(paused.id)).then_some(())
     })
     .await;
-    // The pause is what is tested, and its length is what matters.
+    // This sleep is the pause under test, so its length matters.
     tokio::time::sleep_until(stopped + TIMEOUT + TIMEOUT / 20).await;
     paused.process.as_ref().unwrap().signal(Signal::SIGCONT);
 
@@ -83,6 +88,7 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
         assert!(!keeper.is_finished(), "{}", keeper.await.unwrap());
         keeper.abort();
     }
+
     for index in 0..10 {
         let path = format!("/elsewhere-{index}");
         elsewhere[0].get(&path, Default::default()).await.expect("no session may expire");
@@ -101,20 +107,24 @@ async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
     for index in 0..9 {
         let client = cluster.nodes[index % 3].client();
         let session = open(&client, &format!("/e{index}"), TIMEOUT_MS).await;
-        // On a busy machine, opening the others can take longer than the timeout.
+        // Keep renewing, because on a busy machine opening the other sessions can take longer than
+        // the timeout.
         keepers.push(keep(client.clone(), session.token.clone()));
         sessions.push((session, client));
     }
+
     for keeper in keepers {
         assert!(!keeper.is_finished(), "{}", keeper.await.unwrap());
         keeper.abort();
     }
+
     for node in &cluster.nodes {
         node.process.as_ref().unwrap().signal(Signal::SIGSTOP);
     }
-    // The pause is what is tested, and its length is what matters.
+    // This sleep is the pause under test, so its length matters.
     sleep(2 * TIMEOUT).await;
-    // All are sent before any node goes on, and answered after it.
+
+    // All renewals are sent before any node resumes, and get their responses afterwards.
     let renewals: Vec<_> = sessions
         .iter()
         .map(|(session, client)| {
@@ -126,6 +136,7 @@ async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
     for node in &cluster.nodes {
         node.process.as_ref().unwrap().signal(Signal::SIGCONT);
     }
+
     for renewal in renewals {
         renewal.await.unwrap().expect("no session may expire");
     }

@@ -1,4 +1,5 @@
-//! A cluster that `roost prepare` has written requires TLS and logins from its first minute.
+//! Tests that a cluster created by `roost prepare` requires TLS and authentication from the very
+//! start.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,8 @@ use roost::tls::names_in;
 
 use crate::harness::{Ports, Process, ROOST, eventually};
 
-/// Runs a command with the variables that `roost prepare` has written, and some changes.
+/// Runs `roost` with the environment that `roost prepare` has written, after the shell commands in
+/// `changes`.
 fn run(dir: &Path, changes: &str, line: &str) -> Output {
     let script = format!(". '{}' && {changes} exec {ROOST} {line}", dir.join("env").display());
     Command::new("sh").args(["-c", &script]).output().unwrap()
@@ -25,17 +27,19 @@ async fn a_prepared_cluster_is_never_open() {
     let (parent, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
     let dir = parent.path().join("cluster");
     let names = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+
     let prepare = || {
-        let (at, names) = (dir.display().to_string(), names.iter());
-        Command::new(ROOST).args(["prepare", "--dir", &at]).args(names).output().unwrap()
+        let (dir_arg, names) = (dir.display().to_string(), names.iter());
+        Command::new(ROOST).args(["prepare", "--dir", &dir_arg]).args(names).output().unwrap()
     };
     let prepared = prepare();
     assert!(prepared.status.success(), "{prepared:?}");
     let again = prepare();
     assert!(!again.status.success() && text(&again.stderr).contains("exists"), "{again:?}");
 
-    // Here the files are not where they would be, and the usual ports may be in use.
-    let place = |text: &str| {
+    // Adapt the generated files: the test uses other directories, and the default ports may be in
+    // use.
+    let with_test_ports = |text: &str| {
         let ports = [(8081, ports.get(0)), (7081, ports.get(1)), (2181, ports.get(2))];
         let replace = |text: String, (usual, own): (u16, u16)| {
             text.replace(&format!(":{usual}"), &format!(":{own}"))
@@ -43,15 +47,16 @@ async fn a_prepared_cluster_is_never_open() {
         ports.into_iter().fold(text.to_owned(), replace)
     };
     let env = dir.join("env");
-    fs::write(&env, place(&fs::read_to_string(&env).unwrap())).unwrap();
+    fs::write(&env, with_test_ports(&fs::read_to_string(&env).unwrap())).unwrap();
     let data_of = |name: &str| parent.path().join(format!("data-{name}"));
     for name in names {
         let (files, data) = (dir.join(name), data_of(name));
         let config = files.join("node.toml");
-        let text = place(&fs::read_to_string(&config).unwrap()).replace("0.0.0.0", name);
+        let text = with_test_ports(&fs::read_to_string(&config).unwrap()).replace("0.0.0.0", name);
         let text = text.replace("/etc/roost", &files.display().to_string());
         fs::write(&config, text.replace("/var/lib/roost", &data.display().to_string())).unwrap();
     }
+
     let start = || {
         let start = |name: &str| {
             let config = dir.join(name).join("node.toml").display().to_string();
@@ -62,61 +67,67 @@ async fn a_prepared_cluster_is_never_open() {
     };
     let nodes = start();
 
-    let nobody = "unset ROOST_AUTH_FILE;";
-    let refused = eventually("an answer", async || {
-        let ran = run(&dir, nobody, "init");
-        (!text(&ran.stderr).contains("refused the connection") && ran.status.code() == Some(1))
-            .then_some(ran)
+    let no_credentials = "unset ROOST_AUTH_FILE;";
+    let rejection = eventually("an answer", async || {
+        let result = run(&dir, no_credentials, "init");
+        (!text(&result.stderr).contains("refused the connection")
+            && result.status.code() == Some(1))
+        .then_some(result)
     });
-    let refused = text(&refused.await.stderr);
-    assert!(refused.contains("login"), "{refused}");
+    let rejection = text(&rejection.await.stderr);
+    assert!(rejection.contains("login"), "{rejection}");
     let created = run(&dir, "", "init");
     assert!(created.status.success(), "{created:?}");
 
     let status = text(&run(&dir, "", "status").stdout);
     assert!(status.starts_with("accepts writes") && !status.contains("no login"), "{status}");
     assert!(run(&dir, "", "create /a x").status.success());
-    // When nodes find out who answers at their addresses, they are no refused clients.
+    // The nodes' probes of their own addresses must not be reported as rejected clients.
     let checkup = text(&run(&dir, "", "doctor").stdout);
     assert!(!checkup.contains("does not use TLS"), "{checkup}");
-    for (changes, why) in [
-        (nobody, "login"),
+
+    for (changes, reason) in [
+        (no_credentials, "login"),
         ("export ROOST_ENDPOINTS=$(echo $ROOST_ENDPOINTS | sed s/https/http/g);", "TLS"),
     ] {
-        let ran = run(&dir, changes, "get /a");
-        let said = text(&ran.stderr);
-        assert!(!ran.status.success() && said.contains(why), "{said}");
+        let result = run(&dir, changes, "get /a");
+        let stderr = text(&result.stderr);
+        assert!(!result.status.success() && stderr.contains(reason), "{stderr}");
     }
 
-    // Next year, the certificate of a node is renewed where it is, with all its names.
+    // Later, a node's certificate is renewed in place, keeping all its names.
     let certificate = dir.join("127.0.0.2/node.crt");
     let before = (fs::read(&certificate).unwrap(), names_in(&certificate));
     let renewed = run(&dir, "", &format!("cert node --dir '{}' 127.0.0.2", dir.display()));
     let after = (fs::read(&certificate).unwrap(), names_in(&certificate));
     assert!(renewed.status.success() && before.0 != after.0 && before.1 == after.1, "{renewed:?}");
 
-    // The password of the administrator is replaced, and then all disks are lost.
+    // The administrator's password is replaced, and then all disks are lost.
     let config = Config::load(&dir.join("127.0.0.1/node.toml")).unwrap();
     let own = endpoint_of(config).unwrap();
     assert_eq!(own.0, format!("https://127.0.0.1:{}", ports.get(0)));
-    let as_root = format!("{nobody} export ROOST_DATA_DIR='{}';", data_of(names[0]).display());
+    let as_root =
+        format!("{no_credentials} export ROOST_DATA_DIR='{}';", data_of(names[0]).display());
     let saved = parent.path().join("saved");
     let [save, restore] = ["backup", "restore"].map(|verb| format!("{verb} '{}'", saved.display()));
+
     let changed = run(&dir, "", "access user admin --new-password --force");
     assert!(changed.status.success(), "{changed:?}");
     fs::write(dir.join("login"), changed.stdout).unwrap();
     let saved = run(&dir, &as_root, &save);
     assert!(saved.status.success(), "{saved:?}");
+
     drop(nodes);
     for name in names {
         fs::remove_dir_all(data_of(name)).unwrap();
     }
     let _nodes = start();
-    let refused = eventually("a refusal", async || {
-        let said = text(&run(&dir, "", &restore).stderr);
-        said.contains("access.administrator").then_some(said)
+
+    let rejection = eventually("a refusal", async || {
+        let stderr = text(&run(&dir, "", &restore).stderr);
+        stderr.contains("access.administrator").then_some(stderr)
     });
-    assert!(refused.await.contains("root needs no login"));
+    assert!(rejection.await.contains("root needs no login"));
     let restored = run(&dir, &as_root, &restore);
     assert!(restored.status.success(), "{restored:?}");
     assert!(run(&dir, "", "get /a").status.success(), "the present password works again");

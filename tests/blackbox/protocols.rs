@@ -1,4 +1,4 @@
-//! A cluster of one node with the ZooKeeper and etcd listeners enabled.
+//! A single-node cluster with the ZooKeeper and etcd listeners enabled.
 
 use roost::client::ReadOptions;
 
@@ -44,14 +44,14 @@ impl TestNode {
         }
     }
 
-    /// Makes a backup and returns its file.
+    /// Makes a backup and returns its path.
     pub(crate) async fn back_up(&self) -> String {
         let file = self.cluster.dir.path().join("backup").display().to_string();
         let data_dir = self.cluster.nodes[0].data_dir().display().to_string();
 
         let env = [("ROOST_DATA_DIR", data_dir.as_str())];
-        let ran = roost_with(&self.shell.endpoints, &env, &["backup", &file]).await;
-        assert_eq!(ran.code, 0, "{ran:?}");
+        let result = roost_with(&self.shell.endpoints, &env, &["backup", &file]).await;
+        assert_eq!(result.code, 0, "{result:?}");
         file
     }
 }

@@ -1,4 +1,5 @@
-//! Properties of the answers to all requests. The fuzz target `eureka` includes this file and the files that it uses.
+//! Properties that the responses to every request must have. The `eureka` fuzz target includes this
+//! file and its dependencies.
 
 use std::sync::Arc;
 
@@ -8,32 +9,36 @@ use super::page::{self, Action, EurekaInstance};
 use super::request::wish;
 use crate::registry::Instance;
 
-/// Checks a request: the URL up to the first end of line, and the body behind it.
+/// Checks one request, given as the URL, a newline, and the body.
 pub(super) fn check(request: &[u8]) {
     let end = request.iter().position(|byte| *byte == b'\n').unwrap_or(request.len());
     let (url, body) = request.split_at(end);
     if let Ok(url) = std::str::from_utf8(url) {
         let path = url.split('?').next().unwrap_or_default();
         for method in ["GET", "PUT"] {
-            // Whether it asks for something does not matter here.
+            // This only checks that parsing does not panic.
             drop(wish(method, path));
         }
     }
-    let Some(shown) = registered(body) else { return };
-    let [json, xml] = [Format::Json, Format::Xml].map(|format| page::instance(&shown, format));
-    // An answer with one broken instance would be lost for all clients.
-    instance_in(xml.as_bytes()).unwrap_or_else(|why| panic!("{why}: {xml}"));
-    let again = registered(json.as_bytes()).unwrap_or_else(|| panic!("it is refused: {json}"));
-    assert_eq!(page::instance(&again, Format::Json), json, "a copy differs from its original");
-    let deleted = page::application("A", &[(Arc::new(shown), Action::Deleted)], Format::Xml);
+
+    let Some(listed) = registered(body) else { return };
+    let [json, xml] = [Format::Json, Format::Xml].map(|format| page::instance(&listed, format));
+    // A single malformed instance would make the whole response unreadable for every client.
+    instance_in(xml.as_bytes()).unwrap_or_else(|err| panic!("{err}: {xml}"));
+    let reparsed = registered(json.as_bytes()).unwrap_or_else(|| panic!("it is refused: {json}"));
+    assert_eq!(page::instance(&reparsed, Format::Json), json, "a copy differs from its original");
+
+    let deleted = page::application("A", &[(Arc::new(listed), Action::Deleted)], Format::Xml);
     assert!(deleted.contains("<actionType>DELETED</actionType>"), "{deleted}");
 }
 
-/// Returns the instance that others see after this registration, if it is valid.
+/// Returns the instance that other clients would see after the registration in `body`, or `None` if
+/// it is invalid.
 fn registered(body: &[u8]) -> Option<EurekaInstance> {
     let fields = instance_in(body).ok()?;
     let app = text_of(fields.get("app")?).into_owned();
     let (registration, timeout_ms) = wanted(app.trim(), &fields).ok()?;
+
     let instance = Instance {
         status: registration.status?,
         metadata: registration.metadata,

@@ -1,5 +1,5 @@
-//! The interface as clients meet it, over a cluster of one node in memory. Requests of Java's clients follow the sources of
-//! spring-cloud-netflix and Netflix/eureka.
+//! Tests the Eureka API as clients see it, against an in-memory single-node cluster. The requests
+//! of Java clients are modelled on the sources of spring-cloud-netflix and Netflix/eureka.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -20,15 +20,20 @@ use crate::tree::Tree;
 
 const JSON: (&str, &str) = ("accept", "application/json, application/*+json");
 
-/// A node with this interface and the HTTP interface.
+/// A node with both the Eureka API and the HTTP API.
 struct Bed {
     node: Node,
     eureka: Router,
     http: Router,
 }
 
-async fn ask(router: &Router, what: &str, headers: &[(&str, &str)], body: impl Into<Body>) -> Got {
-    Got::whole(send(router, "127.0.0.1", what, headers, body).await).await
+async fn ask(
+    router: &Router,
+    request_line: &str,
+    headers: &[(&str, &str)],
+    body: impl Into<Body>,
+) -> Got {
+    Got::whole(send(router, "127.0.0.1", request_line, headers, body).await).await
 }
 
 impl Bed {
@@ -42,12 +47,12 @@ impl Bed {
         Bed { eureka: EurekaServer::new(node.clone()).router(), http, node }
     }
 
-    async fn send(&self, what: &str, body: impl Into<Body>) -> Got {
-        ask(&self.eureka, what, &[JSON], body).await
+    async fn send(&self, request_line: &str, body: impl Into<Body>) -> Got {
+        ask(&self.eureka, request_line, &[JSON], body).await
     }
 
-    async fn status(&self, what: &str) -> u16 {
-        self.send(what, "").await.status
+    async fn status(&self, request_line: &str) -> u16 {
+        self.send(request_line, "").await.status
     }
 
     async fn register(&self, instance: &Value) -> u16 {
@@ -55,26 +60,29 @@ impl Bed {
         self.send(&url, json!({ "instance": instance }).to_string()).await.status
     }
 
-    async fn http(&self, what: &str, body: Value) -> Value {
+    async fn http(&self, request_line: &str, body: Value) -> Value {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let got = ask(&self.http, what, &[], body).await;
-        assert!(got.status < 300, "{what}: {}", got.text());
-        got.json()
+        let response = ask(&self.http, request_line, &[], body).await;
+        assert!(response.status < 300, "{request_line}: {}", response.text());
+        response.json()
     }
 
-    /// Returns the hash of a list, and its instances as `id action status`.
+    /// Returns the hash code of the list at `url`, and its instances formatted as
+    /// `id action status`.
     async fn listed(&self, url: &str) -> (String, Vec<String>) {
         let list = self.send(&format!("GET {url}"), "").await.json()["applications"].take();
         let apps = list["application"].as_array().unwrap().iter();
         let instances = apps.flat_map(|app| app["instance"].as_array().unwrap());
-        let text = |one: &Value, name: &str| one[name].as_str().unwrap().to_owned();
-        let line =
-            |one| [text(one, "instanceId"), text(one, "actionType"), text(one, "status")].join(" ");
+
+        let text = |value: &Value, name: &str| value[name].as_str().unwrap().to_owned();
+        let line = |value| {
+            [text(value, "instanceId"), text(value, "actionType"), text(value, "status")].join(" ")
+        };
         (text(&list, "apps__hashcode"), instances.map(line).collect())
     }
 }
 
-/// What Spring's client registers.
+/// Returns an instance as Spring's client registers it.
 fn spring(id: &str, port: u16, status: &str, dirty: u64) -> Value {
     json!({
         "instanceId": id, "app": "SHOP", "appGroupName": null, "ipAddr": "10.0.0.7", "sid": "na",
@@ -92,28 +100,32 @@ fn spring(id: &str, port: u16, status: &str, dirty: u64) -> Value {
 }
 
 #[tokio::test]
-async fn after_a_restart_a_heartbeat_tells_which_client_has_no_login() {
+async fn after_a_restart_a_heartbeat_identifies_an_unauthenticated_client() {
     let before = Bed::new().await;
     assert_eq!(before.register(&spring("a", 8080, "UP", 1_000)).await, 204);
-    let bed = Bed::over(Node::holding(Tree::clone(&before.node.local())).await);
-    let clients = async || bed.http("GET /v1/access/clients", Value::Null).await["clients"].clone();
+
+    let fixture = Bed::over(Node::holding(Tree::clone(&before.node.local())).await);
+    let clients =
+        async || fixture.http("GET /v1/access/clients", Value::Null).await["clients"].clone();
     assert_eq!(clients().await, json!([]));
+
     let heartbeat = "PUT /eureka/apps/SHOP/a?status=UP&lastDirtyTimestamp=1000";
-    assert_eq!(bed.status(heartbeat).await, 200);
+    assert_eq!(fixture.status(heartbeat).await, 200);
     assert_eq!(clients().await[0]["ephemerals"], json!(["/services/shop/providers/a"]));
 }
 
 #[tokio::test]
-async fn a_java_program_registers_renews_reads_and_leaves() {
-    let bed = Bed::new().await;
-    assert_eq!(bed.register(&spring("h1:shop:8080", 8080, "STARTING", 1_000)).await, 204);
-    assert_eq!(bed.register(&spring("h1:shop:8080", 8080, "UP", 2_000)).await, 204);
+async fn a_java_client_registers_renews_reads_and_deregisters() {
+    let fixture = Bed::new().await;
+    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "STARTING", 1_000)).await, 204);
+    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "UP", 2_000)).await, 204);
+
     let url = "/eureka/apps/SHOP/h1:shop:8080";
-    assert_eq!(bed.status(&format!("PUT {url}?status=UP&lastDirtyTimestamp=2000")).await, 200);
-    // The instance has changed, and its registration was lost.
-    assert_eq!(bed.status(&format!("PUT {url}?status=UP&lastDirtyTimestamp=2001")).await, 404);
+    assert_eq!(fixture.status(&format!("PUT {url}?status=UP&lastDirtyTimestamp=2000")).await, 200);
+    // A newer timestamp means that the instance has changed and its registration was lost.
+    assert_eq!(fixture.status(&format!("PUT {url}?status=UP&lastDirtyTimestamp=2001")).await, 404);
     let unknown = "PUT /eureka/apps/SHOP/other?status=UP&lastDirtyTimestamp=2000";
-    assert_eq!(bed.status(unknown).await, 404);
+    assert_eq!(fixture.status(unknown).await, 404);
 
     let up = ("UP_1_".to_owned(), vec!["h1:shop:8080 ADDED UP".to_owned()]);
     for list in [
@@ -123,17 +135,18 @@ async fn a_java_program_registers_renews_reads_and_leaves() {
         "/eureka/apps/delta",
         "/eureka/vips/SHOP",
     ] {
-        assert_eq!(bed.listed(list).await, up, "{list}");
+        assert_eq!(fixture.listed(list).await, up, "{list}");
     }
-    let one = bed.send(&format!("GET {url}"), "").await.json();
-    assert_eq!(one["instance"]["homePageUrl"], "http://h1:8080/");
-    assert_eq!(one["instance"]["leaseInfo"]["durationInSecs"], 90);
-    assert_eq!(bed.send("GET /eureka/instances/h1:shop:8080", "").await.json(), one);
-    let app = bed.send("GET /eureka/apps/shop", "").await.json();
-    assert_eq!(app["application"]["instance"][0], one["instance"]);
 
-    // What the HTTP interface shows.
-    let service = bed.http("GET /v1/services/shop", Value::Null).await;
+    let instance = fixture.send(&format!("GET {url}"), "").await.json();
+    assert_eq!(instance["instance"]["homePageUrl"], "http://h1:8080/");
+    assert_eq!(instance["instance"]["leaseInfo"]["durationInSecs"], 90);
+    assert_eq!(fixture.send("GET /eureka/instances/h1:shop:8080", "").await.json(), instance);
+    let app = fixture.send("GET /eureka/apps/shop", "").await.json();
+    assert_eq!(app["application"]["instance"][0], instance["instance"]);
+
+    // The HTTP API shows the same instance.
+    let service = fixture.http("GET /v1/services/shop", Value::Null).await;
     let provider = &service["providers"][0];
     assert_eq!(
         (&provider["host"], &provider["port"], &provider["status"]),
@@ -141,21 +154,22 @@ async fn a_java_program_registers_renews_reads_and_leaves() {
     );
     assert_eq!(provider["metadata"]["management.port"], "8080");
 
-    assert_eq!(bed.register(&spring("h1:shop:8080", 8080, "DOWN", 3_000)).await, 204);
-    assert_eq!(bed.listed("/eureka/apps/").await.0, "DOWN_1_");
-    assert_eq!(bed.status(&format!("DELETE {url}")).await, 200);
-    assert_eq!(bed.listed("/eureka/apps/").await, (String::new(), Vec::new()));
-    assert_eq!(bed.listed("/eureka/apps/delta").await.1, ["h1:shop:8080 DELETED DOWN"]);
-    for what in ["DELETE", "PUT", "GET"] {
-        assert_eq!(bed.status(&format!("{what} {url}")).await, 404, "{what}");
+    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "DOWN", 3_000)).await, 204);
+    assert_eq!(fixture.listed("/eureka/apps/").await.0, "DOWN_1_");
+    assert_eq!(fixture.status(&format!("DELETE {url}")).await, 200);
+    assert_eq!(fixture.listed("/eureka/apps/").await, (String::new(), Vec::new()));
+    assert_eq!(fixture.listed("/eureka/apps/delta").await.1, ["h1:shop:8080 DELETED DOWN"]);
+    for method in ["DELETE", "PUT", "GET"] {
+        assert_eq!(fixture.status(&format!("{method} {url}")).await, 404, "{method}");
     }
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
-/// What the serializer of Netflix's own client writes, which differs from Spring's in the types of some fields.
+/// Uses the output of Netflix's own serializer, which differs from Spring's in the types of some
+/// fields.
 #[tokio::test]
-async fn the_client_of_netflix_registers_and_changes_its_instance() {
-    let bed = Bed::new().await;
+async fn the_netflix_client_registers_and_changes_its_instance() {
+    let fixture = Bed::new().await;
     let amazon = json!({
         "instanceId": "i-7", "hostName": "ec2-1.example", "app": "BILLING", "ipAddr": "10.0.0.8", "status": "UP",
         "overriddenStatus": "UNKNOWN", "port": {"$": 7001, "@enabled": "true"}, "securePort": {"$": 7002, "@enabled": "false"},
@@ -167,260 +181,292 @@ async fn the_client_of_netflix_registers_and_changes_its_instance() {
         "vipAddress": "billing:7001,billing", "isCoordinatingDiscoveryServer": "false",
         "lastUpdatedTimestamp": "1797730000000", "lastDirtyTimestamp": "1797730000123",
     });
-    assert_eq!(bed.register(&amazon).await, 204);
+    assert_eq!(fixture.register(&amazon).await, 204);
+
     let url = "/eureka/v2/apps/BILLING/i-7";
-    for what in [
+    for request_line in [
         format!("PUT {url}?status=UP&lastDirtyTimestamp=1797730000123&overriddenstatus=UNKNOWN"),
         format!("PUT {url}/status?value=OUT_OF_SERVICE&lastDirtyTimestamp=1797730000123"),
         format!("DELETE {url}/status?lastDirtyTimestamp=1797730000123"),
         format!("PUT {url}/metadata?zone=a"),
     ] {
-        let got = bed.send(&what, "").await;
-        assert_eq!((got.status, got.text()), (200, ""), "{what}");
+        let response = fixture.send(&request_line, "").await;
+        assert_eq!((response.status, response.text()), (200, ""), "{request_line}");
     }
+
     let mut expected = amazon;
     expected["metadata"] = json!({"zone": "a"});
-    let one = bed.send(&format!("GET {url}"), "").await.json()["instance"].take();
+    let instance = fixture.send(&format!("GET {url}"), "").await.json()["instance"].take();
     for (name, value) in expected.as_object().unwrap() {
         if !["leaseInfo", "lastUpdatedTimestamp"].contains(&name.as_str()) {
-            assert_eq!(&one[name], value, "{name}");
+            assert_eq!(&instance[name], value, "{name}");
         }
     }
-    assert_eq!(bed.listed("/eureka/v2/vips/billing").await.1, ["i-7 ADDED UP"]);
-    bed.node.stop().await;
+    assert_eq!(fixture.listed("/eureka/v2/vips/billing").await.1, ["i-7 ADDED UP"]);
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn java_clients_see_the_status_of_a_refusal_because_it_has_no_body() {
-    let bed = Bed::new().await;
-    for what in [
+async fn a_404_has_no_body_so_that_java_clients_see_its_status() {
+    let fixture = Bed::new().await;
+    for request_line in [
         "PUT /eureka/apps/SHOP/i",
         "GET /eureka/apps/SHOP/i",
         "GET /eureka/apps/SHOP",
         "GET /eureka/instances/i",
     ] {
-        let got = bed.send(what, "").await;
-        assert_eq!((got.status, got.text()), (404, ""), "{what}");
-        assert!(!got.headers["roost-reason"].is_empty(), "{what}");
+        let response = fixture.send(request_line, "").await;
+        assert_eq!((response.status, response.text()), (404, ""), "{request_line}");
+        assert!(!response.headers["roost-reason"].is_empty(), "{request_line}");
     }
-    let got = bed.send("POST /eureka/apps/SHOP", "{}").await;
-    assert!(got.status == 400 && got.text().contains("no instance"), "{}", got.text());
-    bed.node.stop().await;
+
+    let response = fixture.send("POST /eureka/apps/SHOP", "{}").await;
+    assert!(
+        response.status == 400 && response.text().contains("no instance"),
+        "{}",
+        response.text()
+    );
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn an_empty_answer_names_the_type_that_the_client_accepts() {
-    let bed = Bed::new().await;
+async fn an_empty_response_has_the_content_type_that_the_client_accepts() {
+    let fixture = Bed::new().await;
     let body = json!({ "instance": spring("i", 8080, "UP", 1) }).to_string();
+
     for (headers, content_type) in [(&[JSON][..], "application/json"), (&[], "application/xml")] {
-        for (what, status) in [
+        for (request_line, status) in [
             ("POST /eureka/apps/SHOP", 204),
             ("PUT /eureka/apps/SHOP/i", 200),
             ("PUT /eureka/apps/SHOP/i/metadata?zone=a", 200),
             ("DELETE /eureka/apps/SHOP/i", 200),
             ("PUT /eureka/apps/SHOP/i", 404),
         ] {
-            let got = ask(&bed.eureka, what, headers, body.clone()).await;
-            assert_eq!((got.status, got.text()), (status, ""), "{what}");
-            assert_eq!(got.headers["content-type"], content_type, "{what}");
+            let response = ask(&fixture.eureka, request_line, headers, body.clone()).await;
+            assert_eq!((response.status, response.text()), (status, ""), "{request_line}");
+            assert_eq!(response.headers["content-type"], content_type, "{request_line}");
         }
     }
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn instances_that_are_gone_come_last_in_a_delta() {
-    let bed = Bed::new().await;
-    let of = |app: &str, id: &str, port| {
+async fn deleted_instances_come_last_in_a_delta() {
+    let fixture = Bed::new().await;
+    let instance_of = |app: &str, id: &str, port| {
         let mut instance = spring(id, port, "UP", 1);
         instance["app"] = app.into();
         instance
     };
-    for instance in [of("A", "a1", 1), of("B", "b1", 2), of("B", "b2", 3), of("C", "c1", 4)] {
-        assert_eq!(bed.register(&instance).await, 204);
+    for instance in [
+        instance_of("A", "a1", 1),
+        instance_of("B", "b1", 2),
+        instance_of("B", "b2", 3),
+        instance_of("C", "c1", 4),
+    ] {
+        assert_eq!(fixture.register(&instance).await, 204);
     }
-    assert_eq!(bed.listed("/eureka/apps").await.0, "UP_4_");
+    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_4_");
+
     for url in ["A/a1", "B/b1"] {
-        assert_eq!(bed.status(&format!("DELETE /eureka/apps/{url}")).await, 200);
+        assert_eq!(fixture.status(&format!("DELETE /eureka/apps/{url}")).await, 200);
     }
+
     let expected = ["b2 ADDED UP", "b1 DELETED UP", "c1 ADDED UP", "a1 DELETED UP"];
-    let (hash, delta) = bed.listed("/eureka/apps/delta").await;
+    let (hash, delta) = fixture.listed("/eureka/apps/delta").await;
     assert_eq!((hash.as_str(), delta), ("UP_2_", expected.map(str::to_owned).to_vec()));
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn instances_from_everywhere_are_in_one_list() {
-    let bed = Bed::new().await;
-    let session = bed.http("POST /v1/sessions", json!({"timeout_ms": 30_000})).await;
+async fn instances_of_all_protocols_are_in_one_list() {
+    let fixture = Bed::new().await;
+    let session = fixture.http("POST /v1/sessions", json!({"timeout_ms": 30_000})).await;
     let token = session["token"].as_str().unwrap();
     let provider = json!({"host": "10.0.0.5", "port": 80, "metadata": {"zone": "a"}}).to_string();
     let headers = [("roost-session", token)];
-    let got = ask(&bed.http, "POST /v1/services/Shop/providers", &headers, provider).await;
-    assert!(got.status < 300, "{}", got.text());
-    assert_eq!(bed.register(&spring("h1:shop:8080", 8080, "UP", 1)).await, 204);
+    let response = ask(&fixture.http, "POST /v1/services/Shop/providers", &headers, provider).await;
+    assert!(response.status < 300, "{}", response.text());
+    assert_eq!(fixture.register(&spring("h1:shop:8080", 8080, "UP", 1)).await, 204);
 
-    let (hash, instances) = bed.listed("/eureka/apps").await;
+    let (hash, instances) = fixture.listed("/eureka/apps").await;
     assert_eq!((hash.as_str(), instances.len()), ("UP_2_", 2));
-    let one = bed.send("GET /eureka/apps/SHOP/10.0.0.5:80", "").await.json();
+    let instance = fixture.send("GET /eureka/apps/SHOP/10.0.0.5:80", "").await.json();
     assert_eq!(
-        (&one["instance"]["vipAddress"], &one["instance"]["metadata"]),
+        (&instance["instance"]["vipAddress"], &instance["instance"]["metadata"]),
         (&json!("Shop"), &json!({"zone": "a"}))
     );
-    // Its session belongs to another client.
-    for what in ["PUT", "DELETE"] {
-        assert_eq!(bed.status(&format!("{what} /eureka/apps/SHOP/10.0.0.5:80")).await, 404);
+
+    // A Eureka client cannot renew or cancel it, because its session belongs to another client.
+    for method in ["PUT", "DELETE"] {
+        assert_eq!(fixture.status(&format!("{method} /eureka/apps/SHOP/10.0.0.5:80")).await, 404);
     }
-    let xml = ask(&bed.eureka, "GET /eureka/apps/SHOP/10.0.0.5:80", &[], "").await;
+
+    let xml = ask(&fixture.eureka, "GET /eureka/apps/SHOP/10.0.0.5:80", &[], "").await;
     assert!(xml.text().starts_with("<instance>"), "{}", xml.text());
     assert_eq!(xml.headers["content-type"], "application/xml");
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn containers_with_the_same_ip_address_are_told_apart_by_their_host_names() {
-    let bed = Bed::new().await;
+    let fixture = Bed::new().await;
     for (id, host) in [("a", "h1"), ("b", "h2"), ("c", "h2")] {
         let mut instance = spring(id, 8080, "UP", 1);
         instance["hostName"] = host.into();
-        assert_eq!(bed.register(&instance).await, 204);
+        assert_eq!(fixture.register(&instance).await, 204);
     }
-    // `b` is an earlier run of `c`.
-    assert_eq!(bed.listed("/eureka/apps").await.1, ["a ADDED UP", "c ADDED UP"]);
-    bed.node.stop().await;
+
+    // `b` has the same host name as `c`, so it counts as an earlier run of it.
+    assert_eq!(fixture.listed("/eureka/apps").await.1, ["a ADDED UP", "c ADDED UP"]);
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_status_that_a_client_sets_is_an_override() {
-    let bed = Bed::new().await;
+    let fixture = Bed::new().await;
     let instance = spring("i", 8080, "UP", 1);
-    assert_eq!(bed.register(&instance).await, 204);
+    assert_eq!(fixture.register(&instance).await, 204);
+
     let url = "/eureka/apps/SHOP/i/status";
     assert_eq!(
-        bed.status(&format!("PUT {url}?value=OUT_OF_SERVICE&lastDirtyTimestamp=1")).await,
+        fixture.status(&format!("PUT {url}?value=OUT_OF_SERVICE&lastDirtyTimestamp=1")).await,
         200
     );
-    let one = bed.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
+    let listed = fixture.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
     assert_eq!(
-        (&one["status"], &one["overriddenStatus"]),
+        (&listed["status"], &listed["overriddenStatus"]),
         (&json!("OUT_OF_SERVICE"), &json!("OUT_OF_SERVICE"))
     );
     assert_eq!(
-        bed.http("GET /v1/services/shop", Value::Null).await["providers"][0]["status"],
+        fixture.http("GET /v1/services/shop", Value::Null).await["providers"][0]["status"],
         "out_of_service"
     );
-    assert_eq!(bed.status(&format!("DELETE {url}?lastDirtyTimestamp=1")).await, 200);
-    assert_eq!(bed.listed("/eureka/apps").await.0, "UP_1_");
 
-    // It ends with the registration.
-    assert_eq!(bed.status(&format!("PUT {url}?value=DOWN")).await, 200);
-    assert_eq!(bed.status("DELETE /eureka/apps/SHOP/i").await, 200);
-    assert_eq!(bed.register(&instance).await, 204);
-    assert_eq!(bed.listed("/eureka/apps").await.0, "UP_1_");
-    assert_eq!(bed.status(&format!("PUT {url}?value=x")).await, 400);
-    assert_eq!(bed.status("PUT /eureka/apps/SHOP/other/status?value=DOWN").await, 404);
-    bed.node.stop().await;
+    assert_eq!(fixture.status(&format!("DELETE {url}?lastDirtyTimestamp=1")).await, 200);
+    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_1_");
+
+    // The override ends with the registration.
+    assert_eq!(fixture.status(&format!("PUT {url}?value=DOWN")).await, 200);
+    assert_eq!(fixture.status("DELETE /eureka/apps/SHOP/i").await, 200);
+    assert_eq!(fixture.register(&instance).await, 204);
+    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_1_");
+
+    assert_eq!(fixture.status(&format!("PUT {url}?value=x")).await, 400);
+    assert_eq!(fixture.status("PUT /eureka/apps/SHOP/other/status?value=DOWN").await, 404);
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_program_that_starts_does_not_end_the_status_that_an_operator_has_set() {
-    let bed = Bed::new().await;
-    assert_eq!(bed.register(&spring("i", 8080, "UP", 1)).await, 204);
+async fn a_restarting_client_does_not_clear_an_operators_status_override() {
+    let fixture = Bed::new().await;
+    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
     let url = "/eureka/apps/SHOP/i/status";
-    assert_eq!(bed.status(&format!("PUT {url}?value=OUT_OF_SERVICE")).await, 200);
+    assert_eq!(fixture.status(&format!("PUT {url}?value=OUT_OF_SERVICE")).await, 200);
+
     for (dirty, own) in [(2, "STARTING"), (3, "UP")] {
-        assert_eq!(bed.register(&spring("i", 8080, own, dirty)).await, 204);
-        let one = bed.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
-        // The leader has had no time to correct anything.
-        assert_eq!(one["status"], "OUT_OF_SERVICE", "the program says {own}");
-        assert_eq!(one["lastDirtyTimestamp"], dirty.to_string());
+        assert_eq!(fixture.register(&spring("i", 8080, own, dirty)).await, 204);
+        let instance = fixture.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
+        // The override applies immediately, without waiting for the leader to correct the status.
+        assert_eq!(instance["status"], "OUT_OF_SERVICE", "the program says {own}");
+        assert_eq!(instance["lastDirtyTimestamp"], dirty.to_string());
     }
-    assert_eq!(bed.status(&format!("DELETE {url}")).await, 200);
-    assert_eq!(bed.listed("/eureka/apps").await.0, "UP_1_");
-    bed.node.stop().await;
+
+    assert_eq!(fixture.status(&format!("DELETE {url}")).await, 200);
+    assert_eq!(fixture.listed("/eureka/apps").await.0, "UP_1_");
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_changed_registration_keeps_its_session() {
-    let bed = Bed::new().await;
+    let fixture = Bed::new().await;
     let mut instance = spring("i", 8080, "UP", 1);
-    assert_eq!(bed.register(&instance).await, 204);
-    let sessions = || {
-        let tree = bed.node.local();
+    assert_eq!(fixture.register(&instance).await, 204);
+
+    let owner_and_zxid = || {
+        let tree = fixture.node.local();
         let znode = tree.get("/services/shop/providers/i").unwrap();
         (znode.ephemeral_owner().unwrap(), tree.zxid())
     };
-    let (first, zxid) = sessions();
-    assert_eq!(bed.register(&instance).await, 204);
-    assert_eq!(sessions(), (first, zxid), "the same registration is no write");
+    let (first, zxid) = owner_and_zxid();
+    assert_eq!(fixture.register(&instance).await, 204);
+    assert_eq!(owner_and_zxid(), (first, zxid), "the same registration is no write");
+
     instance["metadata"]["zone"] = "b".into();
-    assert_eq!(bed.register(&instance).await, 204);
-    assert_eq!(sessions().0, first);
-    assert_eq!(bed.status("PUT /eureka/apps/SHOP/i/metadata?zone=c&a+b=1").await, 200);
-    let one = bed.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
-    assert_eq!(one["metadata"], json!({"zone": "c", "a b": "1", "management.port": "8080"}));
+    assert_eq!(fixture.register(&instance).await, 204);
+    assert_eq!(owner_and_zxid().0, first);
+    assert_eq!(fixture.status("PUT /eureka/apps/SHOP/i/metadata?zone=c&a+b=1").await, 200);
+    let listed = fixture.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
+    assert_eq!(listed["metadata"], json!({"zone": "c", "a b": "1", "management.port": "8080"}));
 
     instance["leaseInfo"]["durationInSecs"] = 30.into();
-    assert_eq!(bed.register(&instance).await, 204);
-    assert_eq!(sessions().0, first);
-    assert_eq!(bed.node.local().session(first).unwrap().timeout_ms(), 30_000);
-    let one = bed.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
-    assert_eq!(one["leaseInfo"]["durationInSecs"], 30);
-    bed.node.stop().await;
+    assert_eq!(fixture.register(&instance).await, 204);
+    assert_eq!(owner_and_zxid().0, first);
+    assert_eq!(fixture.node.local().session(first).unwrap().timeout_ms(), 30_000);
+    let listed = fixture.send("GET /eureka/apps/SHOP/i", "").await.json()["instance"].take();
+    assert_eq!(listed["leaseInfo"]["durationInSecs"], 30);
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_know_does_not_say_that_an_instance_is_unknown() {
-    let bed = Bed::new().await;
-    assert_eq!(bed.register(&spring("i", 8080, "UP", 1)).await, 204);
-    bed.node.stop().await;
-    for what in ["PUT /eureka/apps/SHOP/other", "DELETE /eureka/apps/SHOP/other"] {
-        assert_eq!(bed.status(what).await, 503, "{what}");
+async fn a_stopped_node_responds_with_503_instead_of_404() {
+    let fixture = Bed::new().await;
+    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
+    fixture.node.stop().await;
+    for request_line in ["PUT /eureka/apps/SHOP/other", "DELETE /eureka/apps/SHOP/other"] {
+        assert_eq!(fixture.status(request_line).await, 503, "{request_line}");
     }
 }
 
 #[tokio::test]
-async fn an_unchanged_list_is_made_once_and_compressed_on_request() {
-    let bed = Bed::new().await;
-    assert_eq!(bed.register(&spring("i", 8080, "UP", 1)).await, 204);
-    assert_eq!(bed.register(&spring("j", 8081, "UP", 1)).await, 204);
-    let plain = bed.send("GET /eureka/apps", "").await;
+async fn an_unchanged_list_is_rendered_once_and_compressed_on_request() {
+    let fixture = Bed::new().await;
+    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
+    assert_eq!(fixture.register(&spring("j", 8081, "UP", 1)).await, 204);
+
+    let plain = fixture.send("GET /eureka/apps", "").await;
     assert_eq!(plain.headers.get("content-encoding"), None);
-    // Other writes do not concern the list.
-    bed.http("POST /v1/znodes/config", json!({"data": "x"})).await;
+
+    // An unrelated write does not change the list.
+    fixture.http("POST /v1/znodes/config", json!({"data": "x"})).await;
     let headers = [JSON, ("accept-encoding", "gzip, deflate")];
-    let packed = ask(&bed.eureka, "GET /eureka/apps", &headers, "").await;
-    assert_eq!(packed.headers["content-encoding"], "gzip");
-    let mut unpacked = Vec::new();
-    GzDecoder::new(&packed.body[..]).read_to_end(&mut unpacked).unwrap();
-    assert_eq!(unpacked, plain.body, "also the version is the same");
-    bed.node.stop().await;
+    let compressed = ask(&fixture.eureka, "GET /eureka/apps", &headers, "").await;
+    assert_eq!(compressed.headers["content-encoding"], "gzip");
+
+    let mut decompressed = Vec::new();
+    GzDecoder::new(&compressed.body[..]).read_to_end(&mut decompressed).unwrap();
+    assert_eq!(decompressed, plain.body, "also the version is the same");
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn clients_need_a_login_where_logins_are_required() {
-    let bed = Bed::new().await;
+async fn clients_need_credentials_when_authentication_is_required() {
+    let fixture = Bed::new().await;
     for (user, may) in [("admin", "administer"), ("shop", "register"), ("reader", "read")] {
-        bed.http(&format!("PUT /v1/access/users/{user}"), json!({"password": "a long password"}))
+        fixture
+            .http(&format!("PUT /v1/access/users/{user}"), json!({"password": "a long password"}))
             .await;
         let grant = json!({"may": may, "pattern": "/**", "to": [format!("user:{user}")]});
-        bed.http(&format!("PUT /v1/access/grants/{user}"), grant).await;
+        fixture.http(&format!("PUT /v1/access/grants/{user}"), grant).await;
     }
-    // `user:a long password`, as clients send what is in the URL.
-    let login = |user: &str| {
+
+    // Clients send the `user:password` from their URL as basic authentication.
+    let basic_auth = |user: &str| {
         use base64::prelude::{BASE64_STANDARD, Engine};
         format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:a long password")))
     };
-    let admin = login("admin");
+    let admin = basic_auth("admin");
     let headers = [("authorization", admin.as_str())];
-    let got = ask(&bed.http, "PUT /v1/access/logins", &headers, r#"{"required": true}"#).await;
-    assert_eq!(got.status, 200, "{}", got.text());
+    let response =
+        ask(&fixture.http, "PUT /v1/access/logins", &headers, r#"{"required": true}"#).await;
+    assert_eq!(response.status, 200, "{}", response.text());
 
-    let got = bed.send("GET /eureka/apps", "").await;
-    assert_eq!(got.status, 401);
-    assert!(got.headers["www-authenticate"].to_str().unwrap().starts_with("Basic"));
+    let response = fixture.send("GET /eureka/apps", "").await;
+    assert_eq!(response.status, 401);
+    assert!(response.headers["www-authenticate"].to_str().unwrap().starts_with("Basic"));
+
     let body = json!({"instance": spring("i", 8080, "UP", 1)}).to_string();
-    for (user, what, status) in [
+    for (user, request_line, status) in [
         ("reader", "POST /eureka/apps/SHOP", 403),
         ("shop", "POST /eureka/apps/SHOP", 204),
         ("reader", "PUT /eureka/apps/SHOP/i", 403),
@@ -431,55 +477,62 @@ async fn clients_need_a_login_where_logins_are_required() {
         ("nobody", "GET /eureka/apps/SHOP/i", 401),
         ("shop", "DELETE /eureka/apps/SHOP/i", 200),
     ] {
-        let login = login(user);
-        let headers = [("authorization", login.as_str()), JSON];
-        let got = ask(&bed.eureka, what, &headers, body.clone()).await;
-        assert_eq!(got.status, status, "{user}: {what}: {}", got.text());
+        let basic_auth = basic_auth(user);
+        let headers = [("authorization", basic_auth.as_str()), JSON];
+        let response = ask(&fixture.eureka, request_line, &headers, body.clone()).await;
+        assert_eq!(response.status, status, "{user}: {request_line}: {}", response.text());
     }
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_session_that_has_more_than_an_instance_does_not_end_with_it() {
-    let bed = Bed::new().await;
-    let session = bed.http("POST /v1/sessions", json!({"timeout_ms": 30_000})).await;
+async fn cancelling_an_instance_does_not_close_a_session_that_holds_more() {
+    let fixture = Bed::new().await;
+    let session = fixture.http("POST /v1/sessions", json!({"timeout_ms": 30_000})).await;
     let headers = [("roost-session", session["token"].as_str().unwrap())];
-    // A client that may register in this service can write such metadata into the registrations of others.
-    let own = r#"{"hostName":"h1","dataCenter":"MyOwn"}"#;
-    for (service, metadata) in [("shop", json!({"eureka-instance": own})), ("other", json!({}))] {
+
+    // Any client that may register in this service can add such metadata to other clients'
+    // registrations.
+    let eureka_metadata = r#"{"hostName":"h1","dataCenter":"MyOwn"}"#;
+    for (service, metadata) in
+        [("shop", json!({"eureka-instance": eureka_metadata})), ("other", json!({}))]
+    {
         let provider = json!({"id": "i", "host": "10.0.0.5", "port": 80, "metadata": metadata});
-        let what = format!("POST /v1/services/{service}/providers");
-        let got = ask(&bed.http, &what, &headers, provider.to_string()).await;
-        assert!(got.status < 300, "{}", got.text());
+        let request_line = format!("POST /v1/services/{service}/providers");
+        let response = ask(&fixture.http, &request_line, &headers, provider.to_string()).await;
+        assert!(response.status < 300, "{}", response.text());
     }
-    assert_eq!(bed.status("DELETE /eureka/apps/SHOP/i").await, 404);
-    assert!(bed.node.local().get("/services/other/providers/i").is_some());
-    bed.node.stop().await;
+
+    assert_eq!(fixture.status("DELETE /eureka/apps/SHOP/i").await, 404);
+    assert!(fixture.node.local().get("/services/other/providers/i").is_some());
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
-async fn an_instance_leaves_only_if_its_access_control_list_permits_it() {
-    let bed = Bed::new().await;
-    assert_eq!(bed.register(&spring("i", 8080, "UP", 1)).await, 204);
+async fn an_instance_is_cancelled_only_if_its_access_control_list_permits_it() {
+    let fixture = Bed::new().await;
+    assert_eq!(fixture.register(&spring("i", 8080, "UP", 1)).await, 204);
+
     let acl = |perms: &str| json!({"acl": [{"perms": perms, "scheme": "world", "id": "anyone"}]});
-    for (perms, status, left) in [("cra", 403, 1), ("cdrwa", 200, 0)] {
-        bed.http("PUT /v1/acl/services/shop/providers", acl(perms)).await;
-        assert_eq!(bed.status("DELETE /eureka/apps/SHOP/i").await, status, "{perms}");
-        assert_eq!(bed.node.local().session_count(), left, "{perms}");
+    for (perms, status, remaining) in [("cra", 403, 1), ("cdrwa", 200, 0)] {
+        fixture.http("PUT /v1/acl/services/shop/providers", acl(perms)).await;
+        assert_eq!(fixture.status("DELETE /eureka/apps/SHOP/i").await, status, "{perms}");
+        assert_eq!(fixture.node.local().session_count(), remaining, "{perms}");
     }
-    bed.node.stop().await;
+    fixture.node.stop().await;
 }
 
 #[tokio::test]
 async fn a_web_page_cannot_change_the_registry() {
-    let bed = Bed::new().await;
+    let fixture = Bed::new().await;
     let body = json!({ "instance": spring("i", 8080, "UP", 1) }).to_string();
-    // Browsers send such a request without asking the server first.
+
+    // Browsers send this kind of request without a CORS preflight.
     let page = [("origin", "http://elsewhere.example"), ("content-type", "text/plain")];
-    let got = ask(&bed.eureka, "POST /eureka/apps/SHOP", &page, body).await;
-    assert_eq!(got.status, 403, "{}", got.text());
-    assert_eq!(bed.status("GET /eureka/apps/SHOP/i").await, 404);
-    bed.node.stop().await;
+    let response = ask(&fixture.eureka, "POST /eureka/apps/SHOP", &page, body).await;
+    assert_eq!(response.status, 403, "{}", response.text());
+    assert_eq!(fixture.status("GET /eureka/apps/SHOP/i").await, 404);
+    fixture.node.stop().await;
 }
 
 fn any_json() -> impl Strategy<Value = Value> {
@@ -491,6 +544,7 @@ fn any_json() -> impl Strategy<Value = Value> {
         prop::sample::select(vec!["UP", "8080", "10.0.0.7", "MyOwn", "", "/", "..", "0", "-1"])
             .prop_map(Value::from),
     ];
+
     leaf.prop_recursive(3, 16, 4, |inner| {
         let name = prop::sample::select(vec![
             "$",
@@ -512,7 +566,7 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn what_is_registered_can_be_read_in_both_formats(
+    fn a_registration_can_be_read_in_both_formats(
         changes in prop::collection::vec((0_usize..40, any_json()), 0..4),
         url in "/eureka/(v2/)?(apps|vips)[ -~]{0,12}",
     ) {
@@ -521,12 +575,12 @@ proptest! {
     }
 }
 
-/// Returns a registration in which some fields have other values.
+/// Returns a Spring instance in which `changes` replace some fields, selected by index.
 fn changed(changes: Vec<(usize, Value)>) -> Value {
     let mut instance = spring("i", 8080, "UP", 1);
     let names: Vec<String> = instance.as_object().unwrap().keys().cloned().collect();
-    for (at, value) in changes {
-        instance[&names[at % names.len()]] = value;
+    for (index, value) in changes {
+        instance[&names[index % names.len()]] = value;
     }
     instance
 }
@@ -534,7 +588,8 @@ fn changed(changes: Vec<(usize, Value)>) -> Value {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
-    /// Whatever a client sends, the node answers, and the lists stay readable in both formats.
+    /// Whatever a client sends, the node responds without a server error, and the lists stay
+    /// readable in both formats.
     #[test]
     fn no_request_harms_others(
         changes in prop::collection::vec((0_usize..40, any_json()), 0..4),
@@ -543,11 +598,12 @@ proptest! {
     ) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let bed = Bed::new().await;
+            let fixture = Bed::new().await;
             let body = json!({ "instance": changed(changes) }).to_string();
             let id: String = id.into_iter().collect();
             let id = percent_encoding::utf8_percent_encode(&id, percent_encoding::NON_ALPHANUMERIC).to_string();
-            for (what, body) in [
+
+            for (request_line, body) in [
                 ("POST /eureka/apps/SHOP".to_owned(), body.into_bytes()),
                 ("POST /eureka/apps/SHOP".to_owned(), raw),
                 (format!("PUT /eureka/apps/{id}/{id}?{id}&lastDirtyTimestamp={id}"), Vec::new()),
@@ -556,19 +612,20 @@ proptest! {
                 (format!("DELETE /eureka/apps/SHOP/{id}"), Vec::new()),
                 (format!("GET /eureka/vips/{id}"), Vec::new()),
             ] {
-                let got = bed.send(&what, body).await;
-                assert!(got.status < 500, "{what}: {} {}", got.status, got.text());
+                let response = fixture.send(&request_line, body).await;
+                assert!(response.status < 500, "{request_line}: {} {}", response.status, response.text());
             }
-            bed.listed("/eureka/apps").await;
-            let xml = ask(&bed.eureka, "GET /eureka/apps", &[], "").await;
-            roxmltree::Document::parse(xml.text()).unwrap_or_else(|why| panic!("{why}: {}", xml.text()));
-            bed.node.stop().await;
+
+            fixture.listed("/eureka/apps").await;
+            let xml = ask(&fixture.eureka, "GET /eureka/apps", &[], "").await;
+            roxmltree::Document::parse(xml.text()).unwrap_or_else(|err| panic!("{err}: {}", xml.text()));
+            fixture.node.stop().await;
         });
     }
 }
 
 #[tokio::test]
-async fn each_operation_needs_a_permission_and_tells_nothing_without_it() {
+async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
     let operations = include_str!("request.rs").matches(" => Wish::").count();
     let router = |node: &Node| EurekaServer::new(node.clone()).router();
     check_permissions("eureka", operations, router).await;

@@ -1,4 +1,5 @@
-//! Properties of all instances that clients register. The fuzz target `nacos` includes this file and the files that it uses.
+//! Properties that every registered instance must have. The `nacos` fuzz target includes this file
+//! and its dependencies.
 
 use serde_json::Value;
 
@@ -8,7 +9,7 @@ use super::name::ServiceName;
 use crate::api::callable_host;
 use crate::registry::{Health, Instance};
 
-/// Checks a registration: the name of the service up to the first end of line, and the JSON of the instance behind it.
+/// Checks one registration, given as the service name, a newline, and the instance as JSON.
 pub(super) fn check(request: &[u8]) {
     let Ok(text) = std::str::from_utf8(request) else { return };
     let (name, fields) = text.split_once('\n').unwrap_or((text, "{}"));
@@ -17,14 +18,16 @@ pub(super) fn check(request: &[u8]) {
     else {
         return;
     };
+
     let Some(json) = listed(&name, &fields) else { return };
-    // A client would lose the whole list of the service if one instance were malformed.
-    let again: Value = serde_json::from_str(&json).unwrap_or_else(|why| panic!("{why}: {json}"));
-    let again = again.as_object().expect("it is an object");
-    assert_eq!(listed(&name, again), Some(json), "a copy differs from its original");
+    // A single malformed instance would make the service's whole list unreadable for a client.
+    let reparsed: Value = serde_json::from_str(&json).unwrap_or_else(|err| panic!("{err}: {json}"));
+    let reparsed = reparsed.as_object().expect("it is an object");
+    assert_eq!(listed(&name, reparsed), Some(json), "a copy differs from its original");
 }
 
-/// Returns the instance that others see after this registration. `None` if it is refused, or gets no traffic.
+/// Returns the JSON that other clients would see after this registration, or `None` if it is
+/// rejected or gets no traffic.
 fn listed(name: &ServiceName, fields: &Parameters) -> Option<String> {
     let registration = SentInstance::read(fields).ok()?.registration(name).ok()?;
     let host = callable_host(&registration.host).ok()?;
@@ -35,11 +38,12 @@ fn listed(name: &ServiceName, fields: &Parameters) -> Option<String> {
         group: registration.group,
         ..Instance::at("roost", &host, registration.port).ok()?
     };
-    let shown = NacosInstance::of(&name.service, &instance, None, Health::Healthy);
-    if !shown.is_listed {
+
+    let view = NacosInstance::of(&name.service, &instance, None, Health::Healthy);
+    if !view.is_listed {
         return None;
     }
-    Some(format!(r#"{{"healthy":{},{}"#, shown.is_ready, shown.json))
+    Some(format!(r#"{{"healthy":{},{}"#, view.is_ready, view.json))
 }
 
 #[cfg(test)]
@@ -48,7 +52,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_registered_can_be_read(
+        fn a_registration_can_be_read_back(
             name in "([A-Z]{1,3}@@)?[ -~]{1,8}",
             (ip, port, weight) in ("[a-z0-9.-]{1,12}|[ -~]{1,12}", 0_u32..70_000, -1.0_f64..20_000.0),
             (cluster, key, value) in ("[ -~]{0,8}", ".{0,8}", ".{0,8}"),

@@ -1,4 +1,4 @@
-//! Elections whose steps the server does.
+//! Tests the Election service, in which the server runs the election recipe.
 
 use axum::Router;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use super::{CLIENT, base64, done, served};
 use crate::http_server::testing::Call;
 use crate::node::Node;
 
-/// Becomes a candidate with this lease, and wins. Returns the key of the leader.
+/// Campaigns with `lease` and wins. Returns the leader key.
 async fn campaign(router: &Router, lease: i64, value: &str) -> Value {
     let campaign = json!({"name": base64("job"), "lease": lease, "value": base64(value)});
     done(router, "election/campaign", campaign).await["leader"].clone()
@@ -23,17 +23,17 @@ async fn leader(router: &Router) -> Value {
     done(router, "election/leader", json!({"name": base64("job")})).await["kv"].clone()
 }
 
-/// Returns a node's interface with leases of these numbers.
-async fn with_leases(numbers: &[i64]) -> Router {
+/// Starts a node, grants leases with the given `ids`, and returns its router.
+async fn with_leases(ids: &[i64]) -> Router {
     let router = served(&Node::in_memory().await);
-    for number in numbers {
-        done(&router, "lease/grant", json!({"TTL": 60, "ID": number})).await;
+    for id in ids {
+        done(&router, "lease/grant", json!({"TTL": 60, "ID": id})).await;
     }
     router
 }
 
 #[tokio::test]
-async fn a_candidate_that_returns_is_noticed_only_with_a_new_value() {
+async fn a_repeated_campaign_updates_the_key_only_if_the_value_changes() {
     let router = with_leases(&[5]).await;
     let mut versions = Vec::new();
     for value in ["a", "a", "b"] {
@@ -42,41 +42,45 @@ async fn a_candidate_that_returns_is_noticed_only_with_a_new_value() {
         assert_eq!(leader["create_revision"], won["rev"]);
         versions.push(leader["version"].clone());
     }
+
     assert_eq!(versions, ["1", "1", "2"]);
 }
 
 #[tokio::test]
-async fn a_leader_that_does_not_name_its_lease_keeps_it() {
+async fn a_proclaim_without_a_lease_keeps_the_leaders_lease() {
     let router = with_leases(&[5]).await;
-    let mut own = campaign(&router, 5, "a").await;
-    own.as_object_mut().unwrap().remove("lease");
-    proclaim(&router, &own, "b").await;
+    let mut leader_key = campaign(&router, 5, "a").await;
+    leader_key.as_object_mut().unwrap().remove("lease");
+
+    proclaim(&router, &leader_key, "b").await;
     let leader = leader(&router).await;
     assert_eq!((&leader["value"], &leader["lease"]), (&json!(base64("b")), &json!("5")));
 }
 
-/// Returns the next value that an observer hears of.
+/// Returns the next value that `observer` receives.
 async fn hear(observer: &mut Call) -> Bytes {
-    let answer: LeaderResponse = observer.next().await.unwrap();
-    answer.kv.unwrap().value
+    let response: LeaderResponse = observer.next().await.unwrap();
+    response.kv.unwrap().value
 }
 
 #[tokio::test]
-async fn who_observes_an_election_hears_of_each_value() {
+async fn an_observer_receives_every_value() {
     let router = with_leases(&[5, 6]).await;
     let mut observer = Call::new(&router, CLIENT, "/v3electionpb.Election/Observe").await;
     observer.send(&LeaderRequest { name: Bytes::from("job") });
-    let mut heard = Vec::new();
+
+    let mut received = Vec::new();
     for (lease, first, more) in [(5, "a", ["b", "c"]), (6, "d", ["e", "f"])] {
-        let own = campaign(&router, lease, first).await;
-        heard.push(hear(&mut observer).await);
+        let leader_key = campaign(&router, lease, first).await;
+        received.push(hear(&mut observer).await);
         for value in more {
-            proclaim(&router, &own, value).await;
+            proclaim(&router, &leader_key, value).await;
         }
         for _ in more {
-            heard.push(hear(&mut observer).await);
+            received.push(hear(&mut observer).await);
         }
-        done(&router, "election/resign", json!({"leader": own})).await;
+        done(&router, "election/resign", json!({"leader": leader_key})).await;
     }
-    assert_eq!(heard, ["a", "b", "c", "d", "e", "f"]);
+
+    assert_eq!(received, ["a", "b", "c", "d", "e", "f"]);
 }

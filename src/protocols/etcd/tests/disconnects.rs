@@ -1,4 +1,4 @@
-//! What a closed connection means for the leases that it has kept alive.
+//! Tests what happens to leases when the connection that kept them alive is closed.
 
 use axum::Extension;
 use serde_json::json;
@@ -7,8 +7,8 @@ use super::{CLIENT, base64, done, served};
 use crate::http_server::Presence;
 use crate::node::Node;
 
-/// Lets both instances of a service stop sending heartbeats in turn. Returns whether
-/// removal protection keeps the second one.
+/// Stops the heartbeats of a service's two instances, one after the other. Returns whether removal
+/// protection holds the second one.
 async fn is_last_instance_protected(closes_connection: bool) -> bool {
     let node = Node::in_memory().await;
     let presence = Presence::default();

@@ -1,4 +1,4 @@
-//! Health checks, the variants of the JSON gateway, and prefixes without a trailing slash.
+//! Tests health checks, the variants of the JSON gateway, and prefixes without a trailing slash.
 
 use axum::Router;
 use futures::StreamExt;
@@ -12,8 +12,8 @@ use crate::http_server::testing::{Got, send};
 use crate::node::Node;
 
 async fn get(router: &Router, path: &str) -> (u16, String) {
-    let got = Got::whole(send(router, CLIENT, &format!("GET {path}"), &[], "").await).await;
-    (got.status, got.text().to_owned())
+    let response = Got::whole(send(router, CLIENT, &format!("GET {path}"), &[], "").await).await;
+    (response.status, response.text().to_owned())
 }
 
 #[tokio::test]
@@ -65,9 +65,10 @@ async fn one_json_body_can_renew_several_leases_under_either_prefix() {
     for prefix in ["v3", "v3beta"] {
         let request = format!("POST /{prefix}/lease/keepalive");
         let body = "{\"ID\":6}\n{\"ID\":5}{\"ID\":7}";
-        let got = Got::whole(send(&router, CLIENT, &request, &[], body).await).await;
+        let response = Got::whole(send(&router, CLIENT, &request, &[], body).await).await;
 
-        let lines = got.text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let lines =
+            response.text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let results = lines.map(|line| json!([line["result"]["ID"], line["result"]["TTL"]]));
         assert_eq!(Value::from_iter(results), json!([["6", null], ["5", "60"], ["7", null]]));
     }

@@ -1,4 +1,5 @@
-//! Ranges, events and resumed watches describe the same history, including when keys are hidden.
+//! Tests that ranges, events and resumed watches all describe the same history, including when keys
+//! are hidden.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,8 @@ async fn delete(router: &Router, key: &str) {
     done(router, "kv/deleterange", json!({"key": base64(key)})).await;
 }
 
-/// Drains the instance with this key if it exists, or ends its drain.
+/// Starts a drain of the instance at `key`, or ends the drain if it has one. Does nothing if the
+/// instance does not exist.
 async fn toggle_drain(node: &Node, key: &str) {
     let path = ZnodePath::of_key(key.as_bytes()).unwrap();
     let tree = node.local();
@@ -43,11 +45,12 @@ async fn toggle_drain(node: &Node, key: &str) {
         return;
     }
 
-    if let Some((note, _)) = drain_of(&tree, &path) {
-        let end = Op::Delete { path: note, version: None };
+    if let Some((record_path, _)) = drain_of(&tree, &path) {
+        let end = Op::Delete { path: record_path, version: None };
         node.submit(Request::new(SessionId::NONE, vec![on_behalf()], end)).await.unwrap();
         return;
     }
+
     let leaving = Leaving {
         path,
         session: SessionId::NONE,
@@ -59,7 +62,8 @@ async fn toggle_drain(node: &Node, key: &str) {
     node.instances().drain(&leaving).await.unwrap().unwrap();
 }
 
-/// Reads a range at a revision, or the current one for 0. Also returns the current revision.
+/// Reads `range` at `revision`, or at the current revision if that is 0. Also returns the current
+/// revision.
 async fn read(router: &Router, range: [&'static str; 2], revision: i64) -> (Contents, i64) {
     let [key, range_end] = range.map(Bytes::from);
     let request = RangeRequest { key, range_end, revision, ..Default::default() };
@@ -67,7 +71,7 @@ async fn read(router: &Router, range: [&'static str; 2], revision: i64) -> (Cont
     let headers = [("content-type", "application/grpc")];
     let response = send(router, CLIENT, "POST /etcdserverpb.KV/Range", &headers, body).await;
 
-    // A flag and a length precede the message.
+    // Skip the gRPC frame header: a flag and a length.
     let response = RangeResponse::decode(&Got::whole(response).await.body[5..]).unwrap();
     let contents = response.kvs.into_iter().map(|kv| (kv.key.clone(), kv)).collect();
     (contents, response.header.unwrap().revision)
@@ -93,6 +97,7 @@ async fn events_since(
     events
 }
 
+/// Applies `event` to `contents`, and returns the key's previous value.
 fn apply(contents: &mut Contents, event: &Event) -> Option<KeyValue> {
     let kv = event.kv.clone().unwrap();
     if event.r#type == DELETE {
@@ -106,8 +111,8 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
-/// Registers, drains and deletes instances at random. Returns the keys and the service after each
-/// step, with the revision.
+/// Registers, drains and deletes instances at random. Returns the revision, the keys and the
+/// service as they were before each step.
 async fn change_instances(node: &Node, router: &Router) -> Vec<(i64, Contents, Contents)> {
     done(router, "lease/grant", json!({"TTL": 600, "ID": LEASE})).await;
     let mut rng = StdRng::seed_from_u64(1);
@@ -169,7 +174,7 @@ async fn a_watch_reaches_the_current_state_from_every_revision_beyond_the_histor
     let router = served(&node);
     let states = change_instances(&node, &router).await;
 
-    // The node retains only what happens from here on.
+    // From here on, the node retains none of the history above.
     overflow_history(&node, "other").await;
     toggle_drain(&node, "service/shop/0").await;
     register(&router, "service/shop/1", 80).await;
@@ -192,7 +197,7 @@ async fn a_watch_reaches_the_current_state_from_every_revision_beyond_the_histor
     }
 }
 
-/// Registers and deletes so many instances of another service that earlier deletions are evicted.
+/// Registers and deletes enough instances of another service to evict all earlier deletions.
 async fn evict_deletions(node: &Node) {
     const KEY_BYTES: usize = 3_500;
     const BATCH: usize = 100;
@@ -228,12 +233,13 @@ async fn an_idle_watch_stays_resumable_after_a_drained_instance_is_forgotten() {
         assert!(watcher.watch_range(range, 0, false).await.created);
         watchers.push((range, watcher));
     }
+
     toggle_drain(&node, "service/shop/2").await;
     for (_, watcher) in &mut watchers {
         assert_eq!(watcher.next().await.events[0].r#type, DELETE);
     }
 
-    // The clients do not hear of this deletion, so their revision stays before it.
+    // The clients are not notified of this deletion, so their revision stays behind it.
     delete(&router, "service/shop/2").await;
     for (_, watcher) in &mut watchers {
         let response = tokio::select! {

@@ -1,4 +1,4 @@
-//! Watches that need more history than their node retains.
+//! Tests watches that need more history than their node retains.
 
 use serde_json::json;
 
@@ -32,7 +32,8 @@ fn delete_znode(tree: &mut Tree, path: &str) {
     testing::apply(tree, SessionId::NONE, Op::Delete { path: testing::path(path), version: None });
 }
 
-/// Watches `range` on a node that has the state `tree` but, as after a restart, no transactions.
+/// Watches `range` on a node that has the state `tree` but no transaction history, as after a
+/// restart.
 async fn resume_after_restart(tree: Tree, range: [&'static str; 2], start: i64) -> Watcher {
     let mut watcher = Watcher::new(&served(&Node::holding(tree).await)).await;
     assert!(watcher.watch_range(range, start, false).await.created);
@@ -100,7 +101,7 @@ async fn a_watch_catches_up_with_keys_that_changed_once() {
     put(&router, "a/4", "z").await;
     assert_eq!(watcher.events().await, [pair("a/4", "z")]);
 
-    // The previous values are gone.
+    // A watch with `prev_kv` cannot resume, because the previous values are gone.
     let mut with_prev_kv = Watcher::new(&router).await;
     assert!(with_prev_kv.watch(start, true).await.created);
     assert!(with_prev_kv.next().await.compact_revision > start);
@@ -136,8 +137,10 @@ async fn an_idle_watch_gets_every_recent_event_although_its_revision_is_old() {
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch(start, true).await.created);
     let events = watcher.next().await.events;
-    let values: Vec<_> =
-        events.into_iter().map(|it| [it.prev_kv.unwrap().value, it.kv.unwrap().value]).collect();
+    let values: Vec<_> = events
+        .into_iter()
+        .map(|event| [event.prev_kv.unwrap().value, event.kv.unwrap().value])
+        .collect();
     assert_eq!(values, [["0", "1"], ["1", "2"]]);
 }
 
@@ -175,7 +178,7 @@ async fn a_service_watch_catches_up_after_a_restart() {
 
 #[tokio::test]
 async fn a_service_watch_learns_of_the_last_instance_of_a_layout() {
-    // The remaining list has not changed, so nothing in the state points to the removal.
+    // The remaining instance list is unchanged, so nothing in the state reveals the removal.
     let value = endpoint(81);
     for replacement in [None, Some("not a registration")] {
         let mut tree = tree(&[("service/shop/1", Some(&value))]);

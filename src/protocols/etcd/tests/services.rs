@@ -1,4 +1,4 @@
-//! Registrations as services, and services as keys.
+//! Tests that etcd registrations appear as services, and that services appear as etcd keys.
 
 use ::base64::Engine;
 use ::base64::prelude::BASE64_STANDARD;
@@ -9,33 +9,36 @@ use crate::node::{Leaving, Node, Request, drain_of, on_behalf, testing};
 use crate::services::follow::{Selection, ServiceView};
 use crate::types::{Data, Op, SessionId, ZnodePath};
 
-/// Returns the addresses of a service as the registry shows them to clients of all protocols.
+/// Returns the addresses of a service as clients of every protocol see them.
 fn addresses(node: &Node, service: &str) -> Vec<String> {
     let tree = node.local();
     let view = ServiceView::of(&tree, &[], Selection::of("", service));
     let all = view.iter().flat_map(|view| view.instances().all);
-    all.map(|(one, _)| one.instance.addr()).collect()
+    all.map(|(listed, _)| listed.instance.addr()).collect()
 }
 
 #[tokio::test]
-async fn what_etcds_clients_register_is_a_service_and_a_lock_is_none() {
+async fn etcd_registrations_are_services_but_locks_are_not() {
     let node = Node::in_memory().await;
     let router = served(&node);
     let lease = done(&router, "lease/grant", json!({"TTL": 60})).await["ID"].clone();
-    let number = lease.as_str().unwrap();
+    let lease_id = lease.as_str().unwrap();
+
     let kratos = r#"{"id":"k1","endpoints":["http://10.0.0.9:80","grpc://10.0.0.9:90"]}"#;
     for (key, value) in [
         ("service/interactive/any", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#),
-        (&*format!("user.rpc/{number}"), "10.0.0.8:80"),
+        (&*format!("user.rpc/{lease_id}"), "10.0.0.8:80"),
         ("/microservices/shop/k1", kratos),
     ] {
         let put = json!({"key": base64(key), "value": base64(value), "lease": lease});
         done(&router, "kv/put", put).await;
     }
+
     for kind in ["lock/lock", "election/campaign"] {
         let request = json!({"name": base64(kind), "lease": lease, "value": base64("10.0.0.7:80")});
         done(&router, kind, request).await;
     }
+
     let names = |node: &Node| -> Vec<String> {
         let tree = node.local();
         let names = tree.services().named("", "", "").map(|(name, _)| name.to_owned());
@@ -44,36 +47,45 @@ async fn what_etcds_clients_register_is_a_service_and_a_lock_is_none() {
     assert_eq!(names(&node), ["interactive", "shop", "user.rpc"]);
     let found = names(&node).into_iter().map(|name| addresses(&node, &name).concat());
     assert_eq!(found.collect::<Vec<_>>(), ["10.0.0.7:80", "10.0.0.9:80", "10.0.0.8:80"]);
+
     let range = json!({"key": base64("roost/shop/"), "range_end": base64("roost/shop0")});
-    let shown = done(&router, "kv/range", range).await["kvs"][0]["value"].clone();
-    assert_eq!(shown, base64(r#"{"Op":0,"Addr":"10.0.0.9:90","Metadata":null}"#), "for gRPC");
+    let resolver_value = done(&router, "kv/range", range).await["kvs"][0]["value"].clone();
+    assert_eq!(
+        resolver_value,
+        base64(r#"{"Op":0,"Addr":"10.0.0.9:90","Metadata":null}"#),
+        "for gRPC"
+    );
+
     done(&router, "lease/revoke", json!({"ID": lease})).await;
     assert!(names(&node).is_empty());
 }
 
-/// Registers an instance as clients of other protocols do, or removes it.
+/// Registers an instance on `port` like a client of another protocol would, or removes it if `port`
+/// is `None`.
 async fn register(node: &Node, service: &str, port: Option<u16>) {
-    let at = testing::path(&format!("/services/{service}/providers/a"));
+    let path = testing::path(&format!("/services/{service}/providers/a"));
     let op = match port {
         Some(port) => {
             let data = json!({"host": "10.0.0.7", "port": port}).to_string();
-            Op::Multi(node.local().put_ops(&at, Data::new(data.as_bytes())))
+            Op::Multi(node.local().put_ops(&path, Data::new(data.as_bytes())))
         }
-        None => Op::Delete { path: at, version: None },
+        None => Op::Delete { path, version: None },
     };
     node.done(SessionId::NONE, op).await;
 }
 
 #[tokio::test]
-async fn a_drained_instance_disappears_for_clients_and_its_program_still_reads_it() {
+async fn a_drained_instance_disappears_for_clients_but_its_provider_can_still_read_it() {
     let node = Node::in_memory().await;
     let router = served(&node);
     let lease = done(&router, "lease/grant", json!({"TTL": 60})).await["ID"].clone();
     let (key, value) = ("service/shop/1", r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#);
     let put = json!({"key": base64(key), "value": base64(value), "lease": lease});
     done(&router, "kv/put", put.clone()).await;
+
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch_range(["service/shop/", "service/shop0"], 0, false).await.created);
+
     let leaving = Leaving {
         path: ZnodePath::of_key(key.as_bytes()).unwrap(),
         session: SessionId::NONE,
@@ -84,22 +96,28 @@ async fn a_drained_instance_disappears_for_clients_and_its_program_still_reads_i
     };
     node.instances().drain(&leaving).await.unwrap().unwrap();
     assert_eq!(watcher.events().await, [pair(key, "-")]);
+
     let all = json!({"key": base64("service/"), "range_end": base64("service0")});
     assert_eq!(done(&router, "kv/range", all.clone()).await["count"], Value::Null);
-    let alone = done(&router, "kv/range", json!({"key": base64(key)})).await;
-    assert_eq!(alone["kvs"][0]["value"], base64(value));
+    let single_key = done(&router, "kv/range", json!({"key": base64(key)})).await;
+    assert_eq!(single_key["kvs"][0]["value"], base64(value));
+
     let status = || {
         let tree = node.local();
         let view = ServiceView::of(&tree, &[], Selection::of("", "shop")).ok().unwrap();
         view.instances().all[0].0.instance.status.clone()
     };
     assert_eq!(status(), "draining");
-    // Its process registers again. The key stays hidden, so there is no event.
+
+    // The provider registers again. The key stays hidden, so there is no event.
     done(&router, "kv/put", put).await;
 
-    let (note, _) = drain_of(&node.local(), &leaving.path).unwrap();
-    let end =
-        Request::new(SessionId::NONE, vec![on_behalf()], Op::Delete { path: note, version: None });
+    let (record_path, _) = drain_of(&node.local(), &leaving.path).unwrap();
+    let end = Request::new(
+        SessionId::NONE,
+        vec![on_behalf()],
+        Op::Delete { path: record_path, version: None },
+    );
     node.submit(end).await.unwrap().result.unwrap();
     assert_eq!(watcher.events().await, [pair(key, value)]);
     assert_eq!(
@@ -114,7 +132,8 @@ async fn services_of_all_protocols_are_found_as_keys() {
     let router = served(&node);
     register(&node, "shop", Some(80)).await;
     register(&node, "shopping", Some(81)).await;
-    // As Go's resolver asks for `etcd:///roost/shop`.
+
+    // This is the range that Go's resolver requests for `etcd:///roost/shop`.
     let range = ["roost/shop", "roost/shoq"];
     let wanted = json!({"key": base64(range[0]), "range_end": base64(range[1])});
     let found = done(&router, "kv/range", wanted).await;
@@ -132,7 +151,8 @@ async fn services_of_all_protocols_are_found_as_keys() {
     assert_eq!(watcher.events().await, [pair(key, changed)]);
     register(&node, "shop", None).await;
     assert_eq!(watcher.events().await, [pair(key, "-")]);
-    // Who resumes learns what has gone meanwhile.
+
+    // A watch that resumes later learns about the deletion that it missed.
     let mut late = Watcher::new(&router).await;
     assert!(late.watch_range(range, next, false).await.created);
     assert_eq!(late.events().await, [pair(key, "-")]);
@@ -140,14 +160,14 @@ async fn services_of_all_protocols_are_found_as_keys() {
     let change = json!({"request_put": {"key": base64(key)}});
     let read = json!({"request_range": {"key": base64(key)}});
     let compare = json!([{"key": base64(key), "target": "CREATE"}]);
-    for (path, request, instead) in [
+    for (path, request, hint) in [
         ("kv/put", json!({"key": base64(key)}), "another prefix"),
         ("kv/txn", json!({"success": [change]}), "another prefix"),
         ("kv/txn", json!({"success": [read]}), "without a transaction"),
         ("kv/txn", json!({"compare": compare}), "without a transaction"),
     ] {
-        let (status, refused) = ask(&router, path, request).await;
-        assert!(status == 400 && refused["message"].as_str().unwrap().contains(instead));
+        let (status, error) = ask(&router, path, request).await;
+        assert!(status == 400 && error["message"].as_str().unwrap().contains(hint));
     }
 }
 
@@ -159,6 +179,7 @@ async fn an_instance_of_a_service_is_a_key_that_can_be_read_and_watched_alone() 
     let other = testing::path("/services/shop/providers/b");
     let data = Data::new(br#"{"host":"10.0.0.8","port":80}"#);
     node.done(SessionId::NONE, Op::Multi(node.local().put_ops(&other, data))).await;
+
     let key = "roost/shop/services/shop/providers/a";
     let found = done(&router, "kv/range", json!({"key": base64(key)})).await;
     assert_eq!((&found["count"], &found["kvs"][0]["key"]), (&json!("1"), &json!(base64(key))));
@@ -166,6 +187,7 @@ async fn an_instance_of_a_service_is_a_key_that_can_be_read_and_watched_alone() 
         let found = done(&router, "kv/range", json!({"key": base64(other)})).await;
         assert_eq!(found["count"], Value::Null, "{other}");
     }
+
     let next = found["header"]["revision"].as_str().unwrap().parse::<i64>().unwrap() + 1;
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch_range([key, ""], next, false).await.created);

@@ -1,4 +1,4 @@
-//! How long auth tokens stay valid.
+//! Tests how long auth tokens stay valid.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::types::{CreateMode, Data, Op, SessionId};
 /// Simulating the real TTL would take too long.
 const SHORT_TTL_MS: u64 = 10_000;
 
-/// Recreates the znode of a token with [`SHORT_TTL_MS`].
+/// Recreates the znode of `token` with a TTL of [`SHORT_TTL_MS`].
 async fn shorten(node: &Node, token: &str) {
     let path = testing::path(&format!("{TOKENS}/{}", node.access().id_of_token(token).unwrap()));
     let tree = node.local();
@@ -42,7 +42,7 @@ async fn authenticate(router: &Router, password: &str) -> String {
     response.await["token"].as_str().unwrap().to_owned()
 }
 
-/// Creates a token as `roost access token` does.
+/// Creates a token like `roost access token` does.
 async fn create_administered_token(node: &Node) -> String {
     let new = node.access().new_token();
     let path = testing::path(&format!("{TOKENS}/{}", new.id));

@@ -1,4 +1,4 @@
-//! The Watch service: progress, headers, filters, and how streams end.
+//! Tests the Watch service: progress notifications, headers, filters, and how streams end.
 
 use axum::Router;
 use axum::body::BodyDataStream;
@@ -32,7 +32,7 @@ impl Watcher {
     }
 }
 
-/// A watch over JSON, whose client can choose its headers.
+/// A watch over the JSON gateway, with custom request headers.
 struct JsonWatch(BodyDataStream);
 
 impl JsonWatch {
