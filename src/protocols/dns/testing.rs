@@ -1,4 +1,5 @@
-//! Properties of the answers to all queries. The fuzz target `dns` includes this file and the files that it uses.
+//! Invariants that must hold for any query. The `dns` fuzz target includes this file and the files
+//! that it uses.
 
 use std::net::IpAddr;
 
@@ -10,16 +11,19 @@ use super::answer::{
 use super::limits::DNS_UDP_BYTES_MAX;
 use crate::types::Zxid;
 
-/// Checks the answers to a query.
+/// Checks the invariants of the responses to `query`.
 pub(super) fn check(query: &[u8]) {
     let Ok(request) = Message::from_vec(query) else {
-        let answer = malformed(query);
-        assert!(answer.is_none_or(|answer| answer[..2] == query[..2] && answer[2] & 0x80 != 0));
+        let response = malformed(query);
+        assert!(
+            response.is_none_or(|response| response[..2] == query[..2] && response[2] & 0x80 != 0)
+        );
         return;
     };
     if !is_query(&request) {
         return;
     }
+
     let domain = check_domain("consul").expect("it is a domain");
     let zone = Zone { domain, datacenter: "dc1".to_owned(), ttl_s: 1, negative_ttl_s: 1 };
     let target = |port: u16| DnsTarget {
@@ -32,22 +36,25 @@ pub(super) fn check(query: &[u8]) {
         weight: u32::from(port),
         tags: [format!("v{}", port % 2)].into(),
     };
-    let found = match zone.wanted(&request).first() {
-        Some(one) if one.service.len() % 3 == 0 => Sought::Parent,
-        Some(one) if one.service.len() % 3 == 1 => Sought::Nothing,
+
+    let lookup = match zone.wanted(&request).first() {
+        Some(candidate) if candidate.service.len() % 3 == 0 => Sought::Parent,
+        Some(candidate) if candidate.service.len() % 3 == 1 => Sought::Nothing,
         _ => Sought::Service((1..=200).map(target).collect()),
     };
-    let answer = zone.answer(&request, Zxid(7), found);
+    let response = zone.answer(&request, Zxid(7), lookup);
+
     for transport in [Transport::Udp, Transport::Tcp] {
         let (bytes, is_truncated) =
-            encode(&request, &answer, transport).expect("an answer can be sent");
+            encode(&request, &response, transport).expect("an answer can be sent");
         let limit = if transport == Transport::Udp { DNS_UDP_BYTES_MAX } else { u16::MAX };
         assert!(bytes.len() <= usize::from(limit), "{}", bytes.len());
+
         let decoded = Message::from_vec(&bytes).expect("an answer can be read");
         assert_eq!(decoded.metadata.id, request.metadata.id);
         assert!(!is_query(&decoded));
-        let is_whole = decoded.answers.len() == answer.answers.len();
-        assert!(is_whole || is_truncated || transport == Transport::Tcp);
+        let is_complete = decoded.answers.len() == response.answers.len();
+        assert!(is_complete || is_truncated || transport == Transport::Tcp);
     }
 }
 
@@ -61,7 +68,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn each_query_gets_an_answer_that_can_be_read(
+        fn every_query_gets_a_decodable_response(
             labels in prop::collection::vec(
                 prop::sample::select(vec!["web", "_web", "_tcp", "v1", "service", "addr", "0a000007", "dc1", "dc", "Consul", "x"]),
                 0..6,
@@ -81,8 +88,8 @@ mod tests {
             }
             let mut bytes = request.to_vec().unwrap();
             check(&bytes);
-            for (at, byte) in changes {
-                *at.get_mut(&mut bytes) = byte;
+            for (index, byte) in changes {
+                *index.get_mut(&mut bytes) = byte;
                 check(&bytes);
             }
         }

@@ -1,4 +1,5 @@
-//! Properties of the transactions that clients send. The fuzz target `etcd` includes this file and the files that it uses.
+//! Invariants that must hold for any transaction request. The `etcd` fuzz target includes this file
+//! and the files that it uses.
 
 use prost::Message;
 
@@ -10,7 +11,8 @@ fn read(json: &[u8]) -> Result<TxnRequest, String> {
     Ok(TxnRequest::decode(&*messages[0]).expect("it was encoded here"))
 }
 
-/// Checks that a transaction is the same as Protobuf and as JSON, in whichever form it comes.
+/// Checks that `request`, whether it is protobuf or JSON, survives a round trip through both
+/// encodings.
 pub(super) fn check(request: &[u8]) {
     let encoded = Some(request).filter(|request| size::is_small(request));
     let decoded = encoded.and_then(|request| TxnRequest::decode(request).ok());
@@ -23,13 +25,16 @@ pub(super) fn check(request: &[u8]) {
 }
 
 #[test]
-fn a_transaction_is_the_same_in_both_forms() {
+fn transaction_round_trips_through_protobuf_and_json() {
     let txn = br#"{
         "compare": [{"key": "YQ==", "target": "MOD", "result": "GREATER", "mod_revision": "-7"}],
         "success": [{"requestPut": {"key": "YQ", "value": "Yg", "lease": 9}}, {"request_txn": {"failure": [{}]}}],
         "failure": [{"request_range": {"key": "YQ==", "sort_order": 9, "keysOnly": true}}]
     }"#;
     let encoded = read(txn).unwrap().encode_to_vec();
+
     check(txn);
-    (0..=encoded.len()).for_each(|length| check(&encoded[..length]));
+    for length in 0..=encoded.len() {
+        check(&encoded[..length]);
+    }
 }

@@ -22,7 +22,7 @@ pub(super) fn task(server: &ZkServer, channel: &mut Channel, request: Request) -
     };
 
     match request {
-        // ZooKeeper does not accept these as standalone requests from clients.
+        // Clients may not send a `check` outside a multi, or the server-internal `deleteContainer`.
         Request::Write(WriteOp::Check(_)) | Request::DeleteContainer(_) => {
             PendingWork::Last(Code::Unimplemented.number(), Response::Empty)
         }

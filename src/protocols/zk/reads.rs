@@ -1,4 +1,4 @@
-//! Answers reads: pure functions of the tree and the client's identity.
+//! Serves reads, as pure functions of the tree and the client's identities.
 
 use super::limits::ZK_MULTI_READ_BYTES_MAX;
 use crate::access::Right;
@@ -12,12 +12,12 @@ use crate::tree::{ClientView, Tree, permits};
 use crate::types::{Acl, AclId, Code, Perms, SessionId, ZnodePath};
 use crate::watch::WatchMode;
 
-/// The approximate size of a name in a list, bytes.
+/// The estimated size of a name in a list.
 const NAME_BYTES: usize = 64;
-/// The approximate size of a reply without data, bytes.
+/// The estimated size of a reply, apart from its data.
 const REPLY_BYTES: usize = 96;
 
-/// The client of a read.
+/// The session and identities on whose behalf a read runs.
 #[derive(Clone, Copy)]
 pub(super) struct Asker<'a> {
     pub(super) session: SessionId,
@@ -27,20 +27,22 @@ pub(super) struct Asker<'a> {
 }
 
 impl<'a> Asker<'a> {
-    pub(super) fn of(line: &'a Channel) -> Asker<'a> {
-        let curator_by_default = line.curator_by_default();
-        Asker { session: line.session(), authority: line.authority(), curator_by_default }
+    pub(super) fn of(channel: &'a Channel) -> Asker<'a> {
+        let curator_by_default = channel.curator_by_default();
+        Asker { session: channel.session(), authority: channel.authority(), curator_by_default }
     }
 
-    /// Returns what it sees at a path.
+    /// Returns the znode at `path` as this client sees it.
     pub(super) fn sees<'t>(&self, tree: &'t Tree, path: &str) -> Result<ClientView<'t>, Code> {
         tree.session_view(path, self.session, self.authority, self.curator_by_default)
     }
 }
 
+/// The body of a reply, which may borrow from the tree.
 pub(super) enum ReadResult<'a> {
     Response(Response),
-    /// The names of the children, and the stat if the client wants it. They are written without a copy.
+    /// The names of a znode's children, and its stat if requested. They are encoded straight from
+    /// the tree.
     Children {
         znode: ClientView<'a>,
         with_stat: bool,
@@ -54,7 +56,7 @@ impl From<Response> for ReadResult<'_> {
 }
 
 impl ReadResult<'_> {
-    /// Returns whether this has a list of names, which can be long.
+    /// Returns whether the body contains a list of names, which can be long.
     pub(super) fn is_list(&self) -> bool {
         let is_list = |result: &OpResult| matches!(result, OpResult::Children(_));
         match self {
@@ -78,116 +80,120 @@ impl ReadResult<'_> {
     }
 }
 
-/// Returns the answer to a read, or the number of its refusal.
+/// Executes a read. An error is the ZooKeeper error code.
 pub(super) fn answer<'a>(
     tree: &'a Tree,
-    asker: Asker<'_>,
+    requester: Asker<'_>,
     request: &Request,
 ) -> Result<ReadResult<'a>, i32> {
     let response = match request {
-        Request::Exists(wanted) => {
-            // Clients ask for the parents of znodes that they may read or register.
-            let is_on_the_way =
-                || tree.access().leads_to(asker.authority, &wanted.path, Right::Read);
-            match asker.sees(tree, &wanted.path) {
-                Err(Code::NoAuth) if is_on_the_way() => {
-                    let znode = tree.get(&wanted.path).ok_or(Code::NoNode.number())?;
-                    match permits(znode.acl(), asker.authority, Perms::READ) {
+        Request::Exists(body) => {
+            // Clients check the existence of the ancestors of the znodes that they may read or
+            // register, so allow that.
+            let is_ancestor =
+                || tree.access().leads_to(requester.authority, &body.path, Right::Read);
+            match requester.sees(tree, &body.path) {
+                Err(Code::NoAuth) if is_ancestor() => {
+                    let znode = tree.get(&body.path).ok_or(Code::NoNode.number())?;
+                    match permits(znode.acl(), requester.authority, Perms::READ) {
                         true => Response::Stat(znode.stat()),
                         false => return Err(Code::NoAuth.number()),
                     }
                 }
-                found => Response::Stat(found.map_err(Code::number)?.stat()),
+                result => Response::Stat(result.map_err(Code::number)?.stat()),
             }
         }
-        Request::Read(ReadOp::GetData(wanted)) => {
-            let found = asker.sees(tree, &wanted.path).map_err(Code::number)?;
-            let (data, stat) = found.read();
+        Request::Read(ReadOp::GetData(body)) => {
+            let result = requester.sees(tree, &body.path).map_err(Code::number)?;
+            let (data, stat) = result.read();
             Response::Data(DataStat { data, stat })
         }
         Request::Read(ReadOp::GetChildren(PathWatch { path, .. })) => {
-            let znode = asker.sees(tree, path).map_err(Code::number)?;
+            let znode = requester.sees(tree, path).map_err(Code::number)?;
             return Ok(ReadResult::Children { znode, with_stat: false });
         }
         Request::GetChildren2(PathWatch { path, .. }) => {
-            let znode = asker.sees(tree, path).map_err(Code::number)?;
+            let znode = requester.sees(tree, path).map_err(Code::number)?;
             return Ok(ReadResult::Children { znode, with_stat: true });
         }
         Request::GetAcl(path) => {
-            let visible = tree.visible_acl(path, asker.authority).map_err(Code::number)?;
+            let visible = tree.visible_acl(path, requester.authority).map_err(Code::number)?;
             let (mut acl, znode) = visible;
             if acl.is_empty() {
                 acl.push(Acl::everyone(Perms::ALL));
             }
             Response::Acl(AclStat { acl, stat: znode.stat() })
         }
-        Request::MultiRead(Ops(ops)) => Response::Results(Ops(items(tree, asker, ops)?)),
+        Request::MultiRead(Ops(ops)) => Response::Results(Ops(items(tree, requester, ops)?)),
         Request::GetEphemerals(prefix) => {
-            let own = tree.ephemerals(asker.session).map(ZnodePath::as_str);
-            let wanted = own.filter(|path| path.starts_with(prefix.as_str()));
-            Response::Names(wanted.map(str::to_owned).collect())
+            let ephemerals = tree.ephemerals(requester.session).map(ZnodePath::as_str);
+            let matching = ephemerals.filter(|path| path.starts_with(prefix.as_str()));
+            Response::Names(matching.map(str::to_owned).collect())
         }
         Request::GetAllChildrenNumber(path) => {
-            tree.readable(path, asker.authority).map_err(Code::number)?;
-            // Unlike ZooKeeper's number, this one leaves out znodes that the client may not list.
-            let count = tree.found_count(path, asker.authority);
+            tree.readable(path, requester.authority).map_err(Code::number)?;
+            // Unlike in ZooKeeper, the count omits znodes that the client may not list.
+            let count = tree.found_count(path, requester.authority);
             Response::Number(i32::try_from(count).unwrap_or(i32::MAX))
         }
-        Request::WhoAmI => Response::Identities(asker.authority.iter().map(client_info).collect()),
+        Request::WhoAmI => {
+            Response::Identities(requester.authority.iter().map(client_info).collect())
+        }
         _ => return Err(errors::SYSTEM_ERROR),
     };
     Ok(ReadResult::Response(response))
 }
 
-/// Estimates the bytes of the answer to a read. Cost: O(1).
+/// Estimates the size of the reply to a read, in constant time.
 pub(super) fn size(tree: &Tree, session: SessionId, request: &Request) -> usize {
-    let data = |path: &str| tree.get(path).map_or(0, |it| it.data_len());
+    let data = |path: &str| tree.get(path).map_or(0, |znode| znode.data_len());
     let names = |path: &str| tree.names_max(path) * NAME_BYTES;
-    let found = match request {
-        Request::Read(ReadOp::GetData(wanted)) => data(&wanted.path),
-        Request::Read(ReadOp::GetChildren(wanted)) | Request::GetChildren2(wanted) => {
-            names(&wanted.path)
-        }
+
+    let payload = match request {
+        Request::Read(ReadOp::GetData(body)) => data(&body.path),
+        Request::Read(ReadOp::GetChildren(body)) | Request::GetChildren2(body) => names(&body.path),
         Request::GetEphemerals(_) => {
-            tree.session(session).map_or(0, |it| it.num_ephemerals()) * NAME_BYTES
+            tree.session(session).map_or(0, |record| record.num_ephemerals()) * NAME_BYTES
         }
-        // Checking each of its reads would take too long here.
+        // Assume the worst, because checking each read would take too long here.
         Request::MultiRead(_) => ZK_MULTI_READ_BYTES_MAX,
         _ => 0,
     };
-    REPLY_BYTES + found
+    REPLY_BYTES + payload
 }
 
 pub(super) fn get_data(path: &str) -> Request {
     Request::Read(ReadOp::GetData(PathWatch { path: path.to_owned(), watch: false }))
 }
 
-/// Returns the results of the reads of a multiRead. Error: there are too many, or the results are too large, because a request of
-/// 1 MiB could ask for a large znode ten thousand times.
-fn items(tree: &Tree, asker: Asker<'_>, ops: &[ReadOp]) -> Result<Vec<OpResult>, i32> {
+/// Executes the reads of a `multiRead`. Fails if there are too many, or if the results are too
+/// large: a 1 MiB request could otherwise read a large znode ten thousand times.
+fn items(tree: &Tree, requester: Asker<'_>, ops: &[ReadOp]) -> Result<Vec<OpResult>, i32> {
     if ops.len() > MULTI_OPS_MAX {
         return Err(Code::BadArguments.number());
     }
-    let mut items = Vec::with_capacity(ops.len());
+
+    let mut results = Vec::with_capacity(ops.len());
     let mut bytes = 0;
     for op in ops {
         if bytes > ZK_MULTI_READ_BYTES_MAX {
             return Err(Code::BadArguments.number());
         }
-        let item = item(tree, asker, op);
-        bytes += match &item {
-            OpResult::Data(found) => found.data.as_ref().map_or(0, |data| data.len()),
+
+        let result = item(tree, requester, op);
+        bytes += match &result {
+            OpResult::Data(read) => read.data.as_ref().map_or(0, |data| data.len()),
             OpResult::Children(names) => names.iter().map(String::len).sum(),
             _ => 0,
         };
-        items.push(item);
+        results.push(result);
     }
-    Ok(items)
+    Ok(results)
 }
 
-fn item(tree: &Tree, asker: Asker<'_>, op: &ReadOp) -> OpResult {
-    let (ReadOp::GetData(wanted) | ReadOp::GetChildren(wanted)) = op;
-    let found = asker.sees(tree, &wanted.path).map(|znode| match op {
+fn item(tree: &Tree, requester: Asker<'_>, op: &ReadOp) -> OpResult {
+    let (ReadOp::GetData(body) | ReadOp::GetChildren(body)) = op;
+    let result = requester.sees(tree, &body.path).map(|znode| match op {
         ReadOp::GetData(_) => {
             let (data, stat) = znode.read();
             OpResult::Data(DataStat { data, stat })
@@ -198,35 +204,33 @@ fn item(tree: &Tree, asker: Asker<'_>, op: &ReadOp) -> OpResult {
             OpResult::Children(names)
         }
     });
-    found.unwrap_or_else(|code| OpResult::Failed(code.number()))
+    result.unwrap_or_else(|code| OpResult::Failed(code.number()))
 }
 
-/// Returns an identity without secrets: for a digest only the user.
-fn client_info(who: &AclId) -> ClientInfo {
-    let user = match who.scheme.as_str() {
-        "digest" => who.id.split(':').next().unwrap_or_default(),
-        _ => &who.id,
+/// Describes an identity for `whoAmI`. Of a digest, only the user name is revealed.
+fn client_info(id: &AclId) -> ClientInfo {
+    let user = match id.scheme.as_str() {
+        "digest" => id.id.split(':').next().unwrap_or_default(),
+        _ => &id.id,
     };
-    ClientInfo { scheme: who.scheme.clone(), user: user.to_owned() }
+    ClientInfo { scheme: id.scheme.clone(), user: user.to_owned() }
 }
 
-/// Returns the path that a request wants to watch, and how.
+/// Returns the path and mode of the watch that `request` asks for, if any.
 pub(super) fn watched(request: &Request) -> Option<(&str, WatchMode)> {
     match request {
-        Request::Exists(wanted) | Request::Read(ReadOp::GetData(wanted)) if wanted.watch => {
-            Some((&wanted.path, WatchMode::Data))
+        Request::Exists(body) | Request::Read(ReadOp::GetData(body)) if body.watch => {
+            Some((&body.path, WatchMode::Data))
         }
-        Request::GetChildren2(wanted) | Request::Read(ReadOp::GetChildren(wanted))
-            if wanted.watch =>
-        {
-            Some((&wanted.path, WatchMode::Child))
+        Request::GetChildren2(body) | Request::Read(ReadOp::GetChildren(body)) if body.watch => {
+            Some((&body.path, WatchMode::Child))
         }
-        Request::AddWatch(wanted) => Some((&wanted.path, added(wanted.mode)?)),
+        Request::AddWatch(body) => Some((&body.path, added(body.mode)?)),
         _ => None,
     }
 }
 
-/// Returns the kind of a new watch. Source: ZooKeeper `AddWatchMode`.
+/// Parses the mode of an `addWatch` request. See ZooKeeper's `AddWatchMode`.
 fn added(mode: i32) -> Option<WatchMode> {
     match mode {
         0 => Some(WatchMode::Persistent),
@@ -235,60 +239,66 @@ fn added(mode: i32) -> Option<WatchMode> {
     }
 }
 
-/// Sets the watch that a read asks for, in the same state as the read. A refused read sets no watch, but `exists` also watches
-/// missing znodes. Error: the node has its maximum of watches.
+/// Sets the watch that a read asks for, in the same state as the read. A failed read sets no watch,
+/// except that `exists` also watches a missing znode. Fails if the node has reached its limit of
+/// watches.
 pub(super) fn set_watch(
     tree: &Tree,
-    asker: Asker<'_>,
+    requester: Asker<'_>,
     request: &Request,
     watches: &mut OwnWatches<'_>,
 ) -> Result<(), i32> {
     let Some((path, mode)) = watched(request) else { return Ok(()) };
-    let is_wanted = match asker.sees(tree, path) {
+    let should_watch = match requester.sees(tree, path) {
         Ok(_) => true,
         Err(Code::NoNode) => matches!(request, Request::Exists(_)),
         Err(_) => false,
     };
+
     // A znode with an invalid path can never exist.
     match ZnodePath::parse(path) {
-        Ok(path) if is_wanted => watches.add(&path, mode).map_err(|_| errors::SYSTEM_ERROR),
+        Ok(path) if should_watch => watches.add(&path, mode).map_err(|_| errors::SYSTEM_ERROR),
         _ => Ok(()),
     }
 }
 
-/// Carries out a request that only concerns watches. `None` for other requests.
+/// Executes `addWatch`, `checkWatches` or `removeWatches`. Returns `None` for any other request.
 pub(super) fn change_watches(
     request: &Request,
     watches: &mut OwnWatches<'_>,
 ) -> Option<Result<Response, i32>> {
     match request {
-        Request::AddWatch(wanted) => {
-            let Some(mode) = added(wanted.mode) else {
+        Request::AddWatch(body) => {
+            let Some(mode) = added(body.mode) else {
                 return Some(Err(Code::MarshallingError.number()));
             };
-            let Ok(path) = ZnodePath::parse(&wanted.path) else {
+            let Ok(path) = ZnodePath::parse(&body.path) else {
                 return Some(Err(Code::BadArguments.number()));
             };
-            let added = watches.add(&path, mode).map_err(|_| errors::SYSTEM_ERROR);
-            Some(added.map(|()| Response::Number(errors::OK)))
+
+            let result = watches.add(&path, mode).map_err(|_| errors::SYSTEM_ERROR);
+            Some(result.map(|()| Response::Number(errors::OK)))
         }
-        Request::CheckWatches(wanted) => Some(
-            modes(wanted.kind)
-                .and_then(|modes| found(modes.iter().any(|mode| watches.has(&wanted.path, *mode)))),
-        ),
-        Request::RemoveWatches(wanted) => Some(modes(wanted.kind).and_then(|modes| {
-            let removed = modes.iter().filter(|mode| watches.remove(&wanted.path, **mode));
-            found(removed.count() > 0)
+        Request::CheckWatches(body) => Some(modes(body.kind).and_then(|modes| {
+            let exists = modes.iter().any(|mode| watches.has(&body.path, *mode));
+            found(exists)
+        })),
+        Request::RemoveWatches(body) => Some(modes(body.kind).and_then(|modes| {
+            let mut has_removed = false;
+            for mode in modes {
+                has_removed |= watches.remove(&body.path, *mode);
+            }
+            found(has_removed)
         })),
         _ => None,
     }
 }
 
-fn found(any: bool) -> Result<Response, i32> {
-    if any { Ok(Response::Empty) } else { Err(errors::NO_WATCHER) }
+fn found(has_watcher: bool) -> Result<Response, i32> {
+    if has_watcher { Ok(Response::Empty) } else { Err(errors::NO_WATCHER) }
 }
 
-/// Returns what a client means by a kind of watcher. Source: ZooKeeper `Watcher.WatcherType`.
+/// Returns the watch modes that a watcher type covers. See ZooKeeper's `Watcher.WatcherType`.
 fn modes(kind: i32) -> Result<&'static [WatchMode], i32> {
     match kind {
         1 => Ok(&[WatchMode::Child]),

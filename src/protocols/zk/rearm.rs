@@ -1,4 +1,5 @@
-//! Sets the watches of a reconnected client again. A watch whose event was missed fires at once.
+//! Restores the watches of a client that has reconnected (`setWatches`). A watch whose event was
+//! missed fires immediately.
 
 use super::reads::Asker;
 use crate::jute::{EventType, SetWatches, SetWatches2};
@@ -7,7 +8,7 @@ use crate::tree::Tree;
 use crate::types::{Code, ZnodePath, Zxid};
 use crate::watch::{WatchMode, WatchesFull};
 
-/// How a client has watched a path before it reconnected.
+/// The kind of watch that a client had on a path before it reconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Watched {
     /// The data of an existing znode.
@@ -20,25 +21,28 @@ enum Watched {
     Recursive,
 }
 
-/// A request to set watches again, and its progress. Each path is checked and watched in one state. The node can apply
-/// transactions between two parts of the list.
+/// A `setWatches` request and its progress. Each path is checked and watched in a single state, but
+/// the node may apply transactions between batches.
 #[derive(Debug)]
 pub(super) struct Rearm {
-    /// The latest zxid that the client knows.
+    /// The latest zxid that the client has seen.
     since: Zxid,
-    /// The kinds of watches with their paths, each after a [`SEPARATOR`]. A frame can have many thousands of paths, and separate
-    /// strings would need much more memory.
+    /// The paths for each type of watch, concatenated with a [`SEPARATOR`] before each. A frame can
+    /// hold many thousands of paths, and separate strings would need far more memory.
     lists: [(Watched, String); 5],
-    /// The present list, and the position in it.
+    /// The index of the current list.
     list: usize,
+
+    /// The byte offset of the next path in the current list.
     at: usize,
 }
 
-/// No path contains it.
+/// A character that no path contains.
 const SEPARATOR: char = '\0';
 
 impl Rearm {
-    /// Takes a request. Skips paths that the client may not watch, because there is only one reply for all paths.
+    /// Prepares `request`. Paths that the client may not watch are skipped silently, because there
+    /// is only one reply for all of them.
     pub(super) fn new(
         request: SetWatches2,
         is_admitted: impl Fn(&str, WatchMode) -> bool,
@@ -51,55 +55,60 @@ impl Rearm {
             (Watched::Persistent, request.persistent),
             (Watched::Recursive, request.persistent_recursive),
         ];
-        let lists = lists.map(|(watched, paths)| {
+
+        let lists = lists.map(|(watch_type, paths)| {
             let paths = paths.iter().map(String::as_str);
-            (watched, joined(paths.filter(|path| is_admitted(path, watched.mode()))))
+            (watch_type, joined(paths.filter(|path| is_admitted(path, watch_type.mode()))))
         });
+
         let since = Zxid(u64::try_from(relative_zxid).unwrap_or(0));
         Rearm { since, lists, list: 0, at: 0 }
     }
 
-    /// Returns the next path, and how it is watched.
+    /// Returns the next path and its type of watch.
     fn path(&mut self) -> Option<(Watched, ZnodePath)> {
-        while let Some((watched, paths)) = self.lists.get(self.list) {
+        while let Some((watch_type, paths)) = self.lists.get(self.list) {
             let mut rest = paths[self.at..].split(SEPARATOR).skip(1);
             if let Some(text) = rest.next() {
                 self.at += SEPARATOR.len_utf8() + text.len();
                 match ZnodePath::parse(text) {
-                    Ok(path) => return Some((*watched, path)),
+                    Ok(path) => return Some((*watch_type, path)),
                     Err(_) => continue,
                 }
             }
+
             self.list += 1;
             self.at = 0;
         }
         None
     }
 
-    /// Sets watches for at most `max` paths. Returns the missed events, and whether these were the last paths. Error: the node has its maximum of
-    /// watches. Source: ZooKeeper `DataTree.setWatches`.
+    /// Restores the watches on at most `max` paths. Returns the missed events, and whether all
+    /// paths are done. Fails if the node has reached its limit of watches.
+    ///
+    /// This follows ZooKeeper's `DataTree.setWatches`.
     pub(super) fn next(
         &mut self,
         tree: &Tree,
-        asker: Asker<'_>,
+        requester: Asker<'_>,
         watches: &mut OwnWatches<'_>,
         max: usize,
     ) -> Result<(Vec<(EventType, String)>, bool), WatchesFull> {
         let mut missed = Vec::new();
         for _ in 0..max {
-            let Some((watched, path)) = self.path() else {
+            let Some((watch_type, path)) = self.path() else {
                 return Ok((missed, true));
             };
-            match news(tree, asker, self.since, watched, path.as_str()) {
+            match news(tree, requester, self.since, watch_type, path.as_str()) {
                 Some(event) => missed.push((event, path.to_string())),
-                None => watches.add(&path, watched.mode())?,
+                None => watches.add(&path, watch_type.mode())?,
             }
         }
         Ok((missed, false))
     }
 }
 
-/// Returns paths as one text. Leaves out invalid paths, because such znodes can never exist.
+/// Concatenates `paths`. Invalid ones are dropped, because such znodes can never exist.
 fn joined<'a>(paths: impl Iterator<Item = &'a str>) -> String {
     let mut text = String::new();
     for path in paths.filter(|path| ZnodePath::parse(path).is_ok()) {
@@ -121,23 +130,25 @@ impl Watched {
     }
 }
 
-/// Returns the event that a client has missed since this zxid, if it may know the path.
+/// Returns the event that the client missed after the zxid `since`, if there is one and the client
+/// may see the path.
 fn news(
     tree: &Tree,
-    asker: Asker<'_>,
+    requester: Asker<'_>,
     since: Zxid,
-    watched: Watched,
+    watch_type: Watched,
     path: &str,
 ) -> Option<EventType> {
-    let znode = match asker.sees(tree, path) {
+    let znode = match requester.sees(tree, path) {
         Ok(znode) => znode,
         Err(Code::NoNode) => {
-            let is_gone = matches!(watched, Watched::Data | Watched::Child);
-            return is_gone.then_some(EventType::NodeDeleted);
+            let had_existed = matches!(watch_type, Watched::Data | Watched::Child);
+            return had_existed.then_some(EventType::NodeDeleted);
         }
         Err(_) => return None,
     };
-    match watched {
+
+    match watch_type {
         Watched::Data if znode.mzxid() > since => Some(EventType::NodeDataChanged),
         Watched::Absent => Some(EventType::NodeCreated),
         Watched::Child if znode.pzxid() > since => Some(EventType::NodeChildrenChanged),
@@ -150,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_kept_as_they_came_and_taken_one_path_after_the_other() {
+    fn paths_are_stored_compactly_and_returned_in_order() {
         let paths = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect();
         let request = SetWatches2 {
             one_shot: SetWatches {
@@ -162,8 +173,9 @@ mod tests {
             persistent: paths(&["", "/é"]),
             persistent_recursive: paths(&["/a"]),
         };
+
         let mut rearm = Rearm::new(request.clone(), |_, _| true);
-        let taken: Vec<_> = std::iter::from_fn(|| rearm.path()).collect();
+        let actual: Vec<_> = std::iter::from_fn(|| rearm.path()).collect();
         let expected = [
             (Watched::Data, "/a"),
             (Watched::Data, "/b/c"),
@@ -172,13 +184,16 @@ mod tests {
             (Watched::Recursive, "/a"),
         ];
         assert_eq!(
-            taken,
-            expected.map(|(watched, path)| (watched, ZnodePath::parse(path).unwrap()))
+            actual,
+            expected.map(|(watch_type, path)| (watch_type, ZnodePath::parse(path).unwrap()))
         );
-        let mut some = Rearm::new(request, |path, mode| path != "/a" || mode != WatchMode::Data);
-        let left: Vec<_> = std::iter::from_fn(|| some.path()).collect();
-        assert_eq!(left.len(), expected.len() - 1, "{left:?}");
-        assert_eq!(left[0].1.as_str(), "/b/c");
+
+        let mut filtered =
+            Rearm::new(request, |path, mode| path != "/a" || mode != WatchMode::Data);
+        let remaining: Vec<_> = std::iter::from_fn(|| filtered.path()).collect();
+        assert_eq!(remaining.len(), expected.len() - 1, "{remaining:?}");
+        assert_eq!(remaining[0].1.as_str(), "/b/c");
+
         let many = SetWatches2 {
             one_shot: SetWatches {
                 relative_zxid: 0,
@@ -189,8 +204,8 @@ mod tests {
             persistent: vec![],
             persistent_recursive: vec![],
         };
-        let kept: usize =
+        let bytes: usize =
             Rearm::new(many, |_, _| true).lists.iter().map(|(_, text)| text.capacity()).sum();
-        assert!(kept <= 3 * 100_000, "{kept} bytes");
+        assert!(bytes <= 3 * 100_000, "{bytes} bytes");
     }
 }

@@ -1,9 +1,13 @@
-//! `reconfig`: changes the members for ZooKeeper clients, one member at a time.
+//! The `reconfig` request, with which ZooKeeper clients change the cluster's membership. Members
+//! are changed one at a time.
 //!
-//! A member is written as `server.<id>=<host>:<port>:<port>[:participant|observer];[<host>:]<port>`. The first port is for the
-//! other nodes, as in ZooKeeper. The second one, which ZooKeeper uses for elections, is the HTTP port.
+//! A member is written as
+//! `server.<id>=<host>:<port>:<port>[:participant|observer];[<host>:]<port>`. As in ZooKeeper, the
+//! first port is for the other nodes. The second, which ZooKeeper uses for elections, is roost's
+//! HTTP port.
 //!
-//! If a step fails, the client gets its error, and the earlier steps stay. `/zookeeper/config` shows the current members.
+//! If a step fails, the client gets its error and the earlier steps are not rolled back.
+//! `/zookeeper/config` shows the current members.
 
 use std::time::Duration;
 
@@ -13,30 +17,32 @@ use crate::jute::{Reconfig, errors};
 use crate::node::Node;
 use crate::types::{AclId, Code, Error, Member, MemberStatus, NodeId, Perms};
 
-/// How long the reply waits until the configuration shows the new members.
+/// How long the reply waits for the configuration znode to show the new members.
 const PATIENCE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(20);
-/// The znode that shows the members to clients.
+/// The znode in which clients read the membership.
 pub(super) const CONFIG: &str = "/zookeeper/config";
 
+/// The membership changes that a request amounts to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Reconfiguration {
     leaving: Vec<NodeId>,
-    /// New members, each with whether it votes.
+    /// The new members, each with whether it is a voter.
     joining: Vec<(Member, bool)>,
 }
 
-/// Changes the members for a client with this authority. Returns when the last member has joined or left. Error: the number of the
-/// refusal.
+/// Executes `request` for a client with `authority`, and returns once the last member has joined or
+/// left. An error is the ZooKeeper error code.
 pub(super) async fn carry_out(
     node: Node,
     authority: Vec<AclId>,
-    wanted: Reconfig,
+    request: Reconfig,
 ) -> Result<(), i32> {
-    // An invalid request is invalid for every client, so this comes before the permission.
-    if plan(&wanted, &[]).is_none() {
+    // Validate first, because a malformed request is invalid whatever the client's permissions.
+    if plan(&request, &[]).is_none() {
         return Err(Code::BadArguments.number());
     }
+
     let tree = node.local();
     let config = tree.get(CONFIG).ok_or(errors::SYSTEM_ERROR)?;
     let is_administrator =
@@ -44,22 +50,27 @@ pub(super) async fn carry_out(
     if !is_administrator && !permits(config.acl(), &authority, Perms::WRITE) {
         return Err(Code::NoAuth.number());
     }
+
     let text = String::from_utf8_lossy(config.bytes().unwrap_or_default());
-    if wanted.config_id != -1 && wanted.config_id != version(&text) {
+    if request.config_id != -1 && request.config_id != version(&text) {
         return Err(Code::BadVersion.number());
     }
+
     let members = node.cluster().local_status().members;
-    let change = plan(&wanted, &members).ok_or(Code::BadArguments.number())?;
+    let change = plan(&request, &members).ok_or(Code::BadArguments.number())?;
     let joined = change.joining.iter().map(|(member, votes)| (member.node, Some(*votes)));
     let left = change.leaving.iter().map(|id| (*id, None));
-    let wanted: Vec<(NodeId, Option<bool>)> = joined.chain(left).collect();
-    // The client may disconnect between two steps.
-    let done = node.carry_on(make(node.clone(), change)).await.and_then(|done| done);
-    done.map_err(|error| number(&error))?;
-    wait_until_configured(&node, &wanted).await;
+    let roles: Vec<(NodeId, Option<bool>)> = joined.chain(left).collect();
+
+    // Run the steps detached from this future, because the client may disconnect between two of
+    // them.
+    let result = node.carry_on(make(node.clone(), change)).await.and_then(|result| result);
+    result.map_err(|error| number(&error))?;
+    wait_until_configured(&node, &roles).await;
     Ok(())
 }
 
+/// Adds and promotes the joining members, and then removes the leaving ones.
 async fn make(node: Node, change: Reconfiguration) -> Result<(), Error> {
     for (member, votes) in change.joining {
         let id = member.node;
@@ -68,30 +79,34 @@ async fn make(node: Node, change: Reconfiguration) -> Result<(), Error> {
             node.cluster().promote(id).await?;
         }
     }
+
     for id in change.leaving {
         node.cluster().remove(id).await?;
     }
     Ok(())
 }
 
-/// Waits for a limited time until the configuration shows these members as voters or observers, and no longer those without a role.
-async fn wait_until_configured(node: &Node, wanted: &[(NodeId, Option<bool>)]) {
+/// Waits, for a limited time, until the configuration shows the expected `roles`: `Some(true)` for
+/// a voter, `Some(false)` for an observer and `None` for a removed member.
+async fn wait_until_configured(node: &Node, roles: &[(NodeId, Option<bool>)]) {
     let configured = async {
         loop {
             let tree = node.local();
             let data = tree.get(CONFIG).and_then(|config| config.data().cloned());
             let text = String::from_utf8_lossy(data.as_deref().unwrap_or_default()).into_owned();
-            if text.is_empty() || wanted.iter().all(|(id, votes)| role_in(&text, *id) == *votes) {
+            if text.is_empty() || roles.iter().all(|(id, votes)| role_in(&text, *id) == *votes) {
                 return;
             }
             tokio::time::sleep(POLL).await;
         }
     };
-    // The members are changed even if the configuration does not show it yet.
+
+    // Ignore a timeout, because the membership has changed even if the znode does not show it yet.
     let _ = tokio::time::timeout(PATIENCE, configured).await;
 }
 
-/// Returns whether the text of a configuration has a server as a voter; `None` if it lacks the server.
+/// Returns whether the configuration `text` lists the server `id` as a voter, or `None` if it does
+/// not list it at all.
 fn role_in(text: &str, id: NodeId) -> Option<bool> {
     let line = text.lines().find(|line| line.starts_with(&format!("server.{id}=")))?;
     Some(line.contains(":participant"))
@@ -105,13 +120,14 @@ fn number(error: &Error) -> i32 {
     }
 }
 
-/// Returns the version at the end of a configuration text; 0 if it is missing.
+/// Parses the version at the end of a configuration, or returns 0 if it has none.
 fn version(text: &str) -> i64 {
     let line = text.lines().find_map(|line| line.strip_prefix("version="));
     line.and_then(|hex| i64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// Parses the lines of members, each with whether it votes. `None` if one is malformed.
+/// Parses a list of member specifications, each with whether it is a voter. Returns `None` if one
+/// is malformed.
 fn lines(text: Option<&String>) -> Option<Vec<(Member, bool)>> {
     let lines = text.map_or("", String::as_str).split([',', '\n']).map(str::trim);
     lines.filter(|line| !line.is_empty() && !line.starts_with("version=")).map(line).collect()
@@ -122,39 +138,51 @@ fn ids(text: Option<&String>) -> Option<Vec<NodeId>> {
     ids.filter(|id| !id.is_empty()).map(|id| id.parse().ok()).collect()
 }
 
-/// Returns the changes of these members for a request. `None` if the request is malformed or contradicts itself.
-fn plan(wanted: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration> {
+/// Computes the changes that `request` makes to `members`. Returns `None` if it is malformed or
+/// contradicts itself.
+fn plan(request: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration> {
     let is_member = |id: NodeId| members.iter().any(|status| status.member.node == id);
-    let (mut joining, mut leaving) = (lines(wanted.joining.as_ref())?, Vec::new());
-    if wanted.new_members.is_some() {
-        let all = lines(wanted.new_members.as_ref())?;
-        if !joining.is_empty() || wanted.leaving.is_some() || all.is_empty() {
+    let mut joining = lines(request.joining.as_ref())?;
+    let mut leaving = Vec::new();
+
+    if request.new_members.is_some() {
+        // A non-incremental request lists all members, and cannot be mixed with an incremental one.
+        let all = lines(request.new_members.as_ref())?;
+        if !joining.is_empty() || request.leaving.is_some() || all.is_empty() {
             return None;
         }
-        // A member keeps its addresses and its role, so a request for others must not succeed.
-        let is_other = |(wanted, votes): &(Member, bool)| {
-            let own = members.iter().find(|status| status.member.node == wanted.node);
-            own.is_some_and(|own| !is_same(&own.member, wanted) || own.voter != *votes)
+
+        // An existing member's addresses and role cannot be changed, so reject any attempt.
+        let is_modified = |(member, votes): &(Member, bool)| {
+            let current = members.iter().find(|status| status.member.node == member.node);
+            current.is_some_and(|status| !is_same(&status.member, member) || status.voter != *votes)
         };
-        if all.iter().any(is_other) {
+        if all.iter().any(is_modified) {
             return None;
         }
+
         let stays = |id: NodeId| all.iter().any(|(member, _)| member.node == id);
         leaving.extend(members.iter().map(|status| status.member.node).filter(|id| !stays(*id)));
         joining = all.into_iter().filter(|(member, _)| !is_member(member.node)).collect();
     } else {
-        leaving = ids(wanted.leaving.as_ref())?;
+        leaving = ids(request.leaving.as_ref())?;
     }
-    let is_known = joining.iter().any(|(member, _)| is_member(member.node));
-    (!is_known).then_some(Reconfiguration { leaving, joining })
+
+    if joining.iter().any(|(member, _)| is_member(member.node)) {
+        return None;
+    }
+    Some(Reconfiguration { leaving, joining })
 }
 
-/// Returns whether a line describes a present member. It may lack the address for clients.
-fn is_same(own: &Member, wanted: &Member) -> bool {
-    let is_same_node = wanted.zk_addr.is_none() || wanted.zk_addr == own.zk_addr;
-    (&own.peer_addr, &own.http_addr) == (&wanted.peer_addr, &wanted.http_addr) && is_same_node
+/// Returns whether `requested` has the addresses of the `current` member. It may omit the client
+/// address.
+fn is_same(current: &Member, requested: &Member) -> bool {
+    let is_same_client_addr = requested.zk_addr.is_none() || requested.zk_addr == current.zk_addr;
+    (&current.peer_addr, &current.http_addr) == (&requested.peer_addr, &requested.http_addr)
+        && is_same_client_addr
 }
 
+/// Parses one member specification, and returns it with whether it is a voter.
 fn line(text: &str) -> Option<(Member, bool)> {
     let (id, rest) = text.strip_prefix("server.")?.split_once('=')?;
     let (servers, client) = match rest.split_once(';') {
@@ -165,6 +193,7 @@ fn line(text: &str) -> Option<(Member, bool)> {
         Some(servers) => (servers, false),
         None => (servers.strip_suffix(":participant").unwrap_or(servers), true),
     };
+
     let (rest, http_port) = servers.rsplit_once(':')?;
     let (host, peer_port) = rest.rsplit_once(':')?;
     let port = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0);
@@ -172,6 +201,7 @@ fn line(text: &str) -> Option<(Member, bool)> {
     if host.is_empty() || http_port == peer_port {
         return None;
     }
+
     let zk_addr = match client.map(|client| client.rsplit_once(':').unwrap_or((host, client))) {
         Some((client_host, client_port)) => {
             let host = if client_host == "0.0.0.0" { host } else { client_host };
@@ -179,6 +209,7 @@ fn line(text: &str) -> Option<(Member, bool)> {
         }
         None => None,
     };
+
     let member = Member {
         node: id.parse().ok()?,
         peer_addr: format!("{host}:{peer_port}"),
@@ -206,13 +237,15 @@ mod tests {
     }
 
     #[test]
-    fn a_line_names_the_addresses_of_a_member() {
+    fn parses_member_specifications() {
         let (parsed, votes) = line("server.4=h:7004:8004:observer;0.0.0.0:2184").unwrap();
         assert_eq!((parsed.node, votes), (4, false));
         assert_eq!((parsed.peer_addr.as_str(), parsed.http_addr.as_str()), ("h:7004", "h:8004"));
         assert_eq!(parsed.zk_addr.as_deref(), Some("h:2184"));
+
         let (parsed, votes) = line("server.5=h:1:2;c:3").unwrap();
         assert_eq!((parsed.zk_addr.as_deref(), votes), (Some("c:3"), true));
+
         for bad in [
             "",
             "server.1",
@@ -228,15 +261,17 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_all_members_is_a_difference_too() {
-        let present = [member(1), member(2)];
-        let change = plan(&asked("server.3=h:1:2", "1", ""), &present).unwrap();
+    fn full_member_list_is_converted_to_changes() {
+        let current = [member(1), member(2)];
+        let change = plan(&asked("server.3=h:1:2", "1", ""), &current).unwrap();
         assert_eq!((change.leaving, change.joining.len()), (vec![1], 1));
+
         let all = "server.2=h2:7000:8000,server.3=h:1:2";
-        let change = plan(&asked("", "", all), &present).unwrap();
+        let change = plan(&asked("", "", all), &current).unwrap();
         assert_eq!((change.leaving, change.joining[0].0.node), (vec![1], 3));
+
         for wrong in [asked("server.2=h:1:2", "", ""), asked("", "x", ""), asked("x", "", all)] {
-            assert_eq!(plan(&wrong, &present), None, "{wrong:?}");
+            assert_eq!(plan(&wrong, &current), None, "{wrong:?}");
         }
     }
 
@@ -247,12 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn who_stays_keeps_addresses_and_role() {
+    fn remaining_members_cannot_change_addresses_or_role() {
         let members = [member(1), member(2)];
         let all = |second: &str| {
             plan(&asked("", "", &format!("server.1=h1:7000:8000,{second}")), &members)
         };
         assert!(all("server.2=h2:7000:8000").is_some());
+
         for changed in [
             "server.2=other:7000:8000",
             "server.2=h2:7001:8000",

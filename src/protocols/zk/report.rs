@@ -1,4 +1,5 @@
-//! The answers to the four-letter words, in the formats that kazoo, telegraf, zkServer.sh and dashboards read.
+//! The output of the four-letter words, in the formats that kazoo, Telegraf, `zkServer.sh` and
+//! dashboards parse.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,20 +13,22 @@ use crate::jute::opcodes;
 use crate::tree::Tree;
 use crate::types::{AclId, SessionId, ZnodePath};
 
-/// The release whose behaviour clients may expect, and the real version. The date is fixed, so that builds are reproducible.
+/// The ZooKeeper release whose behaviour clients can expect, followed by roost's version. The date
+/// is fixed so that builds are reproducible.
 pub(super) const VERSION: &str =
     concat!("3.9.3-roost-", env!("CARGO_PKG_VERSION"), ", built on 1970-01-01 00:00 UTC");
 
-/// Returns a session's id as ZooKeeper prints it: without leading zeros.
+/// Formats a session ID as ZooKeeper does, without leading zeros.
 pub(super) fn hex(session: SessionId) -> String {
     format!("0x{:x}", session.0)
 }
 
-/// Returns a mean as Java prints it.
+/// Formats a mean as ZooKeeper does, with at most four decimal places.
 pub(super) fn mean(value: f64) -> String {
     format!("{:?}", (value * 1e4).round() / 1e4)
 }
 
+/// Returns this node's role in ZooKeeper's terms.
 pub(super) fn mode(server: &ZkServer) -> &'static str {
     let status = server.node.cluster().local_status();
     match status.state {
@@ -36,10 +39,12 @@ pub(super) fn mode(server: &ZkServer) -> &'static str {
     }
 }
 
+/// Returns the lines that `srvr` and `stat` share.
 fn summary(server: &ZkServer) -> String {
     let tree = server.node.local();
     let (received, sent) = server.meters.packets();
     let (min, avg, max) = server.meters.latency.lock().ms();
+
     let mut text = format!("Latency min/avg/max: {min}/{}/{max}\n", mean(avg));
     let _ = write!(
         text,
@@ -51,6 +56,7 @@ fn summary(server: &ZkServer) -> String {
         mode(server),
         tree.znode_count(),
     );
+
     if let Some((last, min, max)) = server.node.monitoring().measures().leading_proposal_bytes() {
         let _ = writeln!(text, "Proposal sizes last/min/max: {last}/{min}/{max}");
     }
@@ -73,36 +79,36 @@ pub(super) fn srvr(server: &ZkServer, _: &[AclId]) -> String {
 
 pub(super) fn stat(server: &ZkServer, _: &[AclId]) -> String {
     let mut text = format!("Zookeeper version: {VERSION}\nClients:\n");
-    for tally in server.meters.tallies() {
-        let _ = writeln!(text, "{})", short(&tally));
+    for stats in server.meters.tallies() {
+        let _ = writeln!(text, "{})", short(&stats));
     }
     text + "\n" + &summary(server)
 }
 
-/// Returns the line of a connection without its closing parenthesis.
-fn short(tally: &Tally) -> String {
-    let (received, sent) = tally.packets();
-    format!(" /{}[1](queued={},recved={received},sent={sent}", tally.peer, tally.queued())
+/// Returns the brief form of a connection's line, without the closing parenthesis.
+fn short(stats: &Tally) -> String {
+    let (received, sent) = stats.packets();
+    format!(" /{}[1](queued={},recved={received},sent={sent}", stats.peer, stats.queued())
 }
 
 pub(super) fn cons(server: &ZkServer, _: &[AclId]) -> String {
     let mut text = String::new();
-    for tally in server.meters.tallies() {
-        text += &short(&tally);
-        if !tally.session().is_none() {
-            let (min, avg, max) = tally.latency.lock().ms();
-            let established_ms = tally.since_ms.load(Relaxed);
+    for stats in server.meters.tallies() {
+        text += &short(&stats);
+        if !stats.session().is_none() {
+            let (min, avg, max) = stats.latency.lock().ms();
+            let established_ms = stats.since_ms.load(Relaxed);
             let _ = write!(
                 text,
                 ",sid={},lop={},est={established_ms},to={},lcxid=0x{:x},lzxid=0x{:x},lresp={},\
                  llat={},minlat={min},avglat={},maxlat={max}",
-                hex(tally.session()),
-                op(tally.last_op.load(Relaxed)),
-                tally.timeout_ms.load(Relaxed),
-                tally.last_xid.load(Relaxed),
-                tally.last_zxid.load(Relaxed),
-                last_reply_ms(server, &tally),
-                tally.last_latency_us.load(Relaxed) / 1_000,
+                hex(stats.session()),
+                op(stats.last_op.load(Relaxed)),
+                stats.timeout_ms.load(Relaxed),
+                stats.last_xid.load(Relaxed),
+                stats.last_zxid.load(Relaxed),
+                last_reply_ms(server, &stats),
+                stats.last_latency_us.load(Relaxed) / 1_000,
                 avg.round() as u64,
             );
         }
@@ -111,9 +117,10 @@ pub(super) fn cons(server: &ZkServer, _: &[AclId]) -> String {
     text + "\n"
 }
 
-/// Returns when the last reply was written, ms since 1970; 0 before the first one.
-pub(super) fn last_reply_ms(server: &ZkServer, tally: &Tally) -> u64 {
-    match tally.last_reply_us.load(Relaxed) {
+/// Returns when the last reply was written, in milliseconds since the Unix epoch, or 0 before the
+/// first one.
+pub(super) fn last_reply_ms(server: &ZkServer, stats: &Tally) -> u64 {
+    match stats.last_reply_us.load(Relaxed) {
         0 => 0,
         at_us => {
             let ago_us = server.node.now_micros().saturating_sub(at_us);
@@ -122,7 +129,7 @@ pub(super) fn last_reply_ms(server: &ZkServer, tally: &Tally) -> u64 {
     }
 }
 
-/// Returns ZooKeeper's code for an op. Source: ZooKeeper `Request.op2String`.
+/// Returns ZooKeeper's abbreviation for an opcode. See its `Request.op2String`.
 pub(super) fn op(opcode: i32) -> &'static str {
     match opcode {
         opcodes::PING => "PING",
@@ -156,7 +163,8 @@ pub(super) fn op(opcode: i32) -> &'static str {
 
 pub(super) fn conf(server: &ZkServer, _: &[AclId]) -> String {
     let mut text = settings(server);
-    // The same lines that clients read in the configuration.
+
+    // Append the membership exactly as clients read it from the configuration znode.
     let tree = server.node.local();
     let members = tree.get(CONFIG).and_then(|znode| znode.data());
     if let Some(members) = members.filter(|members| !members.is_empty()) {
@@ -166,7 +174,7 @@ pub(super) fn conf(server: &ZkServer, _: &[AclId]) -> String {
     text
 }
 
-/// Returns the configuration of the node in the format of ZooKeeper's file.
+/// Returns the node's settings in the format of `zoo.cfg`.
 pub(super) fn settings(server: &ZkServer) -> String {
     let common = &server.common;
     format!(
@@ -183,7 +191,7 @@ pub(super) fn settings(server: &ZkServer) -> String {
     )
 }
 
-/// Returns the bytes of all snapshot files and of all log files. Cost: O(files).
+/// Returns the total size of the snapshot files and of the log files. This visits every file.
 pub(super) fn dir_bytes(server: &ZkServer) -> (u64, u64) {
     let dir = Path::new(&server.common.data_dir);
     (file_bytes(&dir.join("snap")), file_bytes(&dir.join("raft")))
@@ -194,7 +202,7 @@ pub(super) fn dirs(server: &ZkServer, _: &[AclId]) -> String {
     format!("datadir_size: {snapshots}\nlogdir_size: {log}\n")
 }
 
-/// Returns the bytes of all files below a directory. Ignores files that it cannot read.
+/// Returns the total size of the files under `dir`, ignoring any that cannot be read.
 fn file_bytes(dir: &Path) -> u64 {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
@@ -224,7 +232,8 @@ pub(super) fn envi(_: &ZkServer, _: &[AclId]) -> String {
     )
 }
 
-/// Returns whether a client with this authority may know a path that other clients use. The znode need not exist.
+/// Returns whether a client with `authority` may learn of a `path` that other clients use. The
+/// znode need not exist.
 pub(super) fn is_shown(tree: &Tree, path: &ZnodePath, authority: &[AclId]) -> bool {
     tree.is_found(path, authority) && tree.discloses(path, authority)
 }
@@ -235,17 +244,19 @@ pub(super) fn dump(server: &ZkServer, authority: &[AclId]) -> String {
     for (id, session) in tree.sessions() {
         let _ = writeln!(text, "{}\t{}ms", hex(id), session.timeout_ms());
     }
+
     let with_ephemerals = || tree.sessions().filter(|(_, session)| session.num_ephemerals() > 0);
     let count = with_ephemerals().count();
     let _ = write!(text, "ephemeral nodes dump:\nSessions with Ephemerals ({count}):\n");
     text += &lists(with_ephemerals().map(|(id, session)| {
-        let shown = session.ephemerals().filter(|path| is_shown(&tree, path, authority));
-        (hex(id) + ":", shown.map(ToString::to_string).collect())
+        let visible = session.ephemerals().filter(|path| is_shown(&tree, path, authority));
+        (hex(id) + ":", visible.map(ToString::to_string).collect())
     }));
-    let tallies = server.meters.tallies();
-    let _ = write!(text, "Connections dump:\nConnections Sets (1)/({}):\n", tallies.len());
-    for tally in tallies {
-        let _ = writeln!(text, "\tip: /{} sessionId: {}", tally.peer, hex(tally.session()));
+
+    let connections = server.meters.tallies();
+    let _ = write!(text, "Connections dump:\nConnections Sets (1)/({}):\n", connections.len());
+    for stats in connections {
+        let _ = writeln!(text, "\tip: /{} sessionId: {}", stats.peer, hex(stats.session()));
     }
     text
 }
@@ -255,16 +266,17 @@ pub(super) fn wchs(server: &ZkServer, _: &[AclId]) -> String {
     format!("{connections} connections watching {paths} paths\nTotal watches:{watches}\n")
 }
 
-/// Returns the watched paths of each session that a client with this authority may know.
+/// Returns each session's watched paths, limited to those that a client with `authority` may see.
 pub(super) fn watched(server: &ZkServer, authority: &[AclId]) -> Vec<(SessionId, Vec<String>)> {
     let tree = server.node.local();
-    let may_know =
+    let may_see =
         |path: &String| ZnodePath::parse(path).is_ok_and(|path| is_shown(&tree, &path, authority));
-    let all = server.node.watching().watched_paths().into_iter().map(|(session, mut paths)| {
-        paths.retain(may_know);
-        (session, paths)
-    });
-    all.filter(|(_, paths)| !paths.is_empty()).collect()
+    let sessions =
+        server.node.watching().watched_paths().into_iter().map(|(session, mut paths)| {
+            paths.retain(may_see);
+            (session, paths)
+        });
+    sessions.filter(|(_, paths)| !paths.is_empty()).collect()
 }
 
 pub(super) fn wchc(server: &ZkServer, authority: &[AclId]) -> String {
@@ -272,13 +284,20 @@ pub(super) fn wchc(server: &ZkServer, authority: &[AclId]) -> String {
     lists(watched.map(|(session, paths)| (hex(session), paths))) + "\n"
 }
 
-/// Returns lists as text, each below its head.
+/// Formats each list as a heading followed by its indented entries.
 fn lists(lists: impl Iterator<Item = (String, Vec<String>)>) -> String {
-    let entries = |all: Vec<String>| all.into_iter().map(|entry| format!("\t{entry}\n"));
-    lists.flat_map(|(head, all)| [head + "\n"].into_iter().chain(entries(all))).collect()
+    let mut text = String::new();
+    for (heading, entries) in lists {
+        let _ = writeln!(text, "{heading}");
+        for entry in entries {
+            let _ = writeln!(text, "\t{entry}");
+        }
+    }
+    text
 }
 
-/// Returns the sessions that watch each watched path that a client with this authority may know.
+/// Returns the sessions that watch each path, limited to the paths that a client with `authority`
+/// may see.
 pub(super) fn watchers(server: &ZkServer, authority: &[AclId]) -> BTreeMap<String, Vec<u64>> {
     let mut by_path: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for (session, paths) in watched(server, authority) {
@@ -291,8 +310,9 @@ pub(super) fn watchers(server: &ZkServer, authority: &[AclId]) -> BTreeMap<Strin
 
 pub(super) fn wchp(server: &ZkServer, authority: &[AclId]) -> String {
     let watchers = watchers(server, authority).into_iter();
-    let shown = |session: u64| hex(SessionId(session));
-    lists(watchers.map(|(path, sessions)| (path, sessions.into_iter().map(shown).collect()))) + "\n"
+    let format_id = |session: u64| hex(SessionId(session));
+    lists(watchers.map(|(path, sessions)| (path, sessions.into_iter().map(format_id).collect())))
+        + "\n"
 }
 
 #[cfg(test)]

@@ -1,3 +1,5 @@
+//! The accept loop of the ZooKeeper port.
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,11 +17,12 @@ use crate::panics::for_one_client;
 use crate::process::Holder;
 use crate::tls::Listener;
 
-/// The longest time between two reports that clients wait until they are accepted.
+/// The maximum interval between two reports of the accept backlog.
 const BACKLOG_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Serves ZooKeeper's protocol on this socket until `shutdown`, which closes all connections. Their clients continue their sessions at
-/// other nodes. Returns when all connections are closed.
+/// Serves ZooKeeper clients on `listener` until `shutdown` is cancelled. That closes all
+/// connections, and their clients resume their sessions on other nodes. Returns once all
+/// connections are closed.
 pub async fn serve(
     listener: impl Into<Listener>,
     server: Arc<ZkServer>,
@@ -27,7 +30,9 @@ pub async fn serve(
 ) {
     let Listener { socket: listener, port, .. } = listener.into();
     tracing::info!(address = %server.address, "serving ZooKeeper clients");
-    // All connections are aborted together. If each of them waited for `shutdown`, they would compete for its lock.
+
+    // Abort all connections together on shutdown. If each one waited for `shutdown`, they would
+    // contend for its lock.
     let mut connections = JoinSet::new();
     let mut acceptor = server.node.sessions().acceptor_for_sessions(listener, port.gate());
     loop {
@@ -39,15 +44,17 @@ pub async fn serve(
             accepted = acceptor.next("ZooKeeper") => accepted,
             () = sleep(BACKLOG_INTERVAL) => continue,
         };
+
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         if has_left(&stream) {
             server.meters.sessionless.fetch_add(1, Relaxed);
             continue;
         }
-        // Above a limit, the connection is dropped, which closes it. The client tries another node.
+
+        // A connection that exceeds a limit is dropped, and its client tries another node.
         let per_address_max = server.section.connections_per_address_max;
         let descriptor = match per_address_max {
-            // The operator lets one address have all.
+            // The operator allows a single address to use all descriptors.
             0 => Holder::Client.may_keep(&stream).then_some(None),
             _ => match server.node.sessions().admit(peer.ip(), &stream) {
                 Some((Holder::Client, share)) => Some(Some(share)),
@@ -59,19 +66,22 @@ pub async fn serve(
             server.complaints.of_descriptors(&server);
             continue;
         };
-        let Some(place) = server.meters.enter(peer, ZK_CONNECTIONS_MAX, per_address_max) else {
+
+        let Some(slot) = server.meters.enter(peer, ZK_CONNECTIONS_MAX, per_address_max) else {
             server.complaints.of_connections(&server, peer);
             continue;
         };
-        let (server, port, coming) = (server.clone(), port.clone(), acceptor.expect());
+
+        let (server, port, pending) = (server.clone(), port.clone(), acceptor.expect());
         connections.spawn(async move {
-            // Boxed, because each future around it would need memory for two of it.
-            let served = Box::pin(connection(&server, &port, stream, &place, coming));
-            let why = for_one_client(served).await;
-            tracing::debug!(%peer, session = %place.tally.session(), why, "a ZooKeeper connection ended");
+            // Box the future, or each future that wraps it would need memory for two copies.
+            let future = Box::pin(connection(&server, &port, stream, &slot, pending));
+            let reason = for_one_client(future).await;
+            tracing::debug!(%peer, session = %slot.tally.session(), why = reason, "a ZooKeeper connection ended");
             drop(descriptor);
         });
     }
+
     drop(acceptor);
     connections.shutdown().await;
 }
@@ -86,16 +96,18 @@ mod tests {
     use crate::types::{Op, Reply, SessionId};
 
     #[tokio::test]
-    async fn while_clients_cannot_return_their_sessions_live_but_not_for_ever() {
+    async fn sessions_are_extended_during_an_accept_backlog_but_not_forever() {
         const TIMEOUT_MS: u32 = 5_000;
         let node = Node::in_memory().await;
-        // The first clients take all the time of the node.
+
+        // Earlier clients occupy all of the node's admission slots.
         let first = (0..2 * SESSIONS_OPENING_MAX).map(|_| Box::pin(node.sessions().turn()));
         let mut first: Vec<_> = first.collect();
         let mut turns = Vec::new();
         for client in &mut first {
             turns.push(futures::poll!(client.as_mut()));
         }
+
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _returning = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let serving = serve(listener, ZkServer::of(node.clone()), CancellationToken::new());
@@ -105,6 +117,7 @@ mod tests {
         let Reply::Session { session, .. } = node.done(SessionId::NONE, open).await else {
             panic!("it opens")
         };
+
         node.pass(4 * u64::from(TIMEOUT_MS)).await;
         assert!(node.local().session(session).is_some());
         node.pass(7 * u64::from(TIMEOUT_MS)).await;

@@ -1,15 +1,15 @@
-//! Four-letter words: ZooKeeper's plain-text commands for operators, on the client port.
+//! Four-letter words: ZooKeeper's plain-text admin commands on the client port.
 
 use super::ZkServer;
 use super::admin::COMMANDS;
 use crate::access::Right;
 use crate::types::AclId;
 
-/// A four-letter word that this node knows.
+/// A four-letter word that roost supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Word(&'static str);
 
-/// The words that a node answers by default. They cost little and show no data of clients.
+/// The words that are enabled by default. They are cheap, and reveal no client data.
 pub const WORDS_DEFAULT: [Word; 8] = [
     Word("conf"),
     Word("envi"),
@@ -20,22 +20,25 @@ pub const WORDS_DEFAULT: [Word; 8] = [
     Word("stat"),
     Word("wchs"),
 ];
-/// The words that a node also answers when it knows no leader.
+/// The words that work even while the node has no leader.
 const ALWAYS: [&str; 5] = ["conf", "crst", "envi", "ruok", "srst"];
 
 fn all() -> impl Iterator<Item = Word> {
     let commands = COMMANDS.iter().filter(|(_, text, _)| text.is_some());
-    commands.filter_map(|(names, ..)| names.iter().find(|name| name.len() == 4)).map(|it| Word(it))
+    commands
+        .filter_map(|(names, ..)| names.iter().find(|name| name.len() == 4))
+        .map(|word| Word(word))
 }
 
 impl Word {
-    /// Returns the word with these bytes.
+    /// Returns the word that `bytes` spell, if any.
     pub(super) fn parse(bytes: &[u8]) -> Option<Word> {
         all().find(|word| word.0.as_bytes() == bytes)
     }
 }
 
-/// Returns the words of a configured list; `*` stands for all. The error names an unknown word.
+/// Parses the configured list of words, in which `*` stands for all. Fails with a message that
+/// names the unknown word.
 pub fn parse_words(list: &[String]) -> Result<Vec<Word>, String> {
     let mut words = Vec::new();
     for text in list {
@@ -53,26 +56,29 @@ pub fn parse_words(list: &[String]) -> Result<Vec<Word>, String> {
     Ok(words)
 }
 
-/// Returns the answer to a word for a client with this authority.
+/// Runs `word` for a client with `authority`, and returns its output.
 pub(super) fn answer(server: &ZkServer, word: Word, authority: &[AclId]) -> String {
     let name = word.0;
     if !server.section.words.contains(&word) {
         return format!("{name} is not executed because it is not in the whitelist.\n");
     }
-    // A word has no credentials.
+
+    // A four-letter word carries no credentials, so it needs anonymous read access.
     if name != "ruok" && !server.node.local().may(&[], "/", Right::Read) {
         return format!("{name} is not executed because this cluster requires a login.\n");
     }
-    // A remembered leader is not enough: it may have lost the cluster.
+
+    // Check readiness rather than the last known leader, which may have lost its quorum.
     if !ALWAYS.contains(&name) && server.node.readiness().is_err() {
         return match name {
             "isro" => "null".to_owned(),
             _ => "This ZooKeeper instance is not currently serving requests\n".to_owned(),
         };
     }
+
     let command = COMMANDS.iter().find(|(names, ..)| names.contains(&name));
-    let text = command.and_then(|(_, text, _)| *text);
-    text.map(|text| text(server, authority)).unwrap_or_default()
+    let handler = command.and_then(|(_, handler, _)| *handler);
+    handler.map(|handler| handler(server, authority)).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -90,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_is_never_the_length_of_a_frame_that_would_be_taken() {
+    fn no_word_is_a_valid_frame_length() {
         for word in super::all() {
             let bytes: [u8; 4] = word.0.as_bytes().try_into().unwrap();
             assert!(u32::from_be_bytes(bytes) as usize > crate::limits::ZK_FRAME_BYTES_MAX);

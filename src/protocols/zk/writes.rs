@@ -1,30 +1,33 @@
-//! Turns write requests into ops, and the results of ops into replies.
+//! Converts write requests to ops, and their results to replies.
 
 use crate::identity::received;
 use crate::jute::{Create, CreateTtl, OpResult, Ops, PathStat, Response, WriteOp};
 use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
 use crate::types::{Code, CreateMode, Data, Failure, Op, Reply, ZnodePath};
 
-/// The form of the reply to a write.
+/// The form of the reply that a write expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     Path,
     PathStat,
     Stat,
     Empty,
-    /// The results of a multi, with whether the client wants the stat of each new znode.
+    /// The results of a multi. Each flag says whether that op's result includes the new znode's
+    /// stat.
     Multi(Vec<bool>),
-    /// Nothing, and then the connection is closed.
+    /// An empty reply, after which the connection is closed.
     Close,
 }
 
-/// Returns the op for a request. Error: the request is invalid in every state, so it must not reach the log.
+/// Converts a write request to an op. Fails if it is invalid regardless of the state, so that it
+/// never reaches the log.
 pub(super) fn op(request: WriteOp) -> Result<(Op, Shape), Code> {
     let shape = shape(&request);
     let op = match request {
         WriteOp::Create(create) | WriteOp::Create2(create) => {
             let mode = match create.flags {
-                // With the flag for a container, ZooKeeper's server makes an ordinary znode here, too.
+                // As in ZooKeeper, the container flag (4) creates an ordinary znode with these
+                // opcodes.
                 0 | 4 => CreateMode::Persistent,
                 1 => CreateMode::Ephemeral,
                 2 => CreateMode::PersistentSequential,
@@ -49,20 +52,20 @@ pub(super) fn op(request: WriteOp) -> Result<(Op, Shape), Code> {
             }
             creation(create, mode)?
         }
-        WriteOp::Delete(wanted) => {
-            let path = path(&wanted.path)?;
+        WriteOp::Delete(body) => {
+            let path = path(&body.path)?;
             if path.is_root() {
                 return Err(Code::BadArguments);
             }
-            Op::Delete { path, version: version(wanted.version) }
+            Op::Delete { path, version: version(body.version) }
         }
-        WriteOp::SetData(wanted) => {
-            check_data(wanted.data.as_ref())?;
-            let version = version(wanted.version);
-            Op::SetData { path: path(&wanted.path)?, data: wanted.data, version }
+        WriteOp::SetData(body) => {
+            check_data(body.data.as_ref())?;
+            let version = version(body.version);
+            Op::SetData { path: path(&body.path)?, data: body.data, version }
         }
-        WriteOp::Check(wanted) => {
-            Op::Check { path: path(&wanted.path)?, version: version(wanted.version) }
+        WriteOp::Check(body) => {
+            Op::Check { path: path(&body.path)?, version: version(body.version) }
         }
     };
     Ok((op, shape))
@@ -79,20 +82,23 @@ fn shape(request: &WriteOp) -> Shape {
     }
 }
 
-/// Returns the op of a multi. Error: the index of the invalid op, and the reason.
+/// Converts the requests of a multi to one op. Fails with the index of the invalid request and its
+/// error.
 pub(super) fn multi(requests: Vec<WriteOp>) -> Result<(Op, Shape), (usize, Code)> {
     if requests.len() > MULTI_OPS_MAX {
         return Err((0, Code::BadArguments));
     }
+
     let mut ops = Vec::with_capacity(requests.len());
     let mut with_stat = Vec::with_capacity(requests.len());
     for (index, mut request) in requests.into_iter().enumerate() {
-        // In a multi, ZooKeeper's server looks only at the flag.
+        // Within a multi, ZooKeeper goes by the container flag alone.
         if let WriteOp::Create(create) | WriteOp::Create2(create) = &request
             && create.flags == 4
         {
             request = WriteOp::CreateContainer(create.clone());
         }
+
         let (op, shape) = op(request).map_err(|code| (index, code))?;
         ops.push(op);
         with_stat.push(shape == Shape::PathStat);
@@ -100,10 +106,10 @@ pub(super) fn multi(requests: Vec<WriteOp>) -> Result<(Op, Shape), (usize, Code)
     Ok((Op::Multi(ops), Shape::Multi(with_stat)))
 }
 
-/// Returns the op of a change of an access control list.
-pub(super) fn set_acl(wanted: crate::jute::SetAcl) -> Result<Op, Code> {
-    let (acl, aversion) = (received(wanted.acl), version(wanted.version));
-    Ok(Op::SetAcl { path: path(&wanted.path)?, acl, aversion })
+/// Converts a `setACL` request to an op.
+pub(super) fn set_acl(request: crate::jute::SetAcl) -> Result<Op, Code> {
+    let (acl, aversion) = (received(request.acl), version(request.version));
+    Ok(Op::SetAcl { path: path(&request.path)?, acl, aversion })
 }
 
 fn creation(create: Create, mode: CreateMode) -> Result<Op, Code> {
@@ -123,22 +129,23 @@ fn path(text: &str) -> Result<ZnodePath, Code> {
     ZnodePath::parse(text).map_err(|_| Code::BadArguments)
 }
 
+/// Converts an expected version, in which -1 matches any.
 fn version(number: i32) -> Option<i32> {
     (number != -1).then_some(number)
 }
 
 fn check_data(data: Option<&Data>) -> Result<(), Code> {
-    match data.is_some_and(|data| data.len() > DATA_BYTES_MAX) {
-        true => Err(Code::BadArguments),
-        false => Ok(()),
+    if data.is_some_and(|data| data.len() > DATA_BYTES_MAX) {
+        return Err(Code::BadArguments);
     }
+    Ok(())
 }
 
-/// Returns the reply to a write, or the number of its error.
+/// Converts the result of a write to its reply. An error is the ZooKeeper error code.
 pub(super) fn reply(shape: &Shape, result: Result<Reply, Failure>) -> Result<Response, i32> {
     match (shape, result) {
         (Shape::Multi(with_stat), Ok(Reply::Multi(replies))) => {
-            // The replies to the ops that the channel has added come first.
+            // Skip the results of any ops that the channel prepended.
             let added = replies.len().saturating_sub(with_stat.len());
             let results = replies.into_iter().skip(added).zip(with_stat);
             let results = results.map(|(reply, with_stat)| item(reply, *with_stat));

@@ -1,4 +1,4 @@
-//! Requests that are wrong, too many, or never end.
+//! Requests that are invalid, too numerous, or never finish.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -10,9 +10,9 @@ use crate::consul::limits::CONSUL_WRITES_MAX;
 use crate::limits::HTTP_BODY_MS_MAX;
 
 #[tokio::test]
-async fn what_roost_lacks_is_an_error_and_no_empty_success() {
+async fn unsupported_features_fail_instead_of_returning_empty_results() {
     let bed = Bed::new().await;
-    for (what, status, word) in [
+    for (request_line, status, expected) in [
         ("GET /v1/kv/config", 501, "key-value"),
         ("GET /v1/kv/?recurse", 501, "key-value"),
         ("DELETE /v1/kv/config", 501, "key-value"),
@@ -29,27 +29,31 @@ async fn what_roost_lacks_is_an_error_and_no_empty_success() {
         ("GET /v1/health/state/odd", 400, "odd"),
         ("PUT /v1/agent/service/register", 400, "decode"),
     ] {
-        let got = bed.send(HOST, what, "").await;
-        assert_eq!(got.status, status, "{what}: {}", got.text());
-        assert!(got.text().contains(word), "{what}: {}", got.text());
+        let response = bed.send(HOST, request_line, "").await;
+        assert_eq!(response.status, status, "{request_line}: {}", response.text());
+        assert!(response.text().contains(expected), "{request_line}: {}", response.text());
     }
+
     let probe =
         json!({"Name": "web", "Port": 80, "Check": {"TCP": "10.0.0.7:80", "Interval": "1s"}});
-    let refused = bed.put("/v1/agent/service/register", probe).await;
-    assert_eq!(refused.status, 400);
-    assert!(refused.text().contains("[probe]"), "{}", refused.text());
-    // Some clients only want an answer.
+    let rejected = bed.put("/v1/agent/service/register", probe).await;
+    assert_eq!(rejected.status, 400);
+    assert!(rejected.text().contains("[probe]"), "{}", rejected.text());
+
+    // Some clients call this only as a liveness check.
     assert_eq!(bed.get("/v1/agent/host").await.json()["Host"]["hostname"], HOST);
-    let own = bed.get("/v1/agent/self").await.json();
-    // Nomad requires 1.7.0, and reads the second one as the version of the build.
-    assert_eq!(own["Config"]["Version"], "1.20.0");
+
+    let agent = bed.get("/v1/agent/self").await.json();
+    // Nomad requires at least 1.7.0, and takes the build's version from the `build` tag.
+    assert_eq!(agent["Config"]["Version"], "1.20.0");
     let revision = concat!("roost-", env!("CARGO_PKG_VERSION"));
-    assert_eq!(own["Config"]["Revision"], revision);
-    assert_eq!(own["Member"]["Tags"]["build"], format!("1.20.0:{revision}"));
+    assert_eq!(agent["Config"]["Revision"], revision);
+    assert_eq!(agent["Member"]["Tags"]["build"], format!("1.20.0:{revision}"));
     assert_eq!(
-        (&own["Config"]["Datacenter"], &own["Config"]["NodeName"]),
+        (&agent["Config"]["Datacenter"], &agent["Config"]["NodeName"]),
         (&json!("dc1"), &json!(HOST))
     );
+
     let local = bed.send("127.0.0.1", "GET /v1/agent/self", "").await.json();
     assert_eq!(local["Config"]["NodeName"], "1", "the host of this node");
     assert_eq!(bed.get("/v1/status/leader").await.json(), json!("1:1"));
@@ -57,7 +61,7 @@ async fn what_roost_lacks_is_an_error_and_no_empty_success() {
     bed.node.stop().await;
 }
 
-/// Values that clients do not send, and some that they do.
+/// Mostly values that real clients never send, mixed with a few valid ones.
 const ODD: [&str; 16] = [
     "",
     "0",
@@ -123,10 +127,12 @@ const QUERIES: [&str; 12] = [
 async fn no_request_breaks_the_node() {
     let bed = Bed::new().await;
     let mut rng = StdRng::seed_from_u64(7);
+
     for _ in 0..600 {
         let method = ["GET", "PUT", "DELETE"].choose(&mut rng).unwrap();
-        let mut pick = |all: &[&'static str]| *all.choose(&mut rng).unwrap();
-        let what = format!("{method} /v1/{}?{}", pick(&PATHS), pick(&QUERIES).replace('"', "%22"));
+        let mut pick = |choices: &[&'static str]| *choices.choose(&mut rng).unwrap();
+        let request_line =
+            format!("{method} /v1/{}?{}", pick(&PATHS), pick(&QUERIES).replace('"', "%22"));
         let fields: Vec<String> = (0..4)
             .map(|_| {
                 let value = pick(&ODD);
@@ -137,28 +143,38 @@ async fn no_request_breaks_the_node() {
                 )
             })
             .collect();
+
+        // Occasionally truncate the body.
         let cut = rng.random_range(0..40);
         let mut body = format!("{{{}}}", fields.join(","));
         if cut < 4 {
             body.truncate(cut);
         }
-        check_request(format!("{}\n{body}", what.split_once('?').unwrap().1).as_bytes());
-        let sending = bed.send(HOST, &what, body.clone());
-        let got = tokio::time::timeout(PATIENCE, sending).await.unwrap();
-        assert!(got.status < 500, "{what} {body}: {} {}", got.status, got.text());
+
+        check_request(format!("{}\n{body}", request_line.split_once('?').unwrap().1).as_bytes());
+        let sending = bed.send(HOST, &request_line, body.clone());
+        let response = tokio::time::timeout(PATIENCE, sending).await.unwrap();
+        assert!(
+            response.status < 500,
+            "{request_line} {body}: {} {}",
+            response.status,
+            response.text()
+        );
     }
+
     bed.register(json!({"Name": "fine", "Port": 80})).await;
     assert_eq!(bed.statuses("/v1/health/service/fine").await, one("fine", "passing"));
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn queries_that_wait_keep_no_old_state_in_memory() {
+async fn blocking_queries_do_not_retain_old_states() {
     let bed = Bed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
     let index = bed.get("/v1/catalog/services").await.index();
     let hash = bed.get("/v1/agent/service/a").await.json()["ContentHash"].take();
     let hash = hash.as_str().unwrap();
+
     for uri in [
         format!("/v1/catalog/services?index={index}&wait=20s"),
         format!("/v1/agent/service/a?hash={hash}&wait=20s"),
@@ -173,44 +189,46 @@ async fn queries_that_wait_keep_no_old_state_in_memory() {
             }
             false
         };
-        // The query waits for longer than the other side takes.
+
+        // The query's wait time is longer than the loop above can take.
         let waiting = bed.get(&uri);
         tokio::pin!(waiting);
-        let is_free = tokio::select! {
+        let is_released = tokio::select! {
             biased;
-            got = &mut waiting => panic!("{uri} does not wait: {}", got.text()),
-            is_free = changing => is_free,
+            response = &mut waiting => panic!("{uri} does not wait: {}", response.text()),
+            is_released = changing => is_released,
         };
-        assert!(is_free, "{uri}");
+        assert!(is_released, "{uri}");
     }
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_client_whose_body_does_not_arrive_gives_its_place_to_others() {
+async fn request_whose_body_never_arrives_times_out() {
     let bed = Bed::new().await;
-    let nothing = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
-    let what = "PUT /v1/agent/service/register";
-    let sending = bed.send(HOST, what, Body::from_stream(nothing));
+    let stalled = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
+    let request_line = "PUT /v1/agent/service/register";
+    let sending = bed.send(HOST, request_line, Body::from_stream(stalled));
     let sending = tokio::time::timeout(PATIENCE * 2, sending);
-    let (got, ()) = tokio::join!(sending, bed.node.pass(HTTP_BODY_MS_MAX + 1_000));
-    assert_eq!(got.expect("it is answered").status, 408);
+    let (response, ()) = tokio::join!(sending, bed.node.pass(HTTP_BODY_MS_MAX + 1_000));
+    assert_eq!(response.expect("it is answered").status, 408);
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_host_that_finishes_no_request_keeps_out_no_others() {
+async fn host_with_stalled_requests_does_not_block_other_hosts() {
     let bed = Bed::new().await;
     let unfinished = (0..=CONSUL_WRITES_MAX).map(|_| {
-        let nothing = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
-        bed.send("10.0.0.1", "PUT /v1/agent/service/register", Body::from_stream(nothing))
+        let stalled = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
+        bed.send("10.0.0.1", "PUT /v1/agent/service/register", Body::from_stream(stalled))
     });
-    let others = bed.put("/v1/agent/service/register", json!({"Name": "web", "Port": 80}));
-    let got = tokio::select! {
+
+    let other_host = bed.put("/v1/agent/service/register", json!({"Name": "web", "Port": 80}));
+    let response = tokio::select! {
         biased;
         _ = futures::future::join_all(unfinished) => panic!("they are finished"),
-        got = others => got,
+        response = other_host => response,
     };
-    assert_eq!(got.status, 200, "{}", got.text());
+    assert_eq!(response.status, 200, "{}", response.text());
     bed.node.stop().await;
 }

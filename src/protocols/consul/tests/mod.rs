@@ -1,4 +1,4 @@
-//! The interface as Consul's clients meet it, over a cluster of one node in memory.
+//! Tests the Consul API as clients see it, against an in-memory single-node cluster.
 
 mod guards;
 mod statements;
@@ -32,10 +32,11 @@ use crate::services::{Caller, offer};
 use crate::tree::Tree;
 use crate::types::{Acl, Op, Perms, SessionId, ZnodePath};
 
-/// How long anything may take. Nothing is expected to take this long.
+/// A generous timeout that no test is expected to reach.
 const PATIENCE: Duration = Duration::from_secs(30);
 const HOST: &str = "10.0.0.7";
 
+/// A node with its Consul router, which tests call without a socket.
 struct Bed {
     node: Node,
     server: Arc<ConsulServer>,
@@ -47,17 +48,18 @@ impl Got {
         self.headers["x-consul-index"].to_str().unwrap().parse().unwrap()
     }
 
-    /// Returns the status of each instance's checks, by the id of the instance.
+    /// Returns each instance's ID, with the statuses of its checks.
     fn statuses(&self) -> Vec<(String, String)> {
         let text = |value: &Value| value.as_str().unwrap().to_owned();
-        let all = self.json();
-        let all = all.as_array().unwrap().iter();
-        all.map(|entry| {
-            let checks = entry["Checks"].as_array().unwrap().iter();
-            let checks: Vec<String> = checks.map(|check| text(&check["Status"])).collect();
-            (text(&entry["Service"]["ID"]), checks.join(" "))
-        })
-        .collect()
+        let entries = self.json();
+        let entries = entries.as_array().unwrap().iter();
+        entries
+            .map(|entry| {
+                let checks = entry["Checks"].as_array().unwrap().iter();
+                let checks: Vec<String> = checks.map(|check| text(&check["Status"])).collect();
+                (text(&entry["Service"]["ID"]), checks.join(" "))
+            })
+            .collect()
     }
 }
 
@@ -73,8 +75,8 @@ impl Bed {
         Bed { node, router: router(server.clone()), server }
     }
 
-    async fn send(&self, from: &str, what: &str, body: impl Into<Body>) -> Got {
-        Got::whole(send(&self.router, from, what, &[], body).await).await
+    async fn send(&self, from: &str, request_line: &str, body: impl Into<Body>) -> Got {
+        Got::whole(send(&self.router, from, request_line, &[], body).await).await
     }
 
     async fn get(&self, uri: &str) -> Got {
@@ -86,19 +88,19 @@ impl Bed {
     }
 
     async fn register(&self, body: Value) {
-        let got = self.put("/v1/agent/service/register", body).await;
-        assert_eq!((got.status, got.text()), (200, ""));
+        let response = self.put("/v1/agent/service/register", body).await;
+        assert_eq!((response.status, response.text()), (200, ""));
     }
 
     async fn statuses(&self, uri: &str) -> Vec<(String, String)> {
         self.get(uri).await.statuses()
     }
 
-    /// Registers an instance through another interface.
+    /// Registers an instance through another protocol.
     async fn register_elsewhere(&self, service: &str, host: &str, port: u16, weight: u32) {
         let metadata = [("zone", "b"), ("eureka-instance", "{}")];
         let metadata = metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        let wanted = Registration {
+        let registration = Registration {
             service: Some(service.to_owned()),
             host: host.to_owned(),
             port,
@@ -106,7 +108,8 @@ impl Bed {
             metadata,
             ..Registration::default()
         };
-        let entry = NewRegistration::of_provider(&self.node, wanted).await.unwrap();
+
+        let entry = NewRegistration::of_provider(&self.node, registration).await.unwrap();
         let mut caller = Caller::of(Vec::new());
         offer::register_in_session(&self.node, &mut caller, &entry, None, 10_000).await.unwrap();
     }
@@ -117,9 +120,10 @@ fn one(id: &str, status: &str) -> Vec<(String, String)> {
 }
 
 #[tokio::test]
-async fn a_service_is_registered_reported_found_and_deregistered() {
+async fn service_lifecycle_from_registration_to_deregistration() {
     let bed = Bed::new().await;
     assert_eq!(bed.get("/v1/health/service/web").await.json(), json!([]));
+
     bed.register(json!({"Name": "web", "ID": "web-1", "Port": 80, "Tags": ["v1"], "Meta": {"zone": "a"}, "Check": {"TTL": "10s"}}))
         .await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, one("web-1", "critical"));
@@ -129,9 +133,9 @@ async fn a_service_is_registered_reported_found_and_deregistered() {
         bed.put("/v1/agent/check/pass/service:web-1?note=ok", Value::Null).await.status,
         200
     );
-    let got = bed.get("/v1/health/service/web?passing=1&tag=v1").await;
-    assert_eq!(got.statuses(), one("web-1", "passing"));
-    let service = &got.json()[0]["Service"];
+    let response = bed.get("/v1/health/service/web?passing=1&tag=v1").await;
+    assert_eq!(response.statuses(), one("web-1", "passing"));
+    let service = &response.json()[0]["Service"];
     assert_eq!((&service["Address"], &service["Port"]), (&json!(HOST), &json!(80)));
     assert_eq!((&service["Tags"], &service["Meta"]), (&json!(["v1"]), &json!({"zone": "a"})));
     assert_eq!(bed.statuses("/v1/health/service/web?tag=v2").await, []);
@@ -152,28 +156,32 @@ async fn a_service_is_registered_reported_found_and_deregistered() {
 
     assert_eq!(bed.put("/v1/agent/service/deregister/web-1", Value::Null).await.status, 200);
     assert_eq!(bed.get("/v1/health/service/web").await.json(), json!([]));
+
     let again = bed.put("/v1/agent/service/deregister/web-1", Value::Null).await;
     assert_eq!(again.status, 404);
     assert!(again.text().starts_with("Unknown service ID \"web-1\""), "{}", again.text());
-    let report = bed.put("/v1/agent/check/pass/service:web-1", Value::Null).await;
-    assert_eq!(report.status, 404);
-    assert!(report.text().starts_with("Unknown check ID \"service:web-1\""), "{}", report.text());
+
+    let update = bed.put("/v1/agent/check/pass/service:web-1", Value::Null).await;
+    assert_eq!(update.status, 404);
+    assert!(update.text().starts_with("Unknown check ID \"service:web-1\""), "{}", update.text());
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn an_instance_is_deregistered_only_if_its_access_control_list_permits_it() {
+async fn deregistration_requires_the_delete_permission_in_the_acl() {
     let bed = Bed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
-    for (perms, status, left) in
+
+    for (perms, status, sessions_left) in
         [(Perms(Perms::ALL.0 & !Perms::DELETE.0), 403, 1), (Perms::ALL, 200, 0)]
     {
         let path = ZnodePath::parse("/services/web/providers").unwrap();
         let op = Op::SetAcl { path, acl: vec![Acl::everyone(perms)], aversion: None };
         bed.node.done(SessionId::NONE, op).await;
-        let got = bed.put("/v1/agent/service/deregister/a", Value::Null).await;
-        assert_eq!(got.status, status, "{}", got.text());
-        assert_eq!(bed.node.local().session_count(), left);
+
+        let response = bed.put("/v1/agent/service/deregister/a", Value::Null).await;
+        assert_eq!(response.status, status, "{}", response.text());
+        assert_eq!(bed.node.local().session_count(), sessions_left);
     }
     bed.node.stop().await;
 }
@@ -183,26 +191,30 @@ async fn two_hosts_that_register_the_same_id_are_two_instances() {
     let bed = Bed::new().await;
     let redis = json!({"Name": "redis", "Port": 6379}).to_string();
     for host in [HOST, "10.0.0.8"] {
-        let what = "PUT /v1/agent/service/register";
-        assert_eq!(bed.send(host, what, redis.clone()).await.status, 200);
+        let request_line = "PUT /v1/agent/service/register";
+        assert_eq!(bed.send(host, request_line, redis.clone()).await.status, 200);
     }
-    let all = bed.get("/v1/catalog/service/redis").await.json();
-    let nodes: Vec<&Value> = all.as_array().unwrap().iter().map(|it| &it["Node"]).collect();
+
+    let entries = bed.get("/v1/catalog/service/redis").await.json();
+    let nodes: Vec<&Value> =
+        entries.as_array().unwrap().iter().map(|entry| &entry["Node"]).collect();
     assert_eq!(nodes, [HOST, "10.0.0.8"]);
-    let what = "PUT /v1/agent/service/deregister/redis";
-    assert_eq!(bed.send("10.0.0.8", what, "").await.status, 200);
-    assert_eq!(bed.send("10.0.0.8", what, "").await.status, 404, "the other host's stays");
+
+    let request_line = "PUT /v1/agent/service/deregister/redis";
+    assert_eq!(bed.send("10.0.0.8", request_line, "").await.status, 200);
+    assert_eq!(bed.send("10.0.0.8", request_line, "").await.status, 404, "the other host's stays");
     assert_eq!(bed.get("/v1/catalog/service/redis").await.json()[0]["Node"], HOST);
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_blocking_query_is_answered_only_when_what_it_asks_for_changes() {
+async fn blocking_query_returns_only_when_its_result_changes() {
     let bed = Bed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Tags": ["v1"]})).await;
     let first = bed.get("/v1/health/service/web?tag=v1").await;
     let index = first.index();
     assert!(index > 0);
+
     let uri = format!("/v1/health/service/web?tag=v1&index={index}&wait=20s");
     let waiting = bed.get(&uri);
     let changing = async {
@@ -214,7 +226,7 @@ async fn a_blocking_query_is_answered_only_when_what_it_asks_for_changes() {
     assert_eq!(second.statuses().len(), 2, "{}", second.text());
     assert!(second.index() > index);
 
-    // Nothing changes: the client keeps its index.
+    // If nothing changes, the query times out with the same index.
     let uri = format!("/v1/health/service/web?tag=v1&index={}&wait=10ms", second.index());
     let third = bed.get(&uri).await;
     assert_eq!((third.index(), third.text()), (second.index(), second.text()));
@@ -225,18 +237,21 @@ async fn a_blocking_query_is_answered_only_when_what_it_asks_for_changes() {
     let (services, ()) = tokio::join!(bed.get(&uri), changing);
     assert_eq!(services.json()["third"], json!([]));
 
-    // Instances join and leave a known service: the names and tags are the same, but clients read them again when the index grows.
+    // Instances join and leave an existing service. The names and tags stay the same, but the index
+    // must grow so that clients re-read the service.
     let mut index = services.index();
     let fourth = json!({"Name": "third", "ID": "u", "Port": 83}).to_string();
     for (uri, body) in [("service/register", fourth), ("service/deregister/t", String::new())] {
         let waiting = format!("/v1/catalog/services?index={index}&wait=20s");
-        let what = format!("PUT /v1/agent/{uri}");
-        let (found, changed) = tokio::join!(bed.get(&waiting), bed.send(HOST, &what, body));
-        assert_eq!((changed.status, found.json()), (200, services.json()), "{uri}");
-        // Without a change, it would be the same.
-        assert!(found.index() > index, "{uri}");
-        index = found.index();
+        let request_line = format!("PUT /v1/agent/{uri}");
+        let (response, changed) =
+            tokio::join!(bed.get(&waiting), bed.send(HOST, &request_line, body));
+        assert_eq!((changed.status, response.json()), (200, services.json()), "{uri}");
+        // A timeout would have returned the same index.
+        assert!(response.index() > index, "{uri}");
+        index = response.index();
     }
+
     let tagged = bed.get("/v1/catalog/services?filter=v1+in+ServiceTags").await;
     assert_eq!(tagged.json(), json!({"web": ["v1"]}));
     bed.node.stop().await;
@@ -257,8 +272,9 @@ async fn instances_have_the_same_fields_in_all_protocols() {
     let tree = bed.node.local();
     let selection = Selection { service: "web".to_owned(), ..Selection::default() };
     let view = ServiceView::of(&tree, &[], selection).unwrap();
-    let all = view.instances().all;
-    let (consul, _) = all.iter().find(|(one, _)| one.path.name() == "c@10.0.0.7").unwrap();
+    let instances = view.instances().all;
+    let (consul, _) =
+        instances.iter().find(|(entry, _)| entry.path.name() == "c@10.0.0.7").unwrap();
     assert_eq!((consul.instance.addr().as_str(), consul.instance.weight), ("10.0.0.7:80", 300));
     assert_eq!(consul.instance.metadata["zone"], "a");
     bed.node.stop().await;
@@ -270,21 +286,24 @@ async fn maintenance_mode_is_an_override() {
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
     let uri = "/v1/agent/service/maintenance/a";
     assert_eq!(bed.put(&format!("{uri}?enable=true&reason=disk"), Value::Null).await.status, 200);
+
     let checks = bed.get("/v1/health/checks/web").await.json();
     assert_eq!(
         (&checks[0]["CheckID"], &checks[0]["Status"]),
         (&json!("_service_maintenance:a"), &json!("critical"))
     );
     assert_eq!(checks[0]["Notes"], "disk");
+
     let tree = bed.node.local();
     let selection = Selection { service: "web".to_owned(), ..Selection::default() };
     let view = ServiceView::of(&tree, &[], selection).unwrap();
     assert_eq!(view.instances().all[0].0.instance.status, "out_of_service");
+
     assert_eq!(bed.put(&format!("{uri}?enable=false"), Value::Null).await.status, 200);
     assert_eq!(bed.statuses("/v1/health/service/web?passing").await, one("a", "passing"));
     assert_eq!(bed.put(uri, Value::Null).await.status, 400);
 
-    // It ends with the instance.
+    // Maintenance mode ends when the instance is deregistered.
     assert_eq!(bed.put(&format!("{uri}?enable=true"), Value::Null).await.status, 200);
     assert_eq!(bed.put("/v1/agent/service/deregister/a", Value::Null).await.status, 200);
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80})).await;
@@ -293,21 +312,25 @@ async fn maintenance_mode_is_an_override() {
 }
 
 #[tokio::test]
-async fn an_instance_outlives_its_program_until_it_was_critical_for_its_time() {
+async fn instance_is_removed_only_after_being_critical_for_the_configured_time() {
     let bed = Bed::new().await;
     bed.node.pass(5_000).await;
     let check = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
     bed.register(json!({"Name": "plain", "ID": "p", "Port": 80})).await;
+
     bed.node.pass(5_000).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "critical"));
-    // The program comes back.
+
+    // The provider comes back.
     assert_eq!(bed.put("/v1/agent/check/pass/service:a", Value::Null).await.status, 200);
     assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "passing"));
+
     bed.node.pass(30_000).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "critical"));
     bed.node.pass(50_000).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, []);
+
     bed.node.pass(70_000).await;
     assert_eq!(
         bed.statuses("/v1/health/service/plain").await,
@@ -318,19 +341,25 @@ async fn an_instance_outlives_its_program_until_it_was_critical_for_its_time() {
 }
 
 #[tokio::test]
-async fn names_of_services_ignore_case() {
+async fn service_names_ignore_case() {
     let bed = Bed::new().await;
     let waiting = bed.get("/v1/health/service/payservice?index=1&wait=20s");
     let changing = bed.register(json!({"Name": "PayService", "ID": "a", "Port": 80}));
-    let (found, ()) = tokio::join!(waiting, changing);
-    assert_eq!(found.statuses(), one("a", "passing"), "a client that waits for another spelling");
+    let (response, ()) = tokio::join!(waiting, changing);
+    assert_eq!(
+        response.statuses(),
+        one("a", "passing"),
+        "a client that waits for another spelling"
+    );
+
     bed.register(json!({"Name": "payservice", "ID": "b", "Port": 81})).await;
     for name in ["PayService", "payservice", "PAYSERVICE"] {
-        let found = bed.get(&format!("/v1/catalog/service/{name}")).await.json();
+        let response = bed.get(&format!("/v1/catalog/service/{name}")).await.json();
         let names: Vec<&Value> =
-            found.as_array().unwrap().iter().map(|it| &it["ServiceName"]).collect();
+            response.as_array().unwrap().iter().map(|entry| &entry["ServiceName"]).collect();
         assert_eq!(names, ["PayService", "payservice"], "{name}");
     }
+
     let all = bed.get("/v1/catalog/services").await.json();
     assert_eq!(all, json!({"PayService": [], "payservice": []}));
     assert_eq!(bed.get("/v1/agent/health/service/name/payService").await.status, 200);
@@ -338,30 +367,32 @@ async fn names_of_services_ignore_case() {
 }
 
 #[tokio::test]
-async fn each_host_has_an_id_so_that_equal_ids_of_instances_are_told_apart() {
+async fn node_ids_distinguish_instances_with_the_same_service_id() {
     let bed = Bed::new().await;
     let shop = json!({"Name": "shop", "ID": "shop-8080", "Port": 8080}).to_string();
     for host in [HOST, "10.0.0.8"] {
-        let what = "PUT /v1/agent/service/register";
-        assert_eq!(bed.send(host, what, shop.clone()).await.status, 200);
+        let request_line = "PUT /v1/agent/service/register";
+        assert_eq!(bed.send(host, request_line, shop.clone()).await.status, 200);
     }
+
     let health = bed.get("/v1/health/service/shop").await.json();
     let catalog = bed.get("/v1/catalog/service/shop").await.json();
-    let ids = [0, 1].map(|at| health[at]["Node"]["ID"].as_str().unwrap().to_owned());
+    let ids = [0, 1].map(|index| health[index]["Node"]["ID"].as_str().unwrap().to_owned());
     assert!(ids[0] != ids[1] && ids.iter().all(|id| id.len() == 36), "{ids:?}");
-    assert_eq!(ids, [0, 1].map(|at| catalog[at]["ID"].as_str().unwrap().to_owned()));
+    assert_eq!(ids, [0, 1].map(|index| catalog[index]["ID"].as_str().unwrap().to_owned()));
     assert_eq!(bed.get("/v1/agent/self").await.json()["Config"]["NodeID"], ids[0]);
     assert_eq!(bed.get("/v1/catalog/nodes").await.json()[1]["ID"], ids[1]);
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn instances_of_other_interfaces_have_a_check_that_passes() {
+async fn instances_of_other_protocols_have_a_passing_check() {
     let bed = Bed::new().await;
     bed.register_elsewhere("web", "10.0.0.9", 90, 100).await;
     let passing = "/v1/health/service/web?filter=Checks.Status+==+passing";
     assert_eq!(bed.statuses(passing).await, one("10.0.0.9:90", "passing"));
-    // As Fabio finds the instances that it uses.
+
+    // This is how Fabio finds the instances to route to.
     let check = &bed.get("/v1/health/state/any").await.json()[0];
     assert_eq!((&check["ServiceID"], &check["Node"]), (&json!("10.0.0.9:90"), &json!("10.0.0.9")));
     assert_eq!(check["CheckID"], "service:10.0.0.9:90");
@@ -375,6 +406,7 @@ async fn ids_need_not_be_escaped() {
     let bed = Bed::new().await;
     let check = json!({"TTL": "10s"});
     bed.register(json!({"Name": "web", "ID": "web/1 a", "Port": 80, "Check": check})).await;
+
     for id in ["web/1%20a", "web%2F1%20a"] {
         let report = format!("/v1/agent/check/pass/service:{id}");
         assert_eq!(bed.put(&report, Value::Null).await.status, 200, "{id}");
@@ -382,6 +414,7 @@ async fn ids_need_not_be_escaped() {
             assert_eq!(bed.get(&format!("/v1/agent/{uri}/{id}")).await.status, 200, "{uri}/{id}");
         }
     }
+
     let uri = "/v1/agent/service/maintenance/web/1%20a?enable=true";
     assert_eq!(bed.put(uri, Value::Null).await.status, 200);
     assert_eq!(bed.put("/v1/agent/service/deregister/web/1%20a", Value::Null).await.status, 200);
@@ -390,53 +423,58 @@ async fn ids_need_not_be_escaped() {
 }
 
 #[tokio::test]
-async fn long_answers_are_compressed_for_clients_that_accept_it() {
+async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
     let bed = Bed::new().await;
     for port in 1..20 {
         bed.register(json!({"Name": "web", "ID": format!("web-{port}"), "Port": port})).await;
     }
+
     let plain = bed.get("/v1/health/service/web").await;
     assert!(plain.headers.get("content-encoding").is_none());
+
     let accepts = [("accept-encoding", "deflate, gzip;q=1.0")];
-    let what = "GET /v1/health/service/web";
-    let packed = Got::whole(send(&bed.router, HOST, what, &accepts, "").await).await;
-    assert_eq!(packed.headers["content-encoding"], "gzip");
-    assert!(packed.body.len() * 4 < plain.body.len());
+    let request_line = "GET /v1/health/service/web";
+    let compressed = Got::whole(send(&bed.router, HOST, request_line, &accepts, "").await).await;
+    assert_eq!(compressed.headers["content-encoding"], "gzip");
+    assert!(compressed.body.len() * 4 < plain.body.len());
+
     let mut text = String::new();
-    GzDecoder::new(&packed.body[..]).read_to_string(&mut text).unwrap();
+    GzDecoder::new(&compressed.body[..]).read_to_string(&mut text).unwrap();
     assert_eq!(text, plain.text());
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn a_fleet_that_starts_at_once_is_registered() {
-    // The last ones wait until others have their sessions.
+async fn burst_of_registrations_succeeds() {
+    // More instances than can open sessions concurrently, so the last ones have to queue.
     const INSTANCES: usize = SESSIONS_OPENING_MAX + 20;
     let bed = Bed::new().await;
     let register = |port: usize| {
         let body = json!({"Name": "web", "ID": format!("web-{port}"), "Port": port});
         bed.put("/v1/agent/service/register", body)
     };
-    let all = join_all((1..=INSTANCES).map(register)).await;
-    assert_eq!(all.iter().filter(|got| got.status == 200).count(), INSTANCES);
+
+    let responses = join_all((1..=INSTANCES).map(register)).await;
+    assert_eq!(responses.iter().filter(|response| response.status == 200).count(), INSTANCES);
     let listed = bed.get("/v1/catalog/service/web").await.json();
     assert_eq!(listed.as_array().unwrap().len(), INSTANCES);
     bed.node.stop().await;
 }
 
 #[tokio::test]
-async fn registrations_that_wait_take_no_places_of_reports() {
+async fn blocked_registrations_do_not_block_ttl_updates() {
     let bed = Bed::new().await;
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": {"TTL": "10s"}})).await;
+
     let _waiting = bed.server.writes.all_but(0);
     assert_eq!(bed.put("/v1/agent/check/pass/service:a", Value::Null).await.status, 200);
-    let refused = bed.put("/v1/agent/service/register", json!({"Name": "b", "Port": 81})).await;
-    assert_eq!(refused.status, 429);
-    assert_eq!(refused.headers["retry-after"], "1");
+    let rejected = bed.put("/v1/agent/service/register", json!({"Name": "b", "Port": 81})).await;
+    assert_eq!(rejected.status, 429);
+    assert_eq!(rejected.headers["retry-after"], "1");
     bed.node.stop().await;
 }
 
-/// Finds that these ports do not work, with the reasons.
+/// A prober that fails for the given ports, each with its reason.
 #[derive(Default)]
 struct Broken(Mutex<BTreeMap<u16, String>>);
 
@@ -446,10 +484,11 @@ impl Prober for Broken {
     }
 
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed> {
-        let why = self.0.lock().get(&target.at.port()).cloned();
-        let probed =
-            why.map_or((ProbeOutcome::Answers, String::new()), |why| (ProbeOutcome::Silent, why));
-        async move { probed }.boxed()
+        let reason = self.0.lock().get(&target.at.port()).cloned();
+        let result = reason.map_or((ProbeOutcome::Answers, String::new()), |reason| {
+            (ProbeOutcome::Silent, reason)
+        });
+        async move { result }.boxed()
     }
 }
 
@@ -464,12 +503,14 @@ async fn each_check_has_its_own_status_and_output() {
     let ttl = json!({"CheckID": "own", "TTL": "1m", "Status": "passing"});
     let mixed = json!({"Name": "mixed", "ID": "m", "Port": 82, "Checks": [ttl, http, tcp]});
     bed.register(web.clone()).await;
+
     let checks = async |name: &str| {
         let checks = bed.get(&format!("/v1/health/checks/{name}")).await.json();
         let fields = ["CheckID", "Status", "Output"];
         let text = |check: &Value| fields.map(|field| check[field].as_str().unwrap()).join(" ");
         checks.as_array().unwrap().iter().map(text).collect::<Vec<_>>()
     };
+
     bed.node.pass(3_000).await;
     assert_eq!(checks("web").await, ["page critical 500", "port passing "]);
     assert_eq!(bed.get("/v1/health/service/web?passing").await.json(), json!([]));
@@ -484,6 +525,7 @@ async fn each_check_has_its_own_status_and_output() {
     bed.node.pass(3_000).await;
     assert_eq!(checks("web").await, ["page passing ", "port critical refused"]);
     assert_eq!(checks("mixed").await, ["own passing ", "page passing ", "port critical refused"]);
+
     let before = bed.get("/v1/health/service/web").await.index();
     bed.register(web).await;
     assert_eq!(bed.get("/v1/health/service/web").await.index(), before, "nothing has changed");
@@ -491,18 +533,21 @@ async fn each_check_has_its_own_status_and_output() {
 }
 
 #[tokio::test]
-async fn of_instances_that_fall_silent_together_most_stay_healthy_but_not_for_ever() {
+async fn removal_protection_holds_unresponsive_instances_for_a_limited_time() {
     let mut tree = Tree::new();
     let policy = r#"{"set_by":"a","reason":"b","pattern":"/services/*/providers","max_hold_s":10}"#;
     testing::put(&mut tree, SessionId::NONE, "/roost/policies/removal/short", policy);
     let bed = Bed::at(Node::holding(tree).await);
     bed.node.pass(5_000).await;
+
     for (port, id) in (80..).zip(["a", "b", "c"]) {
         let check = json!({"TTL": "2s", "Status": "passing"});
         bed.register(json!({"Name": "web", "ID": id, "Port": port, "Check": check})).await;
-        // The failure of the first one is recorded before the others time out. One of three instances stays.
+        // Let the first instance's failure be recorded before the others time out. One of the three
+        // is then held.
         bed.node.pass(if id == "a" { 1_000 } else { 0 }).await;
     }
+
     let critical = async || {
         let statuses = bed.statuses("/v1/health/service/web").await;
         statuses.iter().filter(|(_, status)| status == "critical").count()
@@ -515,16 +560,18 @@ async fn of_instances_that_fall_silent_together_most_stay_healthy_but_not_for_ev
 }
 
 #[tokio::test]
-async fn an_instance_whose_program_reports_only_failures_is_removed_after_its_time() {
+async fn instance_that_keeps_reporting_failures_is_deregistered() {
     let bed = Bed::new().await;
     bed.node.pass(5_000).await;
     let check = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
+
     for _ in 0..5 {
         assert_eq!(bed.put("/v1/agent/check/fail/service:a", Value::Null).await.status, 200);
         bed.node.pass(10_000).await;
     }
     assert_eq!(bed.statuses("/v1/health/service/web").await, one("a", "critical"));
+
     bed.put("/v1/agent/check/fail/service:a", Value::Null).await;
     bed.node.pass(20_000).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, []);
@@ -532,7 +579,7 @@ async fn an_instance_whose_program_reports_only_failures_is_removed_after_its_ti
 }
 
 #[tokio::test]
-async fn users_of_one_host_can_use_the_same_ids_and_do_not_meet() {
+async fn users_on_one_host_can_use_the_same_ids_independently() {
     let tokens = Node::in_memory().await;
     let mut tree = Tree::new();
     let users = ["ann", "bob"].map(|user| (user, tokens.access().new_token()));
@@ -549,18 +596,21 @@ async fn users_of_one_host_can_use_the_same_ids_and_do_not_meet() {
         testing::put(&mut tree, SessionId::NONE, &format!("/services/{user}/providers"), "");
     }
     testing::put(&mut tree, SessionId::NONE, LOGINS, r#"{"required":true}"#);
+
     let node = Node::holding(tree).await;
     while !node.local().access().are_logins_required() {
         tokio::task::yield_now().await;
     }
     let bed = Bed::at(node);
+
     for (user, NewToken { token, .. }) in &users {
         let app = json!({"Name": user, "ID": "app", "Port": 80, "Check": {"TTL": "10s"}});
         for (uri, body) in [("service/register", app), ("check/pass/service:app", Value::Null)] {
-            let got = bed.put(&format!("/v1/agent/{uri}?token={token}"), body).await;
-            assert_eq!(got.status, 200, "{user}: {uri}: {}", got.text());
+            let response = bed.put(&format!("/v1/agent/{uri}?token={token}"), body).await;
+            assert_eq!(response.status, 200, "{user}: {uri}: {}", response.text());
         }
     }
+
     for (user, NewToken { token, .. }) in &users {
         let uri = format!("/v1/health/service/{user}?token={token}");
         assert_eq!(bed.statuses(&uri).await, one("app", "passing"), "{user}");
@@ -570,7 +620,7 @@ async fn users_of_one_host_can_use_the_same_ids_and_do_not_meet() {
 }
 
 #[tokio::test]
-async fn a_query_that_waits_ends_with_the_login_of_its_client() {
+async fn blocking_query_fails_after_its_token_is_revoked() {
     let NewToken { id, token, hash } = Node::in_memory().await.access().new_token();
     let mut tree = Tree::new();
     let grant = r#"{"may":"follow","pattern":"/services/**","to":["user:ann"]}"#;
@@ -585,45 +635,51 @@ async fn a_query_that_waits_ends_with_the_login_of_its_client() {
     ] {
         testing::put(&mut tree, SessionId::NONE, &path, data);
     }
+
     let node = Node::holding(tree).await;
     while !node.local().access().are_logins_required() {
         tokio::task::yield_now().await;
     }
     let bed = Bed::at(node);
+
     let first = bed.get(&format!("/v1/health/service/web?token={token}")).await;
     assert_eq!(first.status, 200, "{}", first.text());
+
     let wait = format!("GET /v1/health/service/web?token={token}&index={}&wait=10m", first.index());
     let revoking = async {
         let revoke = Op::Delete { path: ZnodePath::parse(&token_path).unwrap(), version: None };
-        // The change is news for the query.
+        // Revoke the token, then make a change that wakes the query.
         for op in [
             revoke,
             testing::create("/services/web/providers/a", r#"{"host":"10.0.0.1","port":80}"#),
         ] {
-            let wish = Wish::new(SessionId::NONE, vec![on_behalf()], op);
-            bed.node.submit(wish).await.unwrap().result.unwrap();
+            let request = Wish::new(SessionId::NONE, vec![on_behalf()], op);
+            bed.node.submit(request).await.unwrap().result.unwrap();
         }
     };
-    let (refused, ()) = tokio::join!(bed.send(HOST, &wait, ""), revoking);
-    assert_eq!(refused.status, 403, "{}", refused.text());
+    let (rejected, ()) = tokio::join!(bed.send(HOST, &wait, ""), revoking);
+    assert_eq!(rejected.status, 403, "{}", rejected.text());
 }
 
 #[tokio::test]
-async fn after_a_restart_a_report_tells_which_client_has_no_login() {
+async fn ttl_update_after_a_restart_identifies_an_anonymous_client() {
     let before = Bed::new().await;
     let check = json!({"CheckID": "ttl", "TTL": "30s"});
     before.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
     let pass = async |bed: &Bed| bed.put("/v1/agent/check/pass/ttl", Value::Null).await.status;
     assert_eq!(pass(&before).await, 200);
+
     let bed = Bed::at(Node::holding(Tree::clone(&before.node.local())).await);
     assert_eq!(pass(&bed).await, 200);
+
     let clients = bed.node.access().anonymous_clients(None).await.all;
-    let found = clients.iter().map(|it| (&*it.address, it.ephemerals.len(), it.is_at_risk));
-    assert_eq!(found.collect::<Vec<_>>(), [(HOST, 1, true)]);
+    let summary =
+        clients.iter().map(|client| (&*client.address, client.ephemerals.len(), client.is_at_risk));
+    assert_eq!(summary.collect::<Vec<_>>(), [(HOST, 1, true)]);
 }
 
 #[tokio::test]
-async fn each_operation_needs_a_permission_and_tells_nothing_without_it() {
+async fn every_operation_requires_a_permission_and_leaks_nothing() {
     let operations = include_str!("../mod.rs").matches(".route(\"/v1/").count();
     check_permissions("consul", operations, |node| Bed::at(node.clone()).router).await;
 }

@@ -1,4 +1,4 @@
-//! The interface as its clients meet it, over a node in memory.
+//! Tests the etcd API as clients see it, against an in-memory node.
 
 mod candidates;
 mod disconnects;
@@ -39,29 +39,34 @@ fn base64(text: &str) -> String {
     BASE64_STANDARD.encode(text)
 }
 
-/// Sends a request with JSON. Returns the status and the answer.
+/// Sends a JSON request. Returns the HTTP status and the response body.
 async fn ask(router: &Router, path: &str, request: Value) -> (u16, Value) {
-    let what = format!("POST /v3/{path}");
-    let got = Got::whole(send(router, CLIENT, &what, &[], request.to_string()).await).await;
-    (got.status, got.json())
+    let request_line = format!("POST /v3/{path}");
+    let response =
+        Got::whole(send(router, CLIENT, &request_line, &[], request.to_string()).await).await;
+    (response.status, response.json())
 }
 
+/// Sends a JSON request that must succeed, and returns the response body.
 async fn done(router: &Router, path: &str, request: Value) -> Value {
-    let (status, answer) = ask(router, path, request).await;
-    assert_eq!(status, 200, "{path}: {answer}");
-    answer
+    let (status, response) = ask(router, path, request).await;
+    assert_eq!(status, 200, "{path}: {response}");
+    response
 }
 
+/// Puts a key, and returns the revision.
 async fn put(router: &Router, key: &str, value: &str) -> i64 {
-    let answer = done(router, "kv/put", json!({"key": base64(key), "value": base64(value)})).await;
-    answer["header"]["revision"].as_str().unwrap().parse().unwrap()
+    let response =
+        done(router, "kv/put", json!({"key": base64(key), "value": base64(value)})).await;
+    response["header"]["revision"].as_str().unwrap().parse().unwrap()
 }
 
 #[tokio::test]
-async fn keys_end_with_their_lease() {
+async fn keys_are_deleted_with_their_lease() {
     let router = served(&Node::in_memory().await);
     let granted = done(&router, "lease/grant", json!({"TTL": 1, "ID": "77"})).await;
     assert_eq!((&granted["ID"], &granted["TTL"]), (&json!("77"), &json!("2")));
+
     let key = base64("service/shop/1");
     let absent = json!({"key": key, "target": "CREATE", "result": "EQUAL"});
     let put = json!({"request_put": {"key": key, "value": base64("a"), "lease": 77}});
@@ -71,47 +76,53 @@ async fn keys_end_with_their_lease() {
     assert_eq!(first["succeeded"], true);
     let revision = &first["header"]["revision"];
     assert_eq!(first["responses"][0]["response_put"]["header"]["revision"], *revision);
+
     let second = done(&router, "kv/txn", txn).await;
     let stored = json!({"key": key, "value": base64("a"), "lease": "77", "version": "1",
         "create_revision": revision, "mod_revision": revision});
     assert_eq!(second["responses"][0]["response_range"]["kvs"], json!([stored]));
-    let about = done(&router, "lease/timetolive", json!({"ID": 77, "keys": true})).await;
-    assert_eq!((&about["keys"], &about["grantedTTL"]), (&json!([key]), &json!("2")));
+    let ttl = done(&router, "lease/timetolive", json!({"ID": 77, "keys": true})).await;
+    assert_eq!((&ttl["keys"], &ttl["grantedTTL"]), (&json!([key]), &json!("2")));
+
     done(&router, "lease/revoke", json!({"ID": 77})).await;
-    let left = done(&router, "kv/range", json!({"key": base64("\0"), "range_end": base64("\0")}));
-    assert_eq!(left.await["count"], Value::Null);
-    let about = done(&router, "lease/timetolive", json!({"ID": 77})).await;
-    assert_eq!(about["TTL"], "-1");
+    let remaining =
+        done(&router, "kv/range", json!({"key": base64("\0"), "range_end": base64("\0")}));
+    assert_eq!(remaining.await["count"], Value::Null);
+    let ttl = done(&router, "lease/timetolive", json!({"ID": 77})).await;
+    assert_eq!(ttl["TTL"], "-1");
 }
 
 #[tokio::test]
-async fn a_client_can_choose_any_positive_number_for_its_lease() {
+async fn lease_id_can_be_any_positive_number() {
     let router = served(&Node::in_memory().await);
     for id in [1, 1 << 56, i64::MAX] {
         let granted = done(&router, "lease/grant", json!({"TTL": 60, "ID": id})).await;
         assert_eq!(granted["ID"], id.to_string());
+
         let key = base64(&id.to_string());
         done(&router, "kv/put", json!({"key": key, "lease": id})).await;
         let same = json!([{"key": key, "target": "LEASE", "lease": id}]);
         assert_eq!(done(&router, "kv/txn", json!({"compare": same})).await["succeeded"], true);
-        let about = done(&router, "lease/timetolive", json!({"ID": id, "keys": true})).await;
-        assert_eq!(about["keys"], json!([key]));
+        let ttl = done(&router, "lease/timetolive", json!({"ID": id, "keys": true})).await;
+        assert_eq!(ttl["keys"], json!([key]));
     }
-    let (status, refused) = ask(&router, "lease/grant", json!({"TTL": 60, "ID": -1})).await;
-    assert!(status == 400 && refused["message"].as_str().unwrap().contains("negative"));
+
+    let (status, error) = ask(&router, "lease/grant", json!({"TTL": 60, "ID": -1})).await;
+    assert!(status == 400 && error["message"].as_str().unwrap().contains("negative"));
 }
 
 #[tokio::test]
-async fn refusals_have_the_texts_that_clients_compare() {
+async fn errors_have_the_messages_that_clients_compare() {
     let router = served(&Node::in_memory().await);
     let key = base64("a");
-    let put = |more: Value| {
+    let put = |extra: Value| {
         let mut request = json!({"key": key});
-        request.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        request.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
         request
     };
     let op = json!({"request_put": {"key": key}});
-    for (path, request, status, code, text) in [
+
+    for (path, request, status, code, message) in [
         ("kv/put", json!({}), 400, 3, "key is not provided"),
         ("kv/put", put(json!({"ignore_value": true})), 400, 3, "key not found"),
         ("kv/put", put(json!({"ignore_value": true, "value": key})), 400, 3, "value is provided"),
@@ -144,41 +155,45 @@ async fn refusals_have_the_texts_that_clients_compare() {
             "authentication is not enabled",
         ),
     ] {
-        let text = format!("etcdserver: {text}");
-        let expected = json!({"code": code, "message": text, "error": text});
+        let message = format!("etcdserver: {message}");
+        let expected = json!({"code": code, "message": message, "error": message});
         assert_eq!(ask(&router, path, request.clone()).await, (status, expected), "{request}");
     }
+
     done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
     let again = ask(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
     assert_eq!(again.1["message"], "etcdserver: lease already exists");
 }
 
 #[tokio::test]
-async fn a_transaction_can_read_several_keys_as_they_were() {
+async fn transaction_can_read_several_keys_at_a_past_revision() {
     let router = served(&Node::in_memory().await);
     put(&router, "a", "1").await;
     let revision = put(&router, "b", "1").await;
     put(&router, "a", "2").await;
+
     let read = |key: &str| json!({"request_range": {"key": base64(key), "revision": revision}});
     let both = json!({"success": [read("a"), read("b")]});
-    let found = done(&router, "kv/txn", both).await["responses"].clone();
-    let value = |at: usize| found[at]["response_range"]["kvs"][0]["value"].clone();
+    let responses = done(&router, "kv/txn", both).await["responses"].clone();
+    let value = |index: usize| responses[index]["response_range"]["kvs"][0]["value"].clone();
     assert_eq!([value(0), value(1)], [base64("1"), base64("1")]);
+
+    // A past revision cannot be combined with writes, comparisons or nesting.
     let write = json!({"request_put": {"key": base64("a")}});
     let condition = json!({"key": base64("a"), "target": "CREATE"});
-    for more in [
+    for request in [
         json!({"success": [read("a"), write]}),
         json!({"success": [write, read("a")]}),
         json!({"compare": [condition], "success": [read("a")]}),
         json!({"success": [{"request_txn": {"failure": [read("a")]}}]}),
     ] {
-        let (status, refused) = ask(&router, "kv/txn", more).await;
-        let why = refused["message"].as_str().unwrap();
-        assert!(status == 400 && why.contains("a transaction with a revision"), "{refused}");
+        let (status, error) = ask(&router, "kv/txn", request).await;
+        let message = error["message"].as_str().unwrap();
+        assert!(status == 400 && message.contains("a transaction with a revision"), "{error}");
     }
 }
 
-/// A client with watches on one stream.
+/// A client's watch stream.
 struct Watcher(Call);
 
 impl Watcher {
@@ -186,7 +201,7 @@ impl Watcher {
         Watcher(Call::new(router, CLIENT, "/etcdserverpb.Watch/Watch").await)
     }
 
-    /// Watches all keys that begin with `a/`.
+    /// Watches all keys with the prefix `a/`.
     async fn watch(&mut self, start_revision: i64, prev_kv: bool) -> WatchResponse {
         self.watch_range(["a/", "a0"], start_revision, prev_kv).await
     }
@@ -213,7 +228,8 @@ impl Watcher {
         self.0.next().await.unwrap()
     }
 
-    /// Returns the next events: each key with its value, or `-` if it was deleted.
+    /// Returns the events of the next response: each key with its value, or with `-` if it was
+    /// deleted.
     async fn events(&mut self) -> Vec<(String, String)> {
         let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
         let event = |Event { r#type, kv, .. }: Event| {
@@ -236,19 +252,21 @@ async fn a_watch_gets_each_change_in_its_range() {
     let created = watcher.watch(first, true).await;
     assert_eq!((created.created, created.watch_id, created.canceled), (true, 0, false));
     assert_eq!(watcher.events().await, [pair("a/1", "x")]);
+
     put(&router, "b", "other").await;
     put(&router, "a/1", "y").await;
     let changed = watcher.next().await.events.remove(0);
     assert_eq!(changed.prev_kv.unwrap().value, "x");
+
     done(&router, "kv/deleterange", json!({"key": base64("a/1")})).await;
     assert_eq!(watcher.events().await, [pair("a/1", "-")]);
 
     let last = put(&router, "c", "").await;
     let progress_request = Some(Anything {});
     watcher.0.send(&WatchRequest { progress_request, ..WatchRequest::default() });
-    let told = watcher.next().await;
-    assert_eq!((told.watch_id, told.events.len()), (-1, 0));
-    assert!(told.header.unwrap().revision >= last);
+    let progress = watcher.next().await;
+    assert_eq!((progress.watch_id, progress.events.len()), (-1, 0));
+    assert!(progress.header.unwrap().revision >= last);
 
     let cancel_request = Some(WatchCancelRequest { watch_id: 0 });
     watcher.0.send(&WatchRequest { cancel_request, ..WatchRequest::default() });
@@ -259,7 +277,7 @@ async fn a_watch_gets_each_change_in_its_range() {
 }
 
 #[tokio::test]
-async fn a_watch_with_two_mistakes_is_refused_because_of_its_range() {
+async fn empty_range_is_reported_before_a_duplicate_watch_id() {
     let router = served(&Node::in_memory().await);
     let mut watcher = Watcher::new(&router).await;
     let mut reasons = Vec::new();
@@ -269,24 +287,27 @@ async fn a_watch_with_two_mistakes_is_refused_because_of_its_range() {
         watcher.0.send(&WatchRequest { create_request: Some(create), ..Default::default() });
         reasons.push(watcher.next().await.cancel_reason);
     }
+
     let duplicate = "mvcc: duplicate watch ID provided on the WatchStream";
     assert_eq!(reasons, ["", duplicate, "mvcc: watcher range is empty"]);
 }
 
 #[tokio::test]
-async fn a_former_value_is_that_before_the_transaction() {
+async fn prev_kv_is_the_value_before_the_transaction() {
     let router = served(&Node::in_memory().await);
     let start = put(&router, "a/1", "x").await + 1;
     let key = base64("a/1");
     let put = json!({"request_put": {"key": key, "value": base64("y")}});
     let delete = json!({"request_delete_range": {"key": key}});
-    let inner = [put, delete].map(|request| json!({"request_txn": {"success": [request]}}));
-    done(&router, "kv/txn", json!({"success": inner})).await;
+    let nested = [put, delete].map(|request| json!({"request_txn": {"success": [request]}}));
+    done(&router, "kv/txn", json!({"success": nested})).await;
+
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch(start, true).await.created);
     let events = watcher.next().await.events.into_iter();
-    let former: Vec<_> = events.map(|it| (it.r#type, it.prev_kv.unwrap().value)).collect();
-    assert_eq!(former, [(0, Bytes::from("x")), (1, Bytes::from("x"))]);
+    let previous: Vec<_> =
+        events.map(|event| (event.r#type, event.prev_kv.unwrap().value)).collect();
+    assert_eq!(previous, [(0, Bytes::from("x")), (1, Bytes::from("x"))]);
 }
 
 #[tokio::test]
@@ -300,7 +321,7 @@ async fn ranges_of_any_kind_can_be_watched() {
     }
 }
 
-/// Returns a state in which a client has changed these keys one after the other. `None` deletes one.
+/// Returns a tree to which `changes` have been applied in order. A value of `None` deletes the key.
 fn tree(changes: &[(&str, Option<&str>)]) -> Tree {
     let mut tree = Tree::new().with_all_features();
     for (key, value) in changes {
@@ -322,47 +343,50 @@ fn tree(changes: &[(&str, Option<&str>)]) -> Tree {
 }
 
 #[tokio::test]
-async fn a_stream_renews_each_lease_by_itself() {
+async fn keep_alive_stream_renews_each_lease_independently() {
     let router = served(&Node::in_memory().await);
     done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
+
     let mut call = Call::new(&router, CLIENT, "/etcdserverpb.Lease/LeaseKeepAlive").await;
     let mut ttls = Vec::new();
     for id in [5, 6] {
         call.send(&LeaseRequest { ID: id });
-        let answer: LeaseResponse = call.next().await.unwrap();
-        ttls.push((answer.ID, answer.TTL));
+        let response: LeaseResponse = call.next().await.unwrap();
+        ttls.push((response.ID, response.TTL));
     }
     assert_eq!(ttls, [(5, 60), (6, 0)]);
 }
 
 #[tokio::test]
-async fn a_client_learns_the_addresses_as_it_can_reach_them() {
+async fn member_list_has_addresses_that_the_client_can_reach() {
     let router = served(&Node::in_memory().await);
-    // The node has port 2 for HTTP, so port 2379 is its own.
+    // The test node's host is `1`, so `1:2379` is its own address.
     for (host, expected) in [("1:2379", "http://1:2379"), ("proxy:80", "http://proxy:80")] {
-        let what = "POST /v3/cluster/member/list";
-        let got = send(&router, CLIENT, what, &[("host", host)], "{}").await;
-        let got = Got::whole(got).await.json();
-        assert_eq!(got["members"][0]["clientURLs"], json!([expected]));
-        assert_eq!(got["members"][0]["name"], "roost-1");
+        let request_line = "POST /v3/cluster/member/list";
+        let response = send(&router, CLIENT, request_line, &[("host", host)], "{}").await;
+        let response = Got::whole(response).await.json();
+        assert_eq!(response["members"][0]["clientURLs"], json!([expected]));
+        assert_eq!(response["members"][0]["name"], "roost-1");
     }
 }
 
 #[tokio::test]
-async fn only_a_single_range_may_be_long() {
+async fn only_a_standalone_range_may_return_a_large_response() {
     let router = served(&Node::in_memory().await);
     let value = "x".repeat(1_000_000);
     for key in ["a", "b", "c", "d", "e"] {
         put(&router, key, &value).await;
     }
+
     let all = json!({"key": base64("\0"), "range_end": base64("\0")});
     assert_eq!(done(&router, "kv/range", all.clone()).await["count"], "5");
+
     let range = json!({"request_range": all});
-    let (status, refused) = ask(&router, "kv/txn", json!({"success": [range, range]})).await;
-    assert_eq!((status, &refused["message"]), (400, &json!("etcdserver: request is too large")));
+    let (status, error) = ask(&router, "kv/txn", json!({"success": [range, range]})).await;
+    assert_eq!((status, &error["message"]), (400, &json!("etcdserver: request is too large")));
 }
 
-/// Grants a lease with this id, and puts a key with it.
+/// Grants the lease `id`, and puts `key` with it.
 fn lease_with(tree: &mut Tree, id: u64, key: &str) {
     let (lease, key) = (SessionId(id), Data::new(key.as_bytes()));
     let value = Some(Data::new(b""));
@@ -374,23 +398,27 @@ fn lease_with(tree: &mut Tree, id: u64, key: &str) {
 }
 
 #[tokio::test]
-async fn a_lease_from_a_backup_ends_because_its_client_may_have_got_a_lock_since() {
+async fn lease_from_a_backup_is_revoked_on_keep_alive() {
     let mut tree = tree(&[]);
     lease_with(&mut tree, 5, "a");
     let router = served(&Node::holding(tree.restored(1 << 50, || [9; 16])).await);
+
+    // The client may have acquired a lock after the backup, so its lease must not survive.
     let mut call = Call::new(&router, CLIENT, "/etcdserverpb.Lease/LeaseKeepAlive").await;
     call.send(&LeaseRequest { ID: 5 });
-    let answer: LeaseResponse = call.next().await.unwrap();
-    assert_eq!((answer.ID, answer.TTL), (5, 0));
+    let response: LeaseResponse = call.next().await.unwrap();
+    assert_eq!((response.ID, response.TTL), (5, 0));
 }
 
 #[tokio::test]
-async fn a_holder_that_asks_again_for_its_lock_and_leaves_keeps_it() {
+async fn holder_keeps_its_lock_if_a_repeated_lock_call_is_cancelled() {
     let node = Node::in_memory().await;
     let router = served(&node);
     done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
     let lock = json!({"name": base64("job"), "lease": 5});
     let key = done(&router, "lock/lock", lock.clone()).await["key"].clone();
+
+    // Cancel the second call as soon as its transaction has been applied.
     let mut zxids = node.watching().zxids();
     zxids.next().await;
     tokio::select! {
@@ -398,17 +426,19 @@ async fn a_holder_that_asks_again_for_its_lock_and_leaves_keeps_it() {
         _ = ask(&router, "lock/lock", lock) => {}
         _ = zxids.next() => {}
     }
-    // What the node does when a client leaves is done before the second write.
+
+    // Any cleanup after the cancellation has finished before the second write.
     put(&router, "other", "1").await;
     put(&router, "other", "2").await;
     assert_eq!(done(&router, "kv/range", json!({"key": key})).await["count"], "1");
 }
 
-/// Returns a node that requires logins, with a token of a user who may register below a path, and the znode of this token.
-async fn with_login(mut tree: Tree, below: &str) -> (Node, String, String) {
+/// Starts a node that requires authentication, with a user who may register under the path
+/// `prefix`. Returns the node, the user's token, and the path of the token's znode.
+async fn with_login(mut tree: Tree, prefix: &str) -> (Node, String, String) {
     let NewToken { id, token, hash } = Node::in_memory().await.access().new_token();
     let record = format!("{TOKENS}/{id}");
-    let grant = json!({"may": "register", "pattern": format!("{below}/**"), "to": ["user:ann"]});
+    let grant = json!({"may": "register", "pattern": format!("{prefix}/**"), "to": ["user:ann"]});
     for (path, data) in [
         (&format!("{USERS}/ann"), json!({})),
         (&format!("{GRANTS}/ann"), grant),
@@ -417,6 +447,7 @@ async fn with_login(mut tree: Tree, below: &str) -> (Node, String, String) {
     ] {
         testing::put(&mut tree, SessionId::NONE, path, &data.to_string());
     }
+
     let node = Node::holding(tree).await;
     while !node.local().access().are_logins_required() {
         tokio::task::yield_now().await;
@@ -431,42 +462,51 @@ async fn a_client_revokes_only_leases_whose_keys_it_may_delete() {
     lease_with(&mut tree, 6, "b/1");
     let (node, token, _) = with_login(tree, "/etcd/a").await;
     let router = served(&node);
+
     for (id, status) in [(5, 200), (6, 403)] {
         let lease = json!({"ID": id}).to_string();
-        let what = "POST /v3/lease/revoke";
-        let got = Got::whole(send(&router, CLIENT, what, &[("token", &token)], lease).await).await;
-        assert_eq!(got.status, status, "{}", got.text());
+        let request_line = "POST /v3/lease/revoke";
+        let response =
+            Got::whole(send(&router, CLIENT, request_line, &[("token", &token)], lease).await)
+                .await;
+        assert_eq!(response.status, status, "{}", response.text());
     }
 }
 
 #[tokio::test]
-async fn a_watch_whose_token_has_expired_goes_on_after_the_next_login() {
+async fn watch_with_an_expired_token_closes_with_a_resumable_error() {
     let (node, token, record) = with_login(tree(&[]), "/etcd/a").await;
     let watch = json!({"create_request": {"key": base64("a/1")}}).to_string();
     let headers = [("token", &*token)];
-    let answers = send(&served(&node), CLIENT, "POST /v3/watch", &headers, watch).await;
+    let stream = send(&served(&node), CLIENT, "POST /v3/watch", &headers, watch).await;
+
     let expire = Op::Delete { path: testing::path(&record), version: None };
     let expire = Request::new(SessionId::NONE, vec![on_behalf()], expire);
     node.submit(expire).await.unwrap().result.unwrap();
-    let ended = Got::whole(answers).await.json();
-    assert_eq!(ended["error"]["code"], 14, "Go's clients give up after another one: {ended}");
+
+    let last = Got::whole(stream).await.json();
+    assert_eq!(last["error"]["code"], 14, "Go's clients give up after another one: {last}");
 }
 
 #[tokio::test]
-async fn what_another_client_has_deleted_can_be_brought_back() {
+async fn keys_deleted_by_another_client_can_be_restored() {
     let node = Node::in_memory().await;
     let router = served(&node);
     done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
     for (key, lease) in [("service/shop/1", 5), ("service/shop/2", 5), ("config/a", 0)] {
         done(&router, "kv/put", json!({"key": base64(key), "lease": lease})).await;
     }
-    // A program that leaves has nothing to restore.
+
+    // A provider that deletes its own key leaves nothing to restore.
     done(&router, "kv/deleterange", json!({"key": base64("service/shop/2")})).await;
     assert!(node.monitoring().deletions().0.is_empty());
+
     let all = json!({"key": base64("\0"), "range_end": base64("\0")});
-    let what = "POST /v3/kv/deleterange";
-    let deleted = Got::whole(send(&router, "10.0.0.8", what, &[], all.to_string()).await).await;
+    let request_line = "POST /v3/kv/deleterange";
+    let deleted =
+        Got::whole(send(&router, "10.0.0.8", request_line, &[], all.to_string()).await).await;
     assert_eq!(deleted.json()["deleted"], "2");
+
     let deletion = node.monitoring().deletions().0.remove(0);
     let request = operate::RestoreRequest {
         znodes: deletion.znodes().cloned().collect(),
@@ -476,14 +516,15 @@ async fn what_another_client_has_deleted_can_be_brought_back() {
     };
     let restored = operate::restore(&node, &Caller::of(vec![on_behalf()]), request).await.unwrap();
     assert_eq!((restored.restored.len(), restored.refused.len()), (2, 0));
-    let found = done(&router, "kv/range", all).await["kvs"].clone();
-    let lease = |at: usize| (found[at]["key"].clone(), found[at]["lease"].clone());
+
+    let kvs = done(&router, "kv/range", all).await["kvs"].clone();
+    let lease = |index: usize| (kvs[index]["key"].clone(), kvs[index]["lease"].clone());
     assert_eq!(lease(0), (json!(base64("config/a")), Value::Null));
     assert_eq!(lease(1), (json!(base64("service/shop/1")), json!("5")));
 }
 
 #[tokio::test]
-async fn each_operation_needs_a_permission_and_tells_nothing_without_it() {
+async fn every_operation_requires_a_permission_and_leaks_nothing() {
     let source = [
         include_str!("../kv.rs"),
         include_str!("../lease.rs"),
@@ -497,23 +538,25 @@ async fn each_operation_needs_a_permission_and_tells_nothing_without_it() {
 }
 
 #[tokio::test]
-async fn the_time_that_a_lease_has_left_is_counted_from_its_last_renewal() {
+async fn remaining_ttl_counts_from_the_last_renewal() {
     let node = Node::in_memory().await;
     let router = served(&node);
     done(&router, "lease/grant", json!({"TTL": 60, "ID": 5})).await;
-    let mut left = Vec::new();
+
+    let mut remaining = Vec::new();
     for renews in [false, true] {
         node.pass(20_000).await;
         if renews {
             done(&router, "lease/keepalive", json!({"ID": 5})).await;
         }
-        let about = done(&router, "lease/timetolive", json!({"ID": 5})).await;
-        left.push(about["TTL"].as_str().unwrap().parse::<u64>().unwrap());
+        let response = done(&router, "lease/timetolive", json!({"ID": 5})).await;
+        remaining.push(response["TTL"].as_str().unwrap().parse::<u64>().unwrap());
     }
-    assert!(left[0] <= 40 && left[1] > 55, "{left:?}");
+    assert!(remaining[0] <= 40 && remaining[1] > 55, "{remaining:?}");
 }
 
-/// Returns a state in which a policy spreads the notices of these keys.
+/// Returns a tree with a notify policy for `/etcd/a/**`, which spreads out notifications according
+/// to `terms`.
 fn calmed(terms: &str) -> Tree {
     let mut tree = tree(&[]);
     let policy = format!(
@@ -524,37 +567,42 @@ fn calmed(terms: &str) -> Tree {
 }
 
 #[tokio::test]
-async fn a_policy_that_spreads_changes_costs_a_watch_no_former_value() {
+async fn notify_policy_does_not_lose_prev_kv() {
     let tree = calmed(r#""ratio_permille":500,"wave_interval_ms":100"#);
     let router = served(&Node::holding(tree).await);
     let mut watcher = Watcher::new(&router).await;
     assert!(watcher.watch_range(["a/1", ""], 0, true).await.created);
+
     for value in ["1", "2", "3", "4"] {
         put(&router, "a/1", value).await;
     }
-    let mut former = Vec::new();
-    while former.len() < 4 {
-        let answer = watcher.next().await;
-        assert!(!answer.canceled, "{answer:?}");
-        let values = answer.events.into_iter().map(|event| event.prev_kv.unwrap_or_default().value);
-        former.extend(values);
+
+    let mut previous = Vec::new();
+    while previous.len() < 4 {
+        let response = watcher.next().await;
+        assert!(!response.canceled, "{response:?}");
+        let values =
+            response.events.into_iter().map(|event| event.prev_kv.unwrap_or_default().value);
+        previous.extend(values);
     }
-    assert_eq!(former, ["", "1", "2", "3"]);
+    assert_eq!(previous, ["", "1", "2", "3"]);
 }
 
 #[tokio::test]
-async fn who_asks_for_progress_does_not_wait_for_a_watch_that_has_ended() {
+async fn progress_request_does_not_wait_for_a_cancelled_watch() {
     let router = served(&Node::holding(calmed(r#""wave_interval_ms":30000"#)).await);
     let mut watcher = Watcher::new(&router).await;
     watcher.watch_range(["a/1", ""], 0, false).await;
     watcher.watch_range(["b", ""], 0, false).await;
-    // The second one waits for its wave at least.
+
+    // At least the second change is delayed until its wave.
     put(&router, "a/1", "x").await;
     put(&router, "a/1", "y").await;
     let progress_request = Some(Anything {});
     watcher.0.send(&WatchRequest { progress_request, ..WatchRequest::default() });
     put(&router, "b", "z").await;
     while watcher.next().await.watch_id != 1 {}
+
     let cancel_request = Some(WatchCancelRequest { watch_id: 0 });
     watcher.0.send(&WatchRequest { cancel_request, ..WatchRequest::default() });
     while watcher.next().await.watch_id != -1 {}
