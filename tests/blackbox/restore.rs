@@ -1,4 +1,4 @@
-//! `roost restore`, with clients that were connected before.
+//! Tests `roost restore` with clients that were connected before the restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -14,11 +14,11 @@ use tokio::time::interval;
 use crate::harness::{Cluster, Node, eventually, roost};
 use crate::zookeeper::ZooKeeper;
 
-/// super:test
+/// Configures the superuser `super` with the password `test`.
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
-/// Longer than any of these tests: no session ends because it is silent.
+/// A session timeout that is longer than any of these tests, so that no session expires.
 const TIMEOUT_MS: u32 = 300_000;
-/// Time between two signs of life.
+/// The interval between heartbeats.
 const BEAT: Duration = Duration::from_millis(50);
 const PAY: &str = "com.shop.Pay";
 
@@ -26,7 +26,8 @@ fn with_zookeeper(node: &mut Node, port: u16) {
     node.more = format!("{SUPER}[zk]\nlisten = \"127.0.0.1:{port}\"\n");
 }
 
-/// Starts a cluster whose nodes also serve ZooKeeper clients, at these ports.
+/// Starts a cluster whose nodes also serve ZooKeeper clients. Returns it with their ZooKeeper
+/// ports.
 async fn cluster_of(count: u64) -> (Cluster, Vec<u16>) {
     let port = |id: u64, ports: &crate::harness::Ports| ports.get(10 + u16::try_from(id).unwrap());
     let cluster = Cluster::planned(1..=count, |node, ports| {
@@ -39,17 +40,18 @@ async fn cluster_of(count: u64) -> (Cluster, Vec<u16>) {
 
 async fn back_up(cluster: &Cluster, name: &str) -> String {
     let file = cluster.dir.path().join(name).display().to_string();
-    let ran = roost(&cluster.endpoints(), &["--auth=super:test", "backup", &file]).await;
-    assert_eq!(ran.code, 0, "{ran:?}");
+    let output = roost(&cluster.endpoints(), &["--auth=super:test", "backup", &file]).await;
+    assert_eq!(output.code, 0, "{output:?}");
     file
 }
 
-/// Kills all nodes, and starts new ones with empty disks at their addresses.
+/// Kills all nodes, and starts new ones with empty disks at the same addresses.
 async fn replace_nodes(cluster: &mut Cluster) {
     for node in &mut cluster.nodes {
         node.kill9();
         fs::remove_dir_all(node.data_dir()).unwrap();
     }
+
     for node in &mut cluster.nodes {
         node.spawn();
     }
@@ -58,25 +60,28 @@ async fn replace_nodes(cluster: &mut Cluster) {
     }
 }
 
-/// Keeps a provider registered with an HTTP session as the manual describes it: when the session has ended, it registers again. Publishes
-/// the session.
+/// Keeps a provider registered in an HTTP session, as the manual describes: whenever the session
+/// expires, it registers again. Returns a receiver for the current session id.
 fn provide_http(client: Client, port: u16) -> watch::Receiver<String> {
-    let (told, session) = watch::channel(String::new());
+    let (session_sender, session) = watch::channel(String::new());
     tokio::spawn(async move {
         let registration =
             Registration { host: "10.0.0.2".into(), port, ..Registration::default() };
-        let mut beat = interval(BEAT);
+        let mut ticks = interval(BEAT);
         loop {
             let Ok(opened) = client.open_session(u64::from(TIMEOUT_MS)).await else { continue };
-            let own = client.with_session(&opened.token);
-            if own.register("api", &registration).await.is_err() {
+            let session_client = client.with_session(&opened.token);
+            if session_client.register("api", &registration).await.is_err() {
                 continue;
             }
-            told.send_replace(opened.session);
+            session_sender.send_replace(opened.session);
+
             loop {
                 match client.renew_session(&opened.token).await {
                     Err(error) if error.is("session_expired") => break,
-                    _ => drop(beat.tick().await),
+                    _ => {
+                        ticks.tick().await;
+                    }
                 }
             }
         }
@@ -84,22 +89,24 @@ fn provide_http(client: Client, port: u16) -> watch::Receiver<String> {
     session
 }
 
-/// Keeps a Dubbo provider registered as a client of ZooKeeper does. Publishes the session.
+/// Keeps a Dubbo provider registered like a ZooKeeper client would. Returns a receiver for the
+/// current session id.
 async fn provide_zookeeper(servers: Vec<u16>, port: u16) -> watch::Receiver<SessionId> {
-    let (told, session) = watch::channel(SessionId::NONE);
+    let (session_sender, session) = watch::channel(SessionId::NONE);
     let mut client = ZooKeeper::connect(servers, TIMEOUT_MS as i32).await;
     client.may_expire = true;
     let url = format!("dubbo%3A%2F%2F10.0.0.3%3A{port}%2F{PAY}%3Fside%3Dprovider");
     let path = format!("/dubbo/{PAY}/providers/{url}");
+
     tokio::spawn(async move {
-        let mut beat = interval(BEAT);
+        let mut ticks = interval(BEAT);
         loop {
-            if client.session() != *told.borrow() {
+            if client.session() != *session_sender.borrow() {
                 client.create(&path, true).await;
-                told.send_replace(client.session());
+                session_sender.send_replace(client.session());
             }
             client.version("/").await;
-            beat.tick().await;
+            ticks.tick().await;
         }
     });
     session
@@ -112,19 +119,19 @@ fn provide_sdk(cluster: &Cluster, port: u16) -> Registrar {
     Registrar::start(&[registry], vec![service], &RegistrarOptions::default())
 }
 
-/// Returns the ports of all providers of each service.
+/// Returns the ports of each service's providers.
 async fn listed(client: &Client) -> Option<BTreeMap<String, BTreeSet<u16>>> {
     let mut all = BTreeMap::new();
     for name in ["web", "api", PAY] {
         let providers = client.service(name).await.ok()?.providers;
         assert!(providers.len() <= 2, "{name} has a provider twice: {providers:?}");
-        all.insert(name.to_owned(), providers.iter().map(|one| one.port).collect());
+        all.insert(name.to_owned(), providers.iter().map(|provider| provider.port).collect());
     }
     Some(all)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_providers_are_listed_again_by_themselves_after_new_nodes_have_got_the_backup() {
+async fn all_providers_come_back_by_themselves_after_a_restore_to_new_nodes() {
     let (mut cluster, servers) = cluster_of(3).await;
     let client = cluster.client_from(0);
     let mut parent = String::new();
@@ -132,50 +139,57 @@ async fn all_providers_are_listed_again_by_themselves_after_new_nodes_have_got_t
         parent += &format!("/{name}");
         client.create(&Create { path: parent.clone(), ..Create::default() }).await.unwrap();
     }
+
     let filter = WatchFilter { kind: WatchKind::Children, path: "/services".to_owned() };
     let mut stream = client.watch(&[filter], None);
     assert!(matches!(stream.next().await, Ok(WatchEvent::Snapshot(_))));
 
-    // Three providers that the backup contains, and three that it does not.
+    // Start three providers before the backup, and three after it.
     let early = (
         provide_sdk(&cluster, 1),
         provide_http(client.clone(), 1),
         provide_zookeeper(servers.clone(), 1).await,
     );
-    let all = |ports: &[u16]| {
+
+    let expected_ports = |ports: &[u16]| {
         let ports: BTreeSet<u16> = ports.iter().copied().collect();
         ["web", "api", PAY].map(|name| (name.to_owned(), ports.clone())).into()
     };
-    let complete = async |ports: &[u16]| {
-        let wanted = all(ports);
-        eventually("all providers", async || (listed(&client).await? == wanted).then_some(()))
+    let wait_for_ports = async |ports: &[u16]| {
+        let expected = expected_ports(ports);
+        eventually("all providers", async || (listed(&client).await? == expected).then_some(()))
             .await;
     };
-    complete(&[1]).await;
+    wait_for_ports(&[1]).await;
+
     let file = back_up(&cluster, "backup").await;
     let late = (
         provide_sdk(&cluster, 2),
         provide_http(client.clone(), 2),
         provide_zookeeper(servers, 2).await,
     );
-    complete(&[1, 2]).await;
+    wait_for_ports(&[1, 2]).await;
     let sessions = (early.2.borrow().to_owned(), late.2.borrow().to_owned());
     let before = client.digest().await.unwrap().zxid;
 
     replace_nodes(&mut cluster).await;
-    let ran = roost(&cluster.endpoints(), &["restore", &file]).await;
-    assert!(ran.code == 0 && ran.out.contains("accepts writes"), "{ran:?}");
-    assert!(ran.err.contains("Later writes are lost"), "{ran:?}");
-    complete(&[1, 2]).await;
+    let output = roost(&cluster.endpoints(), &["restore", &file]).await;
+    assert!(output.code == 0 && output.out.contains("accepts writes"), "{output:?}");
+    assert!(output.err.contains("Later writes are lost"), "{output:?}");
+
+    wait_for_ports(&[1, 2]).await;
     cluster.all_ready().await;
     assert!(cluster.agree().await.zxid > before + 1_000_000_000);
     assert!(late.2.borrow().to_owned() != sessions.1, "its session is not in the backup");
+
+    // The watch recovers with a snapshot from the restored cluster.
     loop {
         match stream.next().await {
             Ok(WatchEvent::Snapshot(snapshot)) if snapshot.zxid > before + 1_000_000_000 => break,
             _ => {}
         }
     }
+
     drop(early.0);
     drop(late.0);
 }
@@ -189,8 +203,10 @@ async fn a_zookeeper_client_keeps_its_session_only_if_it_has_seen_nothing_newer(
         let session = client.session();
         (client, session)
     };
+
     let (mut current, kept) = connect("/kept").await;
     let (mut ahead, lost) = connect("/lost").await;
+
     let file = back_up(&cluster, "backup").await;
     ahead.create("/newer", false).await;
     replace_nodes(&mut cluster).await;
@@ -206,15 +222,17 @@ async fn a_zookeeper_client_keeps_its_session_only_if_it_has_seen_nothing_newer(
         Some(lost.to_string()),
         "it is there until its client returns"
     );
+
     ahead.may_expire = true;
     ahead.version("/").await;
     assert!(ahead.session() != lost);
     assert_eq!(owner("/lost").await, None, "it is deleted before the client learns of it");
-    // This one panics if its session has ended.
+
+    // This client panics if its session has expired.
     current.version("/kept").await;
     assert_eq!((current.session(), owner("/kept").await), (kept, Some(kept.to_string())));
 
-    // The new cluster is one like any other: it starts again, and accepts further nodes.
+    // The restored cluster is an ordinary one, which survives a restart.
     let before = cluster.agree().await;
     cluster.nodes[0].stop().await;
     cluster.nodes[0].spawn();
@@ -223,50 +241,59 @@ async fn a_zookeeper_client_keeps_its_session_only_if_it_has_seen_nothing_newer(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_restored_changes_nothing_and_the_next_attempt_works() {
+async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
     let (mut cluster, _) = cluster_of(1).await;
     let client = cluster.client_from(0);
     let opened = client.open_session(u64::from(TIMEOUT_MS)).await.unwrap();
     let mut data = Vec::new();
     data.resize_with(200_000, rand::random);
     client.create(&Create { path: "/a".into(), data, ..Create::default() }).await.unwrap();
+
     let endpoint = cluster.endpoints();
-    let at = |name: &str| cluster.dir.path().join(name).display().to_string();
-    let file = at("backup");
+    let path_of = |name: &str| cluster.dir.path().join(name).display().to_string();
+    let file = path_of("backup");
     let saved = roost(&endpoint, &["--auth=super:test", "backup", "--plain", &file]).await;
     assert!(saved.code == 0 && saved.out.contains("without secrets"), "{saved:?}");
-    let said = roost(&endpoint, &["restore", &file]).await;
-    said.fails_in_one_line(1, &["which has data", "new nodes with empty data directories"]);
 
-    let whole = fs::read(&file).unwrap();
-    let mut damaged = whole.clone();
+    let rejected = roost(&endpoint, &["restore", &file]).await;
+    rejected.fails_in_one_line(1, &["which has data", "new nodes with empty data directories"]);
+
+    let intact = fs::read(&file).unwrap();
+    let mut damaged = intact.clone();
     damaged[100_000] ^= 1;
-    let newer = [b"roost-b\x63", &whole[8..]].concat();
+    let newer = [b"roost-b\x63", &intact[8..]].concat();
     for (name, bytes) in [
-        ("cut", &whole[..whole.len() - 1]),
+        ("cut", &intact[..intact.len() - 1]),
         ("damaged", &damaged),
         ("newer", &newer),
         ("letter", b"Dear Ann"),
     ] {
-        fs::write(at(name), bytes).unwrap();
+        fs::write(path_of(name), bytes).unwrap();
     }
-    let (paths, dir) = (["cut", "damaged", "newer", "letter", "none"].map(at), at(""));
+    let (paths, dir) = (["cut", "damaged", "newer", "letter", "none"].map(path_of), path_of(""));
+
     replace_nodes(&mut cluster).await;
-    let says = ["breaks off", "damaged behind", "later version", "not a backup", "No such file"];
-    for (path, says) in paths.iter().zip(says) {
-        let ran = roost(&endpoint, &["restore", path]).await;
-        let last = ran.err.lines().last().unwrap_or_default();
-        assert!(ran.code == 1 && last.contains(says) && last.contains(path.as_str()), "{ran:?}");
+    let expected =
+        ["breaks off", "damaged behind", "later version", "not a backup", "No such file"];
+    for (path, expected) in paths.iter().zip(expected) {
+        let output = roost(&endpoint, &["restore", path]).await;
+        let last = output.err.lines().last().unwrap_or_default();
+        assert!(
+            output.code == 1 && last.contains(expected) && last.contains(path.as_str()),
+            "{output:?}"
+        );
     }
+
     let other = ["restore", "--member=7=127.0.0.1:1,127.0.0.1:2", &file];
-    let ran = roost(&endpoint, &other).await;
-    assert!(ran.code == 1 && ran.err.contains("this is node 1"), "{ran:?}");
+    let output = roost(&endpoint, &other).await;
+    assert!(output.code == 1 && output.err.contains("this is node 1"), "{output:?}");
     assert_eq!(client.cluster().await.unwrap().last_log, None, "{dir}: the node has begun nothing");
 
-    let ran = roost(&endpoint, &["restore", &file]).await;
-    assert!(ran.code == 0 && ran.err.contains("without secrets"), "{ran:?}");
+    let output = roost(&endpoint, &["restore", &file]).await;
+    assert!(output.code == 0 && output.err.contains("without secrets"), "{output:?}");
     assert_eq!(client.get("/a", Default::default()).await.unwrap().stat.data_length, 200_000);
-    // No client knows the password of that session any more.
+
+    // The backup has no secrets, so no client knows that session's password any more.
     assert!(client.session(&opened.session).await.is_ok());
     assert!(client.renew_session(&opened.token).await.unwrap_err().is("session_expired"));
 }

@@ -1,4 +1,4 @@
-//! Providers and consumers that use the SDK, against real nodes that are killed.
+//! Tests SDK providers and consumers against real nodes, including node crashes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,23 +36,24 @@ fn ids(subscription: &Subscription, service: &str) -> Vec<String> {
     let found = subscription.providers(service);
     found.map_or_else(
         |_| Vec::new(),
-        |found| found.instances.iter().map(|one| one.id.clone()).collect(),
+        |found| found.instances.iter().map(|instance| instance.id.clone()).collect(),
     )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_provider_is_back_after_the_registry_was_away_for_longer_than_its_ttl_and_is_never_doubled()
- {
+async fn a_provider_recovers_from_an_outage_longer_than_its_ttl_without_duplicates() {
     let mut cluster = Cluster::start(1).await;
     let registrar =
         Registrar::start(&[registry("a", &cluster)], vec![service("web", 9001)], &short());
     registrar.registered(PATIENCE).await.unwrap();
     let before = cluster.client_from(0).service("web").await.unwrap().providers;
+
     cluster.nodes[0].kill9();
-    // The alarm comes when a whole ttl has passed without a renewal.
+    // The registration is reported as lost after a whole TTL without a renewal.
     let mut states = registrar.states();
     let lost = states.wait_for(|all| matches!(all[0].1, RegistrationState::Lost(_)));
     tokio::time::timeout(PATIENCE, lost).await.unwrap().unwrap();
+
     cluster.nodes[0].spawn();
     cluster.nodes[0].ready().await;
     registrar.registered(PATIENCE).await.unwrap();
@@ -60,7 +61,8 @@ async fn a_provider_is_back_after_the_registry_was_away_for_longer_than_its_ttl_
     let after = client.service("web").await.unwrap().providers;
     assert_eq!((after.len(), &after[0].id), (1, &before[0].id));
 
-    // When somebody else ends its session, it registers again under the same id.
+    // Withdrawing still works, and closes the session, after someone else has removed the
+    // registration.
     let session = after[0].session.clone().unwrap();
     let force = client.deregister("web", &after[0].id, true).await;
     assert!(force.is_ok());
@@ -70,20 +72,23 @@ async fn a_provider_is_back_after_the_registry_was_away_for_longer_than_its_ttl_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_provider_that_is_blocked_for_a_time_learns_of_it_and_returns_afterwards() {
+async fn a_blocked_provider_notices_and_registers_again_afterwards() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let registrar =
         Registrar::start(&[registry("a", &cluster)], vec![service("web", 9001)], &short());
     registrar.registered(PATIENCE).await.unwrap();
+
     let ip = Some("127.0.0.1:9001".to_owned());
-    let wish = Deregistration { ip, block_ms: Some(600_000), ..Deregistration::default() };
-    let done = client.deregister_all(&wish).await.unwrap();
-    assert_eq!((done.removed.len(), done.tombstones.len()), (1, 1));
+    let request = Deregistration { ip, block_ms: Some(600_000), ..Deregistration::default() };
+    let response = client.deregister_all(&request).await.unwrap();
+    assert_eq!((response.removed.len(), response.tombstones.len()), (1, 1));
+
     let mut states = registrar.states();
     let lost = states.wait_for(|all| matches!(&all[0].1, RegistrationState::Lost(_)));
     tokio::time::timeout(PATIENCE, lost).await.unwrap().unwrap();
-    client.delete(&done.tombstones[0], None).await.unwrap();
+
+    client.delete(&response.tombstones[0], None).await.unwrap();
     let back = states.wait_for(|all| matches!(&all[0].1, RegistrationState::Registered { .. }));
     tokio::time::timeout(PATIENCE, back).await.unwrap().unwrap();
     assert_eq!(client.service("web").await.unwrap().providers.len(), 1);
@@ -92,7 +97,7 @@ async fn a_provider_that_is_blocked_for_a_time_learns_of_it_and_returns_afterwar
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_provider_that_restarts_after_a_crash_replaces_its_registration_without_a_gap() {
     let cluster = Cluster::start(1).await;
-    // Far longer than this test: nothing expires here.
+    // The TTL is far longer than this test, so nothing expires.
     let run = || {
         let sessions = SessionStore::open(&cluster.dir.path().join("sessions")).unwrap();
         let options =
@@ -100,9 +105,11 @@ async fn a_provider_that_restarts_after_a_crash_replaces_its_registration_withou
         let services = vec![service("web", 9001), service("api", 9002)];
         Registrar::start(&[registry("a", &cluster)], services, &options)
     };
+
     let client = cluster.client_from(0);
     let path = "/services/web/providers".to_owned();
     let filter = WatchFilter { kind: WatchKind::ChildrenData, path };
+
     let first = run();
     first.registered(PATIENCE).await.unwrap();
     let before = client.service("web").await.unwrap().providers;
@@ -116,24 +123,28 @@ async fn a_provider_that_restarts_after_a_crash_replaces_its_registration_withou
     assert_eq!((after.providers.len(), &after.providers[0].id), (1, &before[0].id));
     assert!(after.providers[0].session != before[0].session);
     assert!(after.providers[0].czxid > before[0].czxid, "it is another process");
+
     loop {
         match watch.next().await.unwrap() {
             WatchEvent::Change(change) => {
-                let kinds: Vec<ChangeKind> = change.changes.iter().map(|it| it.kind).collect();
+                let kinds: Vec<ChangeKind> = change.changes.iter().map(|item| item.kind).collect();
                 assert_eq!(kinds, [ChangeKind::Deleted, ChangeKind::Created], "at once");
                 break;
             }
             event => assert!(matches!(event, WatchEvent::Progress { .. }), "{event:?}"),
         }
     }
-    // The other provider was replaced in the same way: the session of the crashed run has no znodes left.
+
+    // The other provider was replaced in the same way, so the crashed run's session has no znodes
+    // left.
     let session = client.session(&before[0].session.clone().unwrap()).await.unwrap();
     assert!(session.ephemerals.is_empty(), "{session:?}");
+
     second.withdraw().await;
     assert!(client.service("web").await.unwrap().providers.is_empty());
 }
 
-/// Set in the process that is a provider for the test below.
+/// Set in the child process that acts as the provider in the test below.
 const PROVIDER_OF: &str = "ROOST_TEST_PROVIDER_OF";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,20 +158,22 @@ async fn a_new_provider_that_nobody_registers_ends_and_says_why() {
         println!("it was registered");
         return;
     }
+
     let dir = tempfile::tempdir().unwrap();
     let name = "sdk::a_new_provider_that_nobody_registers_ends_and_says_why";
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-    // No program listens at port 1 of this address in the loopback network.
+    // Nothing listens on port 1 of this loopback address.
     command.args(["--exact", name, "--nocapture"]).env(PROVIDER_OF, "127.255.255.254:1");
     let mut provider = Process::spawn(command, &log_in(dir.path(), "provider.log"));
+
     assert_eq!(provider.exit().await.code(), Some(1), "{}", provider.output());
-    let said = "roost: this process exits, because it could not be registered within 300 ms: unreachable: ";
-    assert!(provider.output().contains(said), "{}", provider.output());
+    let expected = "roost: this process exits, because it could not be registered within 300 ms: unreachable: ";
+    assert!(provider.output().contains(expected), "{}", provider.output());
     assert!(!provider.output().contains("test result"), "it ended itself: {}", provider.output());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_of_every_layout_are_followed_and_called() {
+async fn services_of_every_layout_can_be_discovered_and_called() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let dubbo = "dubbo%3A%2F%2F10.0.0.1%3A20880%2FPay%3Fweight%3D7%26side%3Dprovider";
@@ -191,7 +204,8 @@ async fn services_of_every_layout_are_followed_and_called() {
             "/services/web/providers/w".to_owned(),
             r#"{"host":"10.0.0.5","port":1}"#.to_owned(),
         ),
-        // The path contains a group, which a client cannot guess. The client finds the instance by the sign.
+        // The path contains a group that a client cannot guess. The client finds the instance
+        // through the list's checksum.
         (
             "s",
             "motan",
@@ -199,6 +213,7 @@ async fn services_of_every_layout_are_followed_and_called() {
             "motan://10.0.0.6:8002/s?weight=3".to_owned(),
         ),
     ];
+
     let services: Vec<String> = all.iter().map(|(name, ..)| (*name).to_owned()).collect();
     let options = SubscriptionOptions {
         discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
@@ -211,6 +226,7 @@ async fn services_of_every_layout_are_followed_and_called() {
     for name in &services {
         assert_eq!(subscription.providers(name), Err(LookupError::Empty { service: name.clone() }));
     }
+
     let create = async |path: &str, data: &str| {
         let (path, data) = (path.to_owned(), data.as_bytes().to_vec());
         client.create(&Create { path, data, parents: true, ..Create::default() }).await.unwrap();
@@ -218,20 +234,23 @@ async fn services_of_every_layout_are_followed_and_called() {
     for (_, _, path, data) in &all {
         create(path, data).await;
     }
+
     for (name, layout, path, _) in &all {
-        let one = eventually("its instance", async || {
+        let instance = eventually("its instance", async || {
             Some(subscription.providers(name).ok()?.instances[0].clone())
         })
         .await;
-        assert_eq!((one.layout.as_str(), &one.path), (*layout, path));
+        assert_eq!((instance.layout.as_str(), &instance.path), (*layout, path));
         let weight = match *layout {
             "dubbo" => 7,
             "motan" => 3,
             _ => 100,
         };
-        assert_eq!(one.weight, weight, "{name}");
+        assert_eq!(instance.weight, weight, "{name}");
     }
-    // An entry that is not an instance gets no calls, and does not make the client load the list again and again.
+
+    // An entry that is not an instance receives no requests, and does not make the client reload
+    // the list repeatedly.
     create("/services/shop/broken", "10.0.0.1:80").await;
     let shop = ServicePool::new(&subscription, "shop", PoolOptions::default());
     assert_eq!(shop.pick().unwrap().addr(), "10.0.0.2:8080");
@@ -240,6 +259,7 @@ async fn services_of_every_layout_are_followed_and_called() {
         matches!(shop.pick(), Err(LookupError::NoneWanted { .. })).then_some(())
     })
     .await;
+
     for (name, _, path, _) in &all {
         client.delete(path, None).await.unwrap();
         eventually("an empty list", async || {
@@ -250,7 +270,7 @@ async fn services_of_every_layout_are_followed_and_called() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_consumer_starts_from_its_disk_while_the_registry_is_down_and_says_so() {
+async fn a_consumer_starts_from_its_disk_cache_during_an_outage_and_reports_it_as_stale() {
     let mut cluster = Cluster::start(1).await;
     let registrar = Registrar::start(
         &[registry("a", &cluster)],
@@ -258,6 +278,7 @@ async fn a_consumer_starts_from_its_disk_while_the_registry_is_down_and_says_so(
         &RegistrarOptions::default(),
     );
     registrar.registered(PATIENCE).await.unwrap();
+
     let dir = cluster.dir.path().join("cache");
     let options = SubscriptionOptions {
         cache_dir: Some(dir.clone()),
@@ -268,6 +289,7 @@ async fn a_consumer_starts_from_its_disk_while_the_registry_is_down_and_says_so(
     let first =
         Subscription::start(&[registry("a", &cluster)], &services, options.clone()).await.unwrap();
     assert!(!first.providers("web").unwrap().is_stale);
+
     let cache = DiskCache::open(&dir).unwrap();
     eventually("the list on the disk", async || cache.load("a", "web")).await;
     drop(first);
@@ -278,6 +300,7 @@ async fn a_consumer_starts_from_its_disk_while_the_registry_is_down_and_says_so(
     assert_eq!(ids(&second, "web"), ["127.0.0.1:9001"]);
     let unknown = second.discover("new", Duration::from_millis(100)).await.unwrap_err();
     assert!(matches!(unknown, LookupError::NoKnownProviders { .. }), "{unknown}");
+
     cluster.nodes[0].spawn();
     cluster.nodes[0].ready().await;
     eventually("the registry's word", async || {
@@ -293,8 +316,7 @@ async fn a_consumer_starts_from_its_disk_while_the_registry_is_down_and_says_so(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_services_than_fit_into_a_stream_are_known_at_once_and_dead_providers_hold_nobody_up()
-{
+async fn many_services_load_at_startup_and_dead_providers_block_no_other_calls() {
     let cluster = Cluster::start(1).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let live = listener.local_addr().unwrap().port();
@@ -303,9 +325,10 @@ async fn more_services_than_fit_into_a_stream_are_known_at_once_and_dead_provide
             let _ = listener.accept().await;
         }
     });
+
     let name = |index: usize| format!("s{index:03}");
     let all: Vec<String> = (0..205).map(name).collect();
-    // No program listens on port 1.
+    // Nothing listens on port 1, so the first ten providers are dead.
     let services = all
         .iter()
         .enumerate()
@@ -323,6 +346,7 @@ async fn more_services_than_fit_into_a_stream_are_known_at_once_and_dead_provide
     };
     let subscription =
         Subscription::start(&[registry("a", &cluster)], &all, options).await.unwrap();
+
     let mut calls = tokio::task::JoinSet::new();
     for name in &all {
         let pool = ServicePool::new(&subscription, name, PoolOptions::default());
@@ -334,6 +358,7 @@ async fn more_services_than_fit_into_a_stream_are_known_at_once_and_dead_provide
             (name, called.await.is_ok())
         });
     }
+
     let failed: BTreeSet<String> = calls
         .join_all()
         .await
@@ -342,12 +367,13 @@ async fn more_services_than_fit_into_a_stream_are_known_at_once_and_dead_provide
         .map(|(name, _)| name)
         .collect();
     assert_eq!(failed, all[..10].iter().cloned().collect());
+
     registrar.withdraw().await;
     accepting.abort();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_provider_that_leaves_disappears_and_the_last_silent_one_stays_in_the_list() {
+async fn a_provider_that_leaves_disappears_and_the_last_unresponsive_one_stays_in_the_list() {
     let cluster = Cluster::start(1).await;
     let services = ["polite".to_owned(), "rude".to_owned()];
     let options = SubscriptionOptions {
@@ -360,6 +386,7 @@ async fn a_provider_that_leaves_disappears_and_the_last_silent_one_stays_in_the_
         subscription.providers("polite"),
         Err(LookupError::Empty { service: "polite".to_owned() })
     );
+
     let start =
         |name| Registrar::start(&[registry("a", &cluster)], vec![service(name, 9001)], &short());
     let (polite, rude) = (start("polite"), start("rude"));
@@ -367,6 +394,7 @@ async fn a_provider_that_leaves_disappears_and_the_last_silent_one_stays_in_the_
         eventually("the provider", async || (ids(&subscription, name).len() == 1).then_some(()))
             .await;
     }
+
     let options =
         ShutdownOptions { drain: Duration::from_secs(5), grace: Duration::from_millis(200) };
     let leaving = tokio::spawn(polite.shutdown(options));
@@ -384,6 +412,7 @@ async fn a_provider_that_leaves_disappears_and_the_last_silent_one_stays_in_the_
     })
     .await;
     assert_eq!(kept.instances[0].id, "127.0.0.1:9001");
+
     let back = start("rude");
     eventually("its return", async || {
         subscription.providers("rude").ok().filter(|providers| !providers.is_guarded)
@@ -393,7 +422,7 @@ async fn a_provider_that_leaves_disappears_and_the_last_silent_one_stays_in_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn with_two_registries_a_provider_is_found_while_either_lives_and_counts_once() {
+async fn with_two_registries_a_provider_is_listed_once_and_survives_the_loss_of_either() {
     let (mut near, far) = (Cluster::start(1).await, Cluster::start(1).await);
     let both = [registry("near", &near), registry("far", &far)];
     let registrar =
@@ -402,6 +431,7 @@ async fn with_two_registries_a_provider_is_found_while_either_lives_and_counts_o
     let only_far =
         Registrar::start(&both[1..], vec![service("web", 9002)], &RegistrarOptions::default());
     only_far.registered(PATIENCE).await.unwrap();
+
     let subscription =
         Subscription::start(&both, &["web".to_owned()], SubscriptionOptions::default())
             .await
@@ -410,6 +440,7 @@ async fn with_two_registries_a_provider_is_found_while_either_lives_and_counts_o
         (ids(&subscription, "web") == ["127.0.0.1:9001", "127.0.0.1:9002"]).then_some(())
     })
     .await;
+
     near.nodes[0].kill9();
     let mut states = registrar.states();
     let alarm = states.wait_for(|all| all[0].1.is_alarm());
@@ -417,6 +448,7 @@ async fn with_two_registries_a_provider_is_found_while_either_lives_and_counts_o
     assert!(matches!(registrar.states().borrow()[1].1, RegistrationState::Registered { .. }));
     let found = subscription.providers("web").unwrap();
     assert!(found.instances.len() == 2 && !found.is_stale, "the other registry confirms it");
+
     only_far.withdraw().await;
     eventually("the change", async || {
         (ids(&subscription, "web") == ["127.0.0.1:9001"]).then_some(())
@@ -424,10 +456,11 @@ async fn with_two_registries_a_provider_is_found_while_either_lives_and_counts_o
     .await;
 }
 
-/// The service of the test below.
+/// The service in the test below.
 const PAY: &str = "com.a.Pay";
 
-/// Registers a provider as Dubbo does, which knows nothing of this registry. Returns its session.
+/// Registers a provider the way Dubbo does, without any roost-specific data. Returns its session
+/// token.
 async fn register_dubbo(client: &Client, port: u16) -> String {
     let session = client.open_session(600_000).await.unwrap().token;
     let url = format!("dubbo%3A%2F%2F10.0.0.5%3A{port}%2F{PAY}%3Fside%3Dprovider%26zone%3Da");
@@ -447,30 +480,38 @@ struct Consumer {
 impl Consumer {
     fn at(&self, port: u16) -> Option<Arc<Instance>> {
         let found = self.subscription.providers(PAY).ok()?;
-        found.instances.iter().find(|one| one.port == port).cloned()
+        found.instances.iter().find(|instance| instance.port == port).cloned()
     }
 
-    /// Sets the override of this name, or another in its place.
-    async fn override_(&self, mut says: Value) {
-        says["reason"] = json!("a test");
-        says["pattern"] = json!(format!("/dubbo/{PAY}/providers/*"));
-        self.client.set_policy("overrides", "o", &says).await.unwrap();
+    /// Sets or replaces the test's override.
+    async fn override_(&self, mut policy: Value) {
+        policy["reason"] = json!("a test");
+        policy["pattern"] = json!(format!("/dubbo/{PAY}/providers/*"));
+        self.client.set_policy("overrides", "o", &policy).await.unwrap();
     }
 
-    /// Waits until the instance at this port is listed as expected, and exactly these instances are called. Then the list must be equal to
-    /// that of the registry.
-    async fn sees(&self, what: &str, port: u16, is: impl Fn(&Instance) -> bool, called: &[u16]) {
-        eventually(what, async || self.at(port).filter(|one| is(one))).await;
+    /// Waits until the instance at `port` satisfies `predicate`, and asserts that exactly the ports
+    /// in `called` receive requests. Then waits until the list's checksum matches the registry's.
+    async fn sees(
+        &self,
+        what: &str,
+        port: u16,
+        predicate: impl Fn(&Instance) -> bool,
+        called: &[u16],
+    ) {
+        eventually(what, async || self.at(port).filter(|instance| predicate(instance))).await;
+
         let picks = || (0..20).map(|_| self.pool.pick().map(|picked| picked.instance.port));
         match picks().collect::<Result<BTreeSet<u16>, _>>() {
             Ok(ports) => assert_eq!(ports, called.iter().copied().collect(), "{what}"),
             Err(LookupError::NoneWanted { .. }) => assert!(called.is_empty(), "{what}"),
             Err(other) => panic!("{what}: {other}"),
         }
+
         eventually("the same sign", async || {
             let versions = self.client.versions(&[PAY.to_owned()]).await.unwrap().versions;
             let found = self.subscription.providers(PAY).unwrap();
-            let sign = sign(found.instances.iter().map(|one| &**one));
+            let sign = sign(found.instances.iter().map(|instance| &**instance));
             (versions[PAY].sign == format!("{sign:016x}")).then_some(())
         })
         .await;
@@ -478,12 +519,12 @@ impl Consumer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_overridden_provider_of_dubbo_is_called_as_the_override_says_and_then_as_it_says_itself()
-{
+async fn a_dubbo_provider_follows_its_override_and_reverts_when_that_is_removed() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let session = register_dubbo(&client, 1).await;
     register_dubbo(&client, 2).await;
+
     let options = SubscriptionOptions {
         discovery: Discovery::Eager { wait: PATIENCE, fail_fast: true },
         ..SubscriptionOptions::default()
@@ -493,44 +534,51 @@ async fn an_overridden_provider_of_dubbo_is_called_as_the_override_says_and_then
         Subscription::start(&[registry("a", &cluster)], &services, options).await.unwrap();
     let pool = ServicePool::new(&subscription, PAY, PoolOptions::default());
     let consumer = Consumer { client: client.clone(), subscription, pool };
-    let zone = |one: &Instance| one.metadata.get("zone").cloned().unwrap_or_default();
-    let is_as_it_says =
-        |one: &Instance| (one.weight, one.status.as_str(), zone(one).as_str()) == (100, "up", "a");
-    consumer.sees("both", 2, is_as_it_says, &[1, 2]).await;
-    consumer.sees("both", 1, is_as_it_says, &[1, 2]).await;
+
+    let zone = |instance: &Instance| instance.metadata.get("zone").cloned().unwrap_or_default();
+    let is_unmodified = |instance: &Instance| {
+        (instance.weight, instance.status.as_str(), zone(instance).as_str()) == (100, "up", "a")
+    };
+    consumer.sees("both", 2, is_unmodified, &[1, 2]).await;
+    consumer.sees("both", 1, is_unmodified, &[1, 2]).await;
 
     consumer.override_(json!({"instance": "10.0.0.5:1", "weight": 0})).await;
-    consumer.sees("no weight", 1, |one| one.weight == 0, &[2]).await;
-    // The provider registers again, and the override still applies to it: no list shows its own weight.
+    consumer.sees("no weight", 1, |instance| instance.weight == 0, &[2]).await;
+
+    // The override still applies when the provider registers again: no list ever shows its original
+    // weight.
     let before = consumer.at(1).unwrap().incarnation;
     let mut changes = consumer.subscription.changes();
     client.close_session(&session).await.unwrap();
     let session = register_dubbo(&client, 1).await;
     loop {
         changes.changed().await.unwrap();
-        let Some(one) = consumer.at(1) else { continue };
-        assert_eq!(one.weight, 0, "{one:?}");
-        if one.incarnation != before {
+        let Some(instance) = consumer.at(1) else { continue };
+        assert_eq!(instance.weight, 0, "{instance:?}");
+        if instance.incarnation != before {
             break;
         }
     }
-    consumer.sees("no weight after a restart", 1, |one| one.weight == 0, &[2]).await;
+    consumer.sees("no weight after a restart", 1, |instance| instance.weight == 0, &[2]).await;
 
     consumer.override_(json!({"status": "out_of_service"})).await;
-    let is_out = |one: &Instance| (one.weight, one.status.as_str()) == (0, "out_of_service");
-    eventually("the other one", async || consumer.at(2).filter(|one| is_out(one))).await;
+    let is_out =
+        |instance: &Instance| (instance.weight, instance.status.as_str()) == (0, "out_of_service");
+    eventually("the other one", async || consumer.at(2).filter(|instance| is_out(instance))).await;
     consumer.sees("both are out", 1, is_out, &[]).await;
 
     consumer.override_(json!({"ip": "10.0.0.5:1", "labels": {"zone": "b"}})).await;
-    eventually("the other one", async || consumer.at(2).filter(|one| is_as_it_says(one))).await;
-    let is_labelled = |one: &Instance| zone(one) == "b" && one.status == "up";
+    eventually("the other one", async || consumer.at(2).filter(|instance| is_unmodified(instance)))
+        .await;
+    let is_labelled = |instance: &Instance| zone(instance) == "b" && instance.status == "up";
     consumer.sees("a label", 1, is_labelled, &[1, 2]).await;
 
     client.remove_policy("overrides", "o", None).await.unwrap();
-    consumer.sees("its own word", 1, is_as_it_says, &[1, 2]).await;
+    consumer.sees("its own word", 1, is_unmodified, &[1, 2]).await;
+
     let before = consumer.at(1).unwrap().incarnation;
     client.close_session(&session).await.unwrap();
     register_dubbo(&client, 1).await;
-    let is_new = |one: &Instance| one.incarnation != before && is_as_it_says(one);
+    let is_new = |instance: &Instance| instance.incarnation != before && is_unmodified(instance);
     consumer.sees("its own word after a restart", 1, is_new, &[1, 2]).await;
 }
