@@ -1,8 +1,9 @@
-//! Golden scripts of the tree: `tests/scripts/tree/*`, one behaviour each. `UPDATE_GOLDENFILES=1` writes the output again.
+//! Golden scripts for the tree. Each file in `tests/scripts/tree/` covers one behaviour, and
+//! `UPDATE_GOLDENFILES=1` regenerates the expected output.
 //!
-//! A line `s1:> create /a` is a line of zkCli's language, spoken by the client `s1`; the commands of this
-//! file are in [`World::harness`]. The output of a transaction is its zxid and answer, and a line for each
-//! event. After each line the rolling digest is compared with the recomputed one.
+//! A line such as `s1:> create /a` is a zkCli command that the client `s1` runs. Additional
+//! commands are defined in [`World::harness`]. A transaction prints its zxid and result, followed
+//! by one line per event. After each command, the rolling digest is compared with a recomputed one.
 
 #[path = "scripts/zkcli.rs"]
 mod zkcli;
@@ -23,7 +24,7 @@ use zkcli::Command;
 
 type Output = Result<String, Box<dyn Error>>;
 
-/// A client, named by the prefix of a line.
+/// A client, which a script refers to by the prefix of a line.
 #[derive(Clone, Default)]
 struct Client {
     session: SessionId,
@@ -31,14 +32,16 @@ struct Client {
     authority: Vec<AclId>,
 }
 
-/// What a script acts on.
+/// The state that a script operates on.
 #[derive(Default)]
 struct World {
     tree: Tree,
     clients: BTreeMap<String, Client>,
     time: TxnTime,
-    /// For the next transaction only.
+    /// The origin for the next transaction only.
     origin: Origin,
+
+    /// The idempotency key for the next transaction only.
     key: Option<String>,
 }
 
@@ -55,6 +58,8 @@ impl World {
         self.tree.apply(self.time, &txn)
     }
 
+    /// Applies `op` on behalf of `client` and formats the outcome, including the stat if `stat` is
+    /// true.
     fn speak(&mut self, client: &Client, op: Op, stat: bool) -> Output {
         match self.apply(client, op) {
             Outcome::Applied(applied) => format_applied(&applied, stat),
@@ -63,67 +68,69 @@ impl World {
         }
     }
 
-    /// The commands beside zkCli's.
-    fn harness(&mut self, who: &str, name: &str, mut args: ArgumentConsumer<'_>) -> Output {
-        let client = self.clients.get(who).cloned().unwrap_or_default();
+    /// Runs one of the commands that are not part of zkCli.
+    fn harness(&mut self, client_name: &str, name: &str, mut args: ArgumentConsumer<'_>) -> Output {
+        let client = self.clients.get(client_name).cloned().unwrap_or_default();
         let output = match name {
-            // The leader's clocks go on.
+            // Advances the leader's clocks: advance MS
             "advance" => {
                 let ms: u64 = args.next_pos().ok_or("how many ms?")?.parse()?;
                 self.time.cluster_ms += ms;
                 self.time.wall_ms += ms;
                 String::new()
             }
-            // The leader's clocks go back.
+            // Resets the leader's clocks to zero.
             "rewind" => {
                 self.time = TxnTime::default();
                 String::new()
             }
-            // Every member of the cluster knows this feature level: level N
+            // Raises the cluster's feature level: level N
             "level" => {
                 let level = args.next_pos().ok_or("which level?")?.parse()?;
                 let to = Requirement::of(level).ok_or("no such level")?;
                 self.speak(&Client::default(), Op::RaiseLevel { to, term: 1 }, false)?
             }
-            // Opens a session that belongs to a connection: open owner=NODE/GENERATION [timeout=MS]
+            // Opens a session that a connection owns: open owner=NODE/GENERATION [timeout=MS]
             "open" => {
                 let owner = args.take_key("owner").map(parse_owner).transpose()?.flatten();
                 let timeout_ms = args.take_key("timeout").map_or(Ok(10_000), str::parse)?;
-                self.open(who, owner, timeout_ms)?
+                self.open(client_name, owner, timeout_ms)?
             }
-            // Makes another client's session one's own: attach CLIENT owner=NODE/GENERATION [password=N]
+            // Takes over another client's session: attach CLIENT owner=NODE/GENERATION [password=N]
             // [timeout=MS]
             "attach" => {
                 let session = self.session_of(args.next_pos().ok_or("whose session?")?);
                 let owner = args.take_key("owner").map(parse_owner).transpose()?.flatten();
                 let password = [args.take_key("password").map_or(Ok(7), str::parse)?; 16];
                 let timeout_ms = args.take_key("timeout").map_or(Ok(10_000), str::parse)?;
-                self.clients.insert(who.to_owned(), Client { session, owner, ..client });
+                self.clients.insert(client_name.to_owned(), Client { session, owner, ..client });
                 let op = Op::AttachSession { session, password, owner, timeout_ms };
                 self.speak(&Client::default(), op, false)?
             }
-            // Ends a session as expiry does: expire CLIENT [unless_moved_from=NODE/GENERATION|none]
+            // Closes a session the way expiry does: expire CLIENT
+            // [unless_moved_from=NODE/GENERATION|none]
             "expire" => {
                 let session = self.session_of(args.next_pos().ok_or("whose session?")?);
-                let seen = args.take_key("unless_moved_from").map(parse_owner).transpose()?;
+                let expected_owner =
+                    args.take_key("unless_moved_from").map(parse_owner).transpose()?;
                 self.speak(
                     &Client::default(),
-                    Op::CloseSession { session, unless_moved_from: seen },
+                    Op::CloseSession { session, unless_moved_from: expected_owner },
                     false,
                 )?
             }
-            // Proves an identity: auth SCHEME ID
+            // Adds an identity to the client: auth SCHEME ID
             "auth" => {
                 let scheme = args.next_pos().ok_or("which scheme?")?.to_owned();
                 let id = args.next_pos().ok_or("which id?")?.to_owned();
                 self.clients
-                    .entry(who.to_owned())
+                    .entry(client_name.to_owned())
                     .or_default()
                     .authority
                     .push(AclId { scheme, id });
                 String::new()
             }
-            // The next transaction has this origin: origin NODE INCARNATION SEQ
+            // Sets the origin of the next transaction: origin NODE INCARNATION SEQ
             "origin" => {
                 let mut number = || -> Result<u64, Box<dyn Error>> {
                     Ok(args.next_pos().ok_or("origin: node incarnation seq")?.parse()?)
@@ -131,19 +138,20 @@ impl World {
                 self.origin = Origin { node: number()?, incarnation: number()?, seq: number()? };
                 String::new()
             }
-            // The next transaction has this idempotency key: key TEXT
+            // Sets the idempotency key of the next transaction: key TEXT
             "key" => {
                 self.key = Some(args.next_pos().ok_or("which key?")?.to_owned());
                 String::new()
             }
-            // What may be reaped now, and when the next thing will be: reapable [LIMIT [CONTAINER_EMPTY_MS]]
+            // Lists the znodes that are due, and the next due time: reapable [LIMIT
+            // [CONTAINER_EMPTY_MS]]
             "reapable" => {
                 let limit = args.next_pos().map_or(Ok(100), str::parse)?;
                 let empty_ms = args.next_pos().map_or(Ok(CONTAINER_EMPTY_MS), str::parse)?;
                 let paths = self.tree.reapable(self.time.cluster_ms, empty_ms, limit);
                 format!("{paths:?}, next due at {:?}", self.tree.next_due_ms(empty_ms))
             }
-            // The quotas: what is used, and of what.
+            // Lists the quotas with their usage and limits.
             "quotas" => {
                 let quota = |(path, quota): (&ZnodePath, &Quota)| {
                     let exceeded = if quota.is_exceeded() { ", exceeded" } else { "" };
@@ -156,64 +164,70 @@ impl World {
                 };
                 self.tree.quotas().map(quota).collect::<Vec<_>>().join("\n")
             }
-            // The members are these: members LINE...
+            // Sets the member list: members LINE...
             "members" => {
                 let lines = std::iter::from_fn(|| args.next_pos());
                 let lines = lines.map(|line| line.to_owned() + "\n").collect();
                 self.speak(&Client::default(), Op::SetMembers { lines }, false)?
             }
-            // Proposes to reap: reap PATH...
+            // Proposes to reap the given paths: reap PATH...
             "reap" => {
                 let paths: Result<_, _> =
                     std::iter::from_fn(|| args.next_pos()).map(ZnodePath::parse).collect();
                 self.speak(&Client::default(), Op::Reap { paths: paths? }, false)?
             }
-            // Saves and loads the tree.
+            // Writes the tree to a snapshot and loads it again.
             "reload" => {
                 let digest = self.tree.digest();
                 self.tree = reload(&self.tree)?;
                 assert_eq!(self.tree.digest(), digest, "a loaded tree is the one that was saved");
                 String::new()
             }
-            // All znodes but the built-in ones, all sessions, and the counters.
+            // Prints all znodes except the built-in ones, all sessions, and the counters.
             "dump" => self.dump(),
             _ => return Err(format!("there is no command {name:?}").into()),
         };
+
         args.reject_next()?;
         Ok(output)
     }
 
-    fn open(&mut self, who: &str, owner: Option<Owner>, timeout_ms: u32) -> Output {
+    fn open(&mut self, client_name: &str, owner: Option<Owner>, timeout_ms: u32) -> Output {
         let op = Op::OpenSession { timeout_ms, password: [7; 16], owner };
         let outcome = self.apply(&Client::default(), op);
         let Outcome::Applied(applied) = outcome else { return Ok(format!("{outcome:?}")) };
         if let Ok(Reply::Session { session, .. }) = applied.result {
-            let client = self.clients.entry(who.to_owned()).or_default();
-            (client.session, client.owner) = (session, owner);
+            let client = self.clients.entry(client_name.to_owned()).or_default();
+            client.session = session;
+            client.owner = owner;
         }
         format_applied(&applied, false)
     }
 
-    fn session_of(&self, who: &str) -> SessionId {
-        self.clients.get(who).map_or(SessionId(99), |client| client.session)
+    fn session_of(&self, client_name: &str) -> SessionId {
+        self.clients.get(client_name).map_or(SessionId(99), |client| client.session)
     }
 
-    /// A line of zkCli's language.
-    fn zkcli(&mut self, who: &str, line: &str) -> Output {
-        let client = self.clients.get(who).cloned().unwrap_or_default();
+    /// Runs a zkCli command.
+    fn zkcli(&mut self, client_name: &str, line: &str) -> Output {
+        let client = self.clients.get(client_name).cloned().unwrap_or_default();
         match zkcli::parse(line)? {
             Command::Change { op, stat } => self.speak(&client, op, stat),
-            Command::OpenSession { timeout_ms } => self.open(who, None, timeout_ms),
+            Command::OpenSession { timeout_ms } => self.open(client_name, None, timeout_ms),
             Command::CloseSession { session } => {
                 let session = session.unwrap_or(client.session);
                 self.speak(&client, Op::CloseSession { session, unless_moved_from: None }, false)
             }
             Command::DeleteAll { path } => {
-                let mut below: Vec<_> =
+                let mut subtree: Vec<_> =
                     self.tree.descendants(path.as_str()).map(|(path, _)| path.clone()).collect();
-                below.insert(0, path);
+                subtree.insert(0, path);
                 let delete = |path| Op::Delete { path, version: None };
-                self.speak(&client, Op::Multi(below.into_iter().rev().map(delete).collect()), false)
+                self.speak(
+                    &client,
+                    Op::Multi(subtree.into_iter().rev().map(delete).collect()),
+                    false,
+                )
             }
             Command::Get { path, stat } => {
                 let znode =
@@ -256,6 +270,7 @@ impl World {
             };
             writeln!(output, "{path} {}{lifetime}", format_data(znode.data())).unwrap();
         }
+
         for (id, session) in self.tree.sessions() {
             let owner = session.owner().map_or("nobody".to_owned(), |owner| {
                 format!("{}/{}", owner.node, owner.generation)
@@ -264,6 +279,7 @@ impl World {
             writeln!(output, "{id} of {owner}, {} ms, {ephemerals:?}", session.timeout_ms())
                 .unwrap();
         }
+
         let tree = &self.tree;
         write!(
             output,
@@ -284,12 +300,12 @@ impl Runner for World {
     type Command = goldenscript::Command;
 
     fn run(&mut self, command: &goldenscript::Command, context: &Context) -> Output {
-        let who = context.prefix.as_deref().unwrap_or_default();
-        // A literal line has all of its words in the name.
+        let client_name = context.prefix.as_deref().unwrap_or_default();
+        // For a literal line, the command's name contains the whole line.
         if command.name.contains(' ') || command.name == "multi" {
-            self.zkcli(who, &command.name)
+            self.zkcli(client_name, &command.name)
         } else {
-            self.harness(who, &command.name, command.consume_args())
+            self.harness(client_name, &command.name, command.consume_args())
         }
     }
 
@@ -325,7 +341,9 @@ fn format_applied(applied: &Applied, stat: bool) -> Output {
     match result {
         Ok(reply) => {
             let mut output = format!("zxid {zxid}: {}", format_reply(reply, stat));
-            events.iter().for_each(|event| output += &format!("\n  {}", format_event(event)));
+            for event in events {
+                output += &format!("\n  {}", format_event(event));
+            }
             Ok(output)
         }
         Err(Failure { code, multi_index }) => {
@@ -355,7 +373,7 @@ fn format_reply(reply: &Reply, stat: bool) -> String {
         Reply::Removed { znodes } => format!("removed {znodes}"),
         Reply::Held { for_ms } => format!("held for {for_ms} ms"),
         Reply::Deregistered { paths } => format!("deregistered {paths:?}"),
-        Reply::Keys(done) => format!("{done:?}"),
+        Reply::Keys(result) => format!("{result:?}"),
     }
 }
 
@@ -405,8 +423,9 @@ fn the_tree_does_what_the_scripts_say() {
     let mut scripts: Vec<_> = entries.map(|entry| entry.expect("it can be read").path()).collect();
     scripts.sort();
     assert!(!scripts.is_empty(), "there are scripts");
+
     for script in scripts {
-        // If a script fails, the test also prints the names of the scripts before it.
+        // Print each name, so that the output of a failed test shows which scripts ran.
         println!("{}", script.display());
         goldenscript::run(&mut World::default(), &script)
             .unwrap_or_else(|err| panic!("{}: {err}", script.display()));

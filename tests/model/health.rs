@@ -182,57 +182,63 @@ impl World {
 
         let op = match act {
             Act::Come(_) => return Ok(()),
-            Act::Found(_, works, is_this) => {
-                let czxid = if is_this { row.czxid } else { Zxid(row.czxid.0 + 1) };
-                let set = Op::SetHealth { path: at.clone(), czxid, works, term: 1 };
+            Act::Found(_, works, is_current) => {
+                let czxid = if is_current { row.czxid } else { Zxid(row.czxid.0 + 1) };
+                let set = Op::SetHealth { path: instance.clone(), czxid, works, term: 1 };
                 let Applied { zxid, result, .. } = self.apply(SessionId::NONE, set);
+
                 match result {
-                    Err(failure) => prop_assert_eq!((failure.code, is_this), (Code::NoNode, false)),
+                    Err(failure) => {
+                        prop_assert_eq!((failure.code, is_current), (Code::NoNode, false))
+                    }
                     Ok(Reply::Checked) => prop_assert_eq!(row.unhealthy, !works),
                     Ok(_) => {
                         prop_assert_eq!(row.unhealthy, works);
-                        let row = self.rows.get_mut(&at).unwrap();
-                        (row.unhealthy, row.since) = (!works, zxid);
+                        let row = self.rows.get_mut(&instance).unwrap();
+                        row.unhealthy = !works;
+                        row.since = zxid;
                     }
                 }
                 return Ok(());
             }
-            Act::Say(_, is_place) => {
-                let data = Some(Data::new(if is_place { place() } else { b"nothing" }));
-                self.rows.get_mut(&at).unwrap().is_place = is_place;
-                Op::SetData { path: at, data, version: None }
+            Act::Say(_, has_address) => {
+                let data = Some(Data::new(if has_address { place() } else { b"nothing" }));
+                self.rows.get_mut(&instance).unwrap().is_place = has_address;
+                Op::SetData { path: instance, data, version: None }
             }
-            Act::Leave(_) => Op::Delete { path: at, version: None },
+            Act::Leave(_) => Op::Delete { path: instance, version: None },
             Act::Replace(_) => {
-                let gone = Op::Delete { path: at.clone(), version: None };
-                let made = create(&at, place(), CreateMode::Ephemeral);
-                let replaced = self.apply(row.session, Op::Multi(vec![gone, made]));
+                let delete = Op::Delete { path: instance.clone(), version: None };
+                let register = create(&instance, place(), CreateMode::Ephemeral);
+                let replaced = self.apply(row.session, Op::Multi(vec![delete, register]));
                 prop_assert!(replaced.result.is_ok());
-                self.enter(at, row.session);
+                self.enter(instance, row.session);
                 return Ok(());
             }
             Act::Silent(_) => expire(row.session),
-            Act::Heard(_, true) => Op::Delete { path: note, version: None },
-            Act::Heard(_, false) => Op::SetData { path: note, data: None, version: None },
+            Act::Heard(_, true) => Op::Delete { path: record, version: None },
+            Act::Heard(_, false) => Op::SetData { path: record, data: None, version: None },
             Act::Attach(_) => {
                 let (session, password) = (row.session, [3; 16]);
                 Op::AttachSession { session, password, owner: None, timeout_ms: 5 }
             }
             Act::Close(_) => Op::CloseSession { session: row.session, unless_moved_from: None },
-            Act::Acl(at) => {
-                let id = AclId { scheme: "ip".to_owned(), id: format!("10.0.0.{}", at % 3) };
+            Act::Acl(index) => {
+                let id = AclId { scheme: "ip".to_owned(), id: format!("10.0.0.{}", index % 3) };
                 let acl = vec![Acl { perms: Perms::READ, id }];
-                Op::SetAcl { path: path(LISTS[at % LISTS.len()]), acl, aversion: None }
+                Op::SetAcl { path: path(LISTS[index % LISTS.len()]), acl, aversion: None }
             }
-            Act::Forge(_, how) => {
-                let note = health_note(&at).unwrap();
-                let (data, folder) = (Some(Data::new(b"{}")), note.parent().unwrap());
-                let czxid = self.tree.get(note.as_str()).map_or(Zxid(9), |it| it.stat().czxid);
-                let forged = match how % 5 {
-                    0 => create(&note, b"{}", CreateMode::Persistent),
-                    1 => Op::SetData { path: note, data, version: None },
-                    2 => Op::Delete { path: note, version: None },
-                    3 => Op::Deregister { candidates: vec![(note, czxid)] },
+            Act::Forge(_, variant) => {
+                let record = health_note(&instance).unwrap();
+                let (data, folder) = (Some(Data::new(b"{}")), record.parent().unwrap());
+                let czxid =
+                    self.tree.get(record.as_str()).map_or(Zxid(9), |znode| znode.stat().czxid);
+
+                let forged = match variant % 5 {
+                    0 => create(&record, b"{}", CreateMode::Persistent),
+                    1 => Op::SetData { path: record, data, version: None },
+                    2 => Op::Delete { path: record, version: None },
+                    3 => Op::Deregister { candidates: vec![(record, czxid)] },
                     _ => create(&folder, b"", CreateMode::Persistent),
                 };
                 let result = self.apply(SessionId::NONE, forged).result;

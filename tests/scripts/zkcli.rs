@@ -10,84 +10,78 @@
 //!                                                         session close [0xid]
 //! ```
 //!
-//! `check`, `multi` and `session` do not exist in `zkCli.sh`. Words are separated by blanks. Single or double quotes preserve
-//! blanks, `;` and empty words. A backslash preserves the next character, except that `\n` and `\t` have their usual meaning
-//! and `\x` takes two hex digits. The version -1 means any version. An access control list has the form `scheme:id:perms` with
-//! perms from `cdrwa`; several rules are separated by commas.
+//! `check`, `multi` and `session` do not exist in `zkCli.sh`. Words are separated by whitespace.
+//! Single or double quotes protect whitespace, `;` and empty words. A backslash escapes the next
+//! character, except that `\n` and `\t` have their usual meaning and `\x` takes two hex digits.
+//! The version -1 matches any version. An access control list is a comma-separated list of
+//! `scheme:id:perms` entries, with permissions from `cdrwa`.
 //!
-//! Differences from `zkCli.sh`: there is no `-w` for watches, missing data is null instead of empty, and an unknown flag is an
-//! error instead of a path.
+//! Differences from `zkCli.sh`: there is no `-w` for watches, missing data is null instead of
+//! empty, and an unknown flag is an error instead of a path.
 
 use roost::types::{Acl, CreateMode, Data, Op, SessionId, ZnodePath, parse_acl};
 
-/// The timeout of `session open` without one, ms.
+/// The timeout that `session open` uses if none is given.
 const TIMEOUT_MS_DEFAULT: u32 = 10_000;
 
-/// One line of the language.
+/// A parsed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     /// `create`, `set`, `delete`, `setAcl`, `check`, or a `multi` of them.
     Change {
-        /// What to do.
+        /// The op to apply.
         op: Op,
-        /// Whether to show the stat after it.
+        /// Whether to print the resulting stat.
         stat: bool,
     },
-    /// `deleteall`: a znode and all below it, deepest first.
-    DeleteAll {
-        /// Which.
-        path: ZnodePath,
-    },
-    /// `get`: the data.
+    /// `deleteall`: deletes a znode and all of its descendants, deepest first.
+    DeleteAll { path: ZnodePath },
+    /// `get`: prints a znode's data.
     Get {
-        /// Of which znode.
         path: ZnodePath,
-        /// Whether to show the stat too.
+        /// Whether to also print the stat.
         stat: bool,
     },
-    /// `ls`: the children.
+    /// `ls`: lists a znode's children.
     Ls {
-        /// Of which znode.
         path: ZnodePath,
-        /// Whether to show the stat too.
+        /// Whether to also print the stat.
         stat: bool,
-        /// Whether to list all that is below instead.
+        /// Whether to list all descendants instead.
         recursive: bool,
     },
-    /// `stat`.
-    Stat {
-        /// Of which znode.
-        path: ZnodePath,
-    },
-    /// `getAcl`: the access control list.
+    /// `stat`: prints a znode's stat.
+    Stat { path: ZnodePath },
+    /// `getAcl`: prints a znode's access control list.
     GetAcl {
-        /// Of which znode.
         path: ZnodePath,
-        /// Whether to show the stat too.
+        /// Whether to also print the stat.
         stat: bool,
     },
     /// `session open`.
     OpenSession {
-        /// The wished timeout.
+        /// The requested session timeout.
         timeout_ms: u32,
     },
     /// `session close`.
     CloseSession {
-        /// Which; `None` for the one in use.
+        /// The session to close, or `None` for the client's own.
         session: Option<SessionId>,
     },
 }
 
-/// Parses one line. Errors: a sentence for the person who typed it.
+/// Parses one line. Fails with a message for the script's author.
 pub(crate) fn parse(line: &str) -> Result<Command, String> {
     parse_words(&split(line)?)
 }
 
-/// Returns the text form of an access control list, which [`parse_acl`] reads. Empty is `world:anyone:cdrwa`.
+/// Formats an access control list in the form that [`parse_acl`] reads. An empty list is
+/// `world:anyone:cdrwa`.
 pub(crate) fn format_acl(rules: &[Acl]) -> String {
     if rules.is_empty() {
         return "world:anyone:cdrwa".to_owned();
     }
+
     let rules: Vec<String> = rules
         .iter()
         .map(|rule| format!("{}:{}:{}", rule.id.scheme, rule.id.id, rule.perms.letters()))
@@ -95,7 +89,7 @@ pub(crate) fn format_acl(rules: &[Acl]) -> String {
     rules.join(",")
 }
 
-/// A word of a line. Quoted ones are never flags or separators.
+/// A word in a line. A quoted word is never a flag or a separator.
 struct Word {
     bytes: Vec<u8>,
     quoted: bool,
@@ -116,16 +110,19 @@ impl Word {
     }
 }
 
+/// Splits a line into words, processing quotes and escapes.
 fn split(line: &str) -> Result<Vec<Word>, String> {
     let mut words: Vec<Word> = Vec::new();
     let mut word: Option<Word> = None;
     let mut quote = None;
     let mut chars = line.chars();
+
     while let Some(c) = chars.next() {
         if quote.is_none() && c.is_whitespace() {
             words.extend(word.take());
             continue;
         }
+
         let word = word.get_or_insert(Word { bytes: Vec::new(), quoted: false });
         match c {
             '\\' => word.bytes.extend(unescape(&mut chars)?.as_slice()),
@@ -137,6 +134,7 @@ fn split(line: &str) -> Result<Vec<Word>, String> {
             _ => word.bytes.extend(c.encode_utf8(&mut [0; 4]).as_bytes()),
         }
     }
+
     if let Some(quote) = quote {
         return Err(format!("a {quote} is not closed"));
     }
@@ -144,7 +142,7 @@ fn split(line: &str) -> Result<Vec<Word>, String> {
     Ok(words)
 }
 
-/// Reads what follows a backslash.
+/// Reads the escape sequence after a backslash, and returns the bytes that it stands for.
 fn unescape(chars: &mut std::str::Chars<'_>) -> Result<Vec<u8>, String> {
     match chars.next().ok_or("the line ends in a backslash")? {
         'n' => Ok(vec![b'\n']),
@@ -159,17 +157,18 @@ fn unescape(chars: &mut std::str::Chars<'_>) -> Result<Vec<u8>, String> {
     }
 }
 
-/// The words after a command's name, its flags taken out as they are asked for.
+/// The arguments of a command, split into flags and positional words.
 struct Args<'a> {
     name: &'a str,
     flags: Vec<&'a str>,
-    /// Flags that take a value, with it.
+    /// The flags that take a value, with their values.
     valued: Vec<(&'a str, &'a str)>,
     words: std::slice::Iter<'a, Word>,
 }
 
 impl<'a> Args<'a> {
-    /// Reads the flags, which come before other words. Flags in `valued` take a value. Error: a flag is neither there nor in `flags`.
+    /// Parses the flags, which must precede the other words. `flags` lists the letters of the plain
+    /// flags, and `valued` those that take a value. Fails on any other flag.
     fn new(
         name: &'a str,
         words: &'a [Word],
@@ -182,6 +181,7 @@ impl<'a> Args<'a> {
                 break;
             }
             args.words.next();
+
             let flag = word.text()?;
             let letter = flag.strip_prefix('-').filter(|letter| letter.chars().count() == 1);
             match letter {
@@ -205,15 +205,17 @@ impl<'a> Args<'a> {
         let Some((_, value)) = self.valued.iter().find(|(letter, _)| *letter == flag) else {
             return Ok(None);
         };
-        let wrong = |_| format!("{}: {value:?} after -{flag} is not a number in range", self.name);
-        value.parse().map(Some).map_err(wrong)
+        let invalid =
+            |_| format!("{}: {value:?} after -{flag} is not a number in range", self.name);
+        value.parse().map(Some).map_err(invalid)
     }
 
-    /// Returns the version after `-v`; -1 means any.
+    /// Returns the version given with `-v`, or `None` if it is absent or -1.
     fn version(&self) -> Result<Option<i32>, String> {
         Ok(self.number("v")?.filter(|version| *version != -1))
     }
 
+    /// Takes the next word, which is required. `what` describes it in the error message.
     fn need(&mut self, what: &str) -> Result<&'a str, String> {
         self.words.next().ok_or_else(|| format!("{} needs a {what}", self.name))?.text()
     }
@@ -226,6 +228,7 @@ impl<'a> Args<'a> {
         self.words.next().map(|word| Data::new(&word.bytes))
     }
 
+    /// Fails if any words are left over.
     fn end(mut self) -> Result<(), String> {
         match self.words.next() {
             None => Ok(()),
@@ -267,12 +270,14 @@ fn parse_create(words: &[Word]) -> Result<Command, String> {
             );
         }
     };
+
     let (parent, name) = if mode.is_sequential() {
         ZnodePath::parse_sequential(args.need("path")?).map_err(|err| err.reason)?
     } else {
         let path = args.path()?;
         (path.parent().unwrap_or(ZnodePath::root()), path.name().to_owned())
     };
+
     let data = args.data();
     let acl =
         args.words.next().map(|word| parse_acl(word.text()?)).transpose()?.unwrap_or_default();
@@ -284,6 +289,7 @@ fn parse_change(name: &str, words: &[Word]) -> Result<Command, String> {
     let flags = if name.starts_with("set") { "s" } else { "" };
     let mut args = Args::new(name, words, flags, "v")?;
     let (stat, version, path) = (args.has("s"), args.version()?, args.path()?);
+
     let op = match name {
         "set" => Op::SetData { path, data: args.data(), version },
         "setAcl" => Op::SetAcl { path, acl: parse_acl(args.need("list")?)?, aversion: version },
@@ -300,9 +306,11 @@ fn parse_read(name: &str, words: &[Word]) -> Result<Command, String> {
         "get" | "getAcl" => "s",
         _ => "",
     };
+
     let mut args = Args::new(name, words, flags, "")?;
     let (stat, recursive, path) = (args.has("s"), args.has("R"), args.path()?);
     args.end()?;
+
     Ok(match name {
         "deleteall" => Command::DeleteAll { path },
         "get" => Command::Get { path, stat },
@@ -334,6 +342,7 @@ fn parse_session(words: &[Word]) -> Result<Command, String> {
     let verb = args.need("verb: open or close")?;
     let value = args.words.next().map(Word::text).transpose()?;
     args.end()?;
+
     match verb {
         "open" => {
             let timeout_ms = value.map_or(Ok(TIMEOUT_MS_DEFAULT), str::parse);
@@ -365,10 +374,12 @@ mod tests {
         else {
             panic!("not a create")
         };
+
         assert_eq!((parent.as_str(), name.as_str()), ("/a", "b-"));
         assert_eq!((data, mode), (Some(Data::new(b"x y")), CreateMode::EphemeralSequential));
         assert_eq!((acl[0].id.id.as_str(), acl[0].perms), ("::1", Perms(5)));
         assert_eq!((acl[1].id.scheme.as_str(), acl[1].perms), ("auth", Perms::ALL));
+
         assert!(matches!(
             op("create -t 5 /a"),
             Op::Create { mode: CreateMode::Ttl(5), data: None, .. }
@@ -381,6 +392,7 @@ mod tests {
             Op::SetData { data, .. } => data.map(|data| data.to_vec()),
             other => panic!("{other:?}"),
         };
+
         assert_eq!(data("set /a"), None);
         assert_eq!(data("set /a ''"), Some(vec![]));
         assert_eq!(
