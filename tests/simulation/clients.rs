@@ -1,4 +1,7 @@
-//! Clients with a seed. Each has one request on its way, through one node or another, and reports its observations to the checker.
+//! Simulated clients, driven by a seed.
+//!
+//! Each client has at most one request in flight, sends its requests through varying nodes, and
+//! reports what it observes to the checker.
 
 use std::sync::Arc;
 
@@ -15,41 +18,57 @@ use roost::types::{
 use crate::check::{Checker, Seen};
 use crate::world::{Slot, World};
 
-/// The znodes that are written over and over. Two are keys of etcd's clients.
+/// The znodes that clients overwrite repeatedly. The last two are etcd keys.
 pub(crate) const KEYS: [&str; 4] = ["/k/0", "/k/1", "/etcd/=2", "/etcd/=3"];
 
-/// What a client is there for.
+/// The workload that a client runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// Reads, writes and deletes single znodes, and pairs of them.
+    /// Treats znodes as registers: reads, writes and deletes single znodes, and writes a pair of
+    /// them atomically.
     Register,
-    /// Adds to a list under a key of its own, and asks again until it knows that it has.
+    /// Appends to a list with an idempotency key, and retries until it learns the result.
     Append,
-    /// Keeps sessions with an ephemeral each.
+    /// Opens one session after another, each with an ephemeral znode, and sends their heartbeats.
     Session,
 }
 
+/// The result of a request.
 enum Outcome {
     Wrote(Result<TxnResult, Error>),
     Read(Result<Arc<Tree>, Error>),
     Renewed(Result<bool, Error>),
 }
 
+/// What the client needs to remember about a request in order to check its result.
 #[derive(Clone)]
 enum What {
-    /// Puts this data at these paths.
+    /// A write of the data to each of the paths. A delete has no paths.
     Write(Vec<String>, Vec<u8>),
+
+    /// A read, with the highest zxid that the client had seen before it.
     Read(Consistency, Zxid),
+
+    /// An append of the payload.
     Append(Vec<u8>),
+
+    /// Opens a session with the timeout in µs.
     Open(u64),
     Ephemeral(SessionId, String),
+
+    /// Creates a TTL znode at the path, with the TTL in µs.
     Ttl(String, u64),
+
+    /// A heartbeat for a session, with its timeout in µs.
     Renew(SessionId, u64),
     Close,
 }
 
+/// A request in flight.
 struct Pending {
     node: NodeId,
+
+    /// How often the node had been started when the request was sent.
     start: u64,
     call_us: u64,
     what: What,
@@ -58,24 +77,34 @@ struct Pending {
 
 struct Session {
     id: SessionId,
+
+    /// The zxid at which the session was opened.
     opened: u64,
     timeout_us: u64,
     renew_at_us: u64,
     has_ephemeral: bool,
-    /// How often it is renewed before its client forgets it.
+    /// The number of heartbeats left before the client closes or abandons the session.
     renewals: u32,
 }
 
-/// One client.
+/// A simulated client.
 pub(crate) struct Client {
     name: usize,
     role: Role,
     random: StdRng,
+
+    /// The node that gets most of the client's requests.
     home: NodeId,
+
+    /// The earliest time for the next request.
     free_at_us: u64,
+
+    /// A counter that makes payloads and paths unique.
     made: u64,
-    /// What it has not got an answer to, and when it first asked.
+    /// The payload of an append whose result is still unknown, and the time of the first attempt.
     unsure: Option<(Vec<u8>, u64)>,
+
+    /// The highest zxid that the client has seen.
     seen: Zxid,
     session: Option<Session>,
     pending: Option<Pending>,
@@ -89,31 +118,34 @@ fn path(text: &str) -> ZnodePath {
     ZnodePath::parse(text).expect("the paths here are valid")
 }
 
-/// Creates a znode.
+/// Returns the op that creates the znode at the path `text`.
 pub(crate) fn create(text: &str, data: &[u8], mode: CreateMode) -> Op {
     let (parent, name) = ZnodePath::parse_sequential(text).expect("the paths here are valid");
     Op::Create { parent, name, data: Some(Data::new(data)), acl: Vec::new(), mode }
 }
 
-/// Carries out a write that nothing refuses.
+/// Submits `op` and returns its reply. Panics if the write fails.
 pub(crate) async fn done(node: Node, op: Op) -> Reply {
-    let what = format!("{op:?}");
-    let answer = node.submit(request(op)).await.unwrap_or_else(|err| panic!("{what}: {err}"));
-    answer.result.unwrap_or_else(|failure| panic!("{what}: {failure:?}"))
+    let description = format!("{op:?}");
+    let response =
+        node.submit(request(op)).await.unwrap_or_else(|err| panic!("{description}: {err}"));
+    response.result.unwrap_or_else(|failure| panic!("{description}: {failure:?}"))
 }
 
-/// Sets the data of a znode.
+/// Returns the op that sets the data of the znode at the path `text`.
 pub(crate) fn set(text: &str, data: &[u8], version: Option<i32>) -> Op {
     Op::SetData { path: path(text), data: Some(Data::new(data)), version }
 }
 
-/// Sets the data of a znode, as a client of etcd if it is a key.
+/// Returns the op that overwrites a znode: an etcd put if the path is an etcd key, and `SetData`
+/// otherwise.
 fn put(text: &str, data: &[u8]) -> Op {
     let Some(key) = path(text).key() else { return set(text, data, None) };
     let (value, lease) = (Some(Data::new(data)), Some(SessionId::NONE));
     Op::Keys(KeyTxn::of(KeyRequest::Put { key, value, lease, wants_former: false }))
 }
 
+/// Returns the data and version of the znode at `path`.
 fn value(tree: &Tree, path: &str) -> Option<(Vec<u8>, i32)> {
     let znode = tree.get(path)?;
     Some((znode.data().map(|data| data.to_vec()).unwrap_or_default(), znode.stat().version))
@@ -135,48 +167,57 @@ impl Client {
         }
     }
 
-    /// Hears the answer to what it asked, or asks something. With `ask` false it only finishes what it has begun.
-    pub(crate) fn step(&mut self, world: &World, checker: &mut Checker, ask: bool) {
+    /// Handles the result of the pending request, or sends the next request. If `may_start` is
+    /// false, the client only finishes what it has already begun.
+    pub(crate) fn step(&mut self, world: &World, checker: &mut Checker, may_start: bool) {
         if let Some(pending) = self.pending.take() {
             let outcome = pending.slot.lock().take();
-            let lives = world.is_up(pending.node) && world.starts(pending.node) == pending.start;
+            let is_node_alive =
+                world.is_up(pending.node) && world.starts(pending.node) == pending.start;
             match outcome {
                 Some(outcome) => self.hear(world.now_us, pending, outcome, checker),
-                None if lives => self.pending = Some(pending),
+                None if is_node_alive => self.pending = Some(pending),
                 None => self.rest(world.now_us),
             }
-        } else if world.now_us >= self.free_at_us && (ask || self.unsure.is_some()) {
+        } else if world.now_us >= self.free_at_us && (may_start || self.unsure.is_some()) {
             self.ask(world, checker);
         }
     }
 
-    /// Returns whether it waits for nothing.
+    /// Returns whether the client has no pending request and no append to retry.
     pub(crate) fn is_idle(&self) -> bool {
         self.pending.is_none() && self.unsure.is_none()
     }
 
+    /// Delays the next request by a random time.
     fn rest(&mut self, now_us: u64) {
         self.free_at_us = now_us + self.random.random_range(0..30_000);
     }
 
+    /// Sends the next request, usually to the home node. If the chosen node is down or paused,
+    /// picks a new home node instead.
     fn ask(&mut self, world: &World, checker: &mut Checker) {
         let ids = world.ids();
         let node = match self.random.random_range(0..5) {
             0 => ids[self.random.random_range(0..ids.len())],
             _ => self.home,
         };
+
         let Some(handle) = world.node(node).filter(|_| !world.is_paused(node)) else {
             self.home = ids[self.random.random_range(0..ids.len())];
             return self.rest(world.now_us);
         };
-        let Some((what, work)) = self.next(world, &handle, checker) else {
+
+        let Some((operation, work)) = self.next(world, &handle, checker) else {
             return self.rest(world.now_us);
         };
         let slot = world.spawn_on(node, |_| work);
         let start = world.starts(node);
-        self.pending = Some(Pending { node, start, call_us: world.now_us, what, slot });
+        self.pending = Some(Pending { node, start, call_us: world.now_us, what: operation, slot });
     }
 
+    /// Chooses the next request for the client's role. Returns `None` if there is nothing to do
+    /// yet.
     fn next(
         &mut self,
         world: &World,
@@ -192,6 +233,7 @@ impl Client {
                 });
                 let payload = payload.clone();
                 checker.appended(&payload, None);
+
                 let op = create("/q/x-", &payload, CreateMode::PersistentSequential);
                 let key = Some(String::from_utf8_lossy(&payload).into_owned());
                 let request = Request { idempotency_key: key, ..request(op) };
@@ -206,11 +248,12 @@ impl Client {
         let data = format!("{}-{}", self.name, self.made).into_bytes();
         let key = KEYS[self.random.random_range(0..KEYS.len())];
         let version = node.local().get(key).map(|znode| znode.stat().version);
-        let what = What::Write(vec![key.to_owned()], data.clone());
+        let operation = What::Write(vec![key.to_owned()], data.clone());
+
         match self.random.random_range(0..100) {
-            0..25 => (what, write(node, request(put(key, &data)))),
-            25..35 => (what, write(node, request(set(key, &data, version)))),
-            35..40 => (what, write(node, request(create(key, &data, CreateMode::Persistent)))),
+            0..25 => (operation, write(node, request(put(key, &data)))),
+            25..35 => (operation, write(node, request(set(key, &data, version)))),
+            35..40 => (operation, write(node, request(create(key, &data, CreateMode::Persistent)))),
             40..44 => {
                 let op = Op::Delete { path: path(key), version };
                 (What::Write(Vec::new(), data), write(node, request(op)))
@@ -219,11 +262,11 @@ impl Client {
                 let both = ["/m/a", "/m/b"];
                 let mut ops: Vec<Op> = both.iter().map(|path| set(path, &data, None)).collect();
                 if self.random.random_range(0..2) == 0 {
-                    // It fails, or makes sure that the key is there: then all of it is done, or nothing.
+                    // If this check fails, neither znode of the pair may be written.
                     ops.push(Op::Check { path: path(key), version });
                 }
-                let what = What::Write(both.map(str::to_owned).to_vec(), data);
-                (what, write(node, request(Op::Multi(ops))))
+                let operation = What::Write(both.map(str::to_owned).to_vec(), data);
+                (operation, write(node, request(Op::Multi(ops))))
             }
             54..57 => {
                 let ttl_ms = self.random.random_range(300..1_500);
@@ -261,6 +304,7 @@ impl Client {
             };
             return Some((What::Open(u64::from(timeout_ms) * 1_000), write(node, request(op))));
         };
+
         let id = session.id;
         if !session.has_ephemeral {
             session.has_ephemeral = true;
@@ -272,11 +316,15 @@ impl Client {
                 write(node, Request { session: id, ..request(op) }),
             ));
         }
+
         if now_us < session.renew_at_us {
             return None;
         }
+
         if session.renewals == 0 {
             self.session = None;
+
+            // Abandon half of the sessions, so that they expire, and close the others.
             if self.random.random_range(0..2) == 0 {
                 return None;
             }
@@ -284,6 +332,7 @@ impl Client {
             let op = Op::CloseSession { session: id, unless_moved_from: None };
             return Some((What::Close, write(node, request(op))));
         }
+
         session.renewals -= 1;
         session.renew_at_us = now_us + session.timeout_us / 3;
         let (node, timeout_us) = (node.clone(), session.timeout_us);
@@ -291,31 +340,34 @@ impl Client {
         Some((What::Renew(id, timeout_us), work.boxed()))
     }
 
+    /// Reports the result of a request to the checker.
     fn hear(&mut self, now_us: u64, pending: Pending, outcome: Outcome, checker: &mut Checker) {
         self.rest(now_us);
-        let Pending { call_us, what, .. } = pending;
-        match (what, outcome) {
-            (what, Outcome::Wrote(Ok(answer))) => {
-                self.hear_write(now_us, call_us, what, answer, checker)
+
+        let Pending { call_us, what: operation, .. } = pending;
+        match (operation, outcome) {
+            (operation, Outcome::Wrote(Ok(response))) => {
+                self.hear_write(now_us, call_us, operation, response, checker)
             }
-            (What::Read(consistency, least), Outcome::Read(Ok(tree))) => {
+            (What::Read(consistency, min_zxid), Outcome::Read(Ok(tree))) => {
                 let zxid = tree.zxid();
                 let is_linearizable = consistency == Consistency::Linearizable;
                 checker.ended("a read", call_us, now_us, zxid.0, is_linearizable);
-                if consistency != Consistency::Stale && zxid < least {
+                if consistency != Consistency::Stale && zxid < min_zxid {
                     checker
                         .violations
-                        .push(format!("a read at {zxid} of one that had seen {least}"));
+                        .push(format!("a read at {zxid} of one that had seen {min_zxid}"));
                 }
+
                 self.seen = self.seen.max(zxid);
-                let all = KEYS.into_iter().chain(["/m/a", "/m/b"]);
+                let paths = KEYS.into_iter().chain(["/m/a", "/m/b"]);
                 let seen: Vec<Seen> =
-                    all.map(|path| (path.to_owned(), value(&tree, path))).collect();
+                    paths.map(|path| (path.to_owned(), value(&tree, path))).collect();
                 checker.read(zxid.0, seen);
             }
-            (What::Renew(session, timeout_us), Outcome::Renewed(Ok(lives))) => {
-                checker.note(("renewed", now_us, session, lives));
-                match (lives, &self.session) {
+            (What::Renew(session, timeout_us), Outcome::Renewed(Ok(is_alive))) => {
+                checker.note(("renewed", now_us, session, is_alive));
+                match (is_alive, &self.session) {
                     (true, Some(held)) => {
                         checker.promised(session, held.opened, call_us + timeout_us)
                     }
@@ -330,22 +382,27 @@ impl Client {
         &mut self,
         now_us: u64,
         call_us: u64,
-        what: What,
-        answer: TxnResult,
+        operation: What,
+        response: TxnResult,
         checker: &mut Checker,
     ) {
-        let zxid = answer.zxid.0;
-        // The answer to what was asked before is of the first time.
-        let began_us = match (&what, self.unsure.take()) {
+        let zxid = response.zxid.0;
+
+        // A retried append returns the result of its first attempt, so it counts as having started
+        // then.
+        let began_us = match (&operation, self.unsure.take()) {
             (What::Append(_), Some((_, first_us))) => first_us,
             _ => call_us,
         };
         checker.ended("a write", began_us, now_us, zxid, true);
-        self.seen = self.seen.max(answer.zxid);
-        let Ok(reply) = answer.result else { return };
-        match (what, reply) {
+        self.seen = self.seen.max(response.zxid);
+
+        let Ok(reply) = response.result else { return };
+        match (operation, reply) {
             (What::Write(paths, data), _) => {
-                paths.iter().for_each(|path| checker.wrote(zxid, path, &data));
+                for path in &paths {
+                    checker.wrote(zxid, path, &data);
+                }
             }
             (What::Append(payload), Reply::Created { path, .. }) => {
                 checker.appended(&payload, Some(path.to_string()));

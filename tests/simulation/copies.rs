@@ -1,14 +1,14 @@
-//! Copies of a node's disk that somebody starts, and that only one process acts as the node.
+//! Tests that only one process acts as a node when somebody starts a copy of its disks.
 
 use roost::types::{CreateMode, NodeId};
 
 use crate::clients::{create, done};
 use crate::world::{Setup, World};
 
-/// How long a process waits elsewhere until it takes the place of a silent node, ms.
+/// How long a process at a new address waits before it replaces an unreachable node, in ms.
 const MOVED_MS: u64 = 60_000;
 
-/// Starts a cluster of which every node has heard, and returns it with its leader and the others.
+/// Starts a cluster and lets it settle. Returns the world, the leader and the two followers.
 fn calm(seed: u64) -> (World, NodeId, NodeId, NodeId) {
     let mut world = World::start(seed, Setup::default());
     world.pass(2_000);
@@ -21,37 +21,39 @@ fn write(world: &mut World, through: NodeId, path: &'static str) {
     world.run_on(through, move |node| done(node, create(path, b"", CreateMode::Persistent)));
 }
 
-/// Waits until the copy of a node has ended, and returns why.
+/// Waits until the copy of the node `id` has stopped or failed to start, and returns the reason.
 fn refused_copy(world: &mut World, id: NodeId) -> String {
-    let refusal = |world: &World| match world.copies().remove(&id)? {
+    let failure = |world: &World| match world.copies().remove(&id)? {
         Ok(copy) => copy.fatal(),
-        Err(why) => Some(why),
+        Err(reason) => Some(reason),
     };
-    world.until("the copy is refused", |world| refusal(world).is_some());
-    refusal(world).expect("it is refused")
+    world.until("the copy is refused", |world| failure(world).is_some());
+    failure(world).expect("it is refused")
 }
 
-/// Waits until a node has ended, and returns why.
+/// Waits until the node `id` has stopped or failed to start, and returns the reason.
 fn refused(world: &mut World, id: NodeId) -> String {
     world.until("the node is refused", |world| world.refusal(id).is_some());
     world.refusal(id).expect("it is refused")
 }
 
 #[test]
-fn a_copy_of_a_running_node_ends_and_the_cluster_survives_its_leader() {
+fn a_copy_of_a_running_node_stops_and_the_cluster_survives_a_leader_crash() {
     for seed in 1..6 {
         let (mut world, leader, copied, through) = calm(seed);
         world.boot_copy(copied);
         world.crash(leader, 0, false);
-        let why = refused_copy(&mut world, copied);
-        assert!(why.contains(&format!("node {copied} already runs at {copied}:1")), "{why}");
+
+        let reason = refused_copy(&mut world, copied);
+        assert!(reason.contains(&format!("node {copied} already runs at {copied}:1")), "{reason}");
+
         write(&mut world, through, "/after");
         assert_eq!(world.refusal(copied), None, "the original goes on");
     }
 }
 
 #[test]
-fn a_copy_does_not_take_the_place_of_a_node_that_is_away_for_a_while() {
+fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
     for (seed, is_cut) in [(1, true), (2, false), (3, true), (4, false)] {
         let (mut world, leader, copied, other) = calm(seed);
         let set_cut = |world: &World, is_cut| {
@@ -60,6 +62,7 @@ fn a_copy_does_not_take_the_place_of_a_node_that_is_away_for_a_while() {
                 world.links.set_cut(peer, copied, is_cut);
             }
         };
+
         match is_cut {
             true => set_cut(&world, true),
             false => world.crash(copied, 0, false),
@@ -67,12 +70,14 @@ fn a_copy_does_not_take_the_place_of_a_node_that_is_away_for_a_while() {
         world.boot_copy(copied);
         write(&mut world, leader, "/meanwhile");
         world.pass(20_000);
+
         match is_cut {
             true => set_cut(&world, false),
             false => world.boot(copied),
         }
-        let why = refused_copy(&mut world, copied);
-        assert!(why.contains("copy"), "{why}");
+        let reason = refused_copy(&mut world, copied);
+        assert!(reason.contains("copy"), "{reason}");
+
         write(&mut world, leader, "/after");
         world.until("the node has what was written", |world| {
             world.node(copied).is_some_and(|node| node.local().get("/after").is_some())
@@ -85,55 +90,64 @@ fn a_node_that_was_replaced_by_its_copy_does_not_return() {
     let (mut world, leader, copied, _) = calm(5);
     world.crash(copied, 3, true);
     world.boot_copy(copied);
-    // Its address stays silent.
+
+    // The original address stays unreachable, so the copy takes over.
     world.pass(MOVED_MS + 3_000);
     let copy = world.copies().remove(&copied).expect("it has started").expect("it takes part");
     assert_eq!(copy.fatal(), None);
+
     world.boot(copied);
-    let why = refused(&mut world, copied);
-    assert!(why.contains("with another copy of this data directory"), "{why}");
+    let reason = refused(&mut world, copied);
+    assert!(reason.contains("with another copy of this data directory"), "{reason}");
     assert_eq!(copy.fatal(), None, "the copy is the node now");
-    // Its directory is lost for good.
+
+    // The original is still rejected after the copy is gone for good.
     world.crash(copied, 0, false);
     world.end_copy(copied);
     world.boot(copied);
     let again = refused(&mut world, copied);
-    assert_eq!(again, why);
+    assert_eq!(again, reason);
     write(&mut world, leader, "/after");
 }
 
 #[test]
 fn a_copy_at_the_same_address_is_the_node_and_the_original_does_not_return() {
     let (mut world, leader, copied, _) = calm(6);
+
     world.crash(copied, 3, false);
     let original = world.disk_of(copied);
     world.boot(copied);
     world.until("the copy takes part", |world| {
         world.node(copied).is_some_and(|node| node.readiness().is_ok())
     });
-    // Nothing was written that the original lacks, so only the starts tell them apart.
+
+    // The original disks lack no write, so only the record of the node's starts distinguishes them
+    // from the copy.
     world.crash(copied, 3, false);
     world.replace_disk(copied, original);
     for _ in 0..3 {
         world.boot(copied);
-        let why = refused(&mut world, copied);
-        assert!(why.contains("another copy") || why.contains("an old copy"), "{why}");
+        let reason = refused(&mut world, copied);
+        assert!(reason.contains("another copy") || reason.contains("an old copy"), "{reason}");
         world.crash(copied, 3, false);
     }
+
     write(&mut world, leader, "/after");
 }
 
 #[test]
-fn an_old_copy_of_a_running_node_is_told_to_keep_away_from_it() {
+fn an_old_copy_of_a_running_node_is_told_that_the_node_already_runs() {
     let (mut world, leader, copied, _) = calm(7);
     let old = world.disk_of(copied);
-    // The node starts again, and acknowledges more.
+
+    // The node restarts and acknowledges more writes.
     world.crash(copied, 3, false);
     world.boot(copied);
     write(&mut world, leader, "/forgotten");
     world.pass(2_000);
+
     world.boot_copy_with(copied, old);
-    let why = refused_copy(&mut world, copied);
-    assert!(why.contains("already runs at") && !why.contains("roost leave"), "{why}");
+    let reason = refused_copy(&mut world, copied);
+    assert!(reason.contains("already runs at") && !reason.contains("roost leave"), "{reason}");
     assert_eq!(world.refusal(copied), None, "the node goes on");
 }

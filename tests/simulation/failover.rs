@@ -1,14 +1,15 @@
-//! How soon another node leads when the leader stops, dies or falls silent, and that a leader that works stays.
+//! Tests how quickly a leader is replaced when it shuts down, crashes or becomes unresponsive, and
+//! that a healthy leader keeps leading.
 
 use roost::types::{CreateMode, NodeId};
 
 use crate::clients::{create, done};
 use crate::world::{Setup, World};
 
-/// Clusters that a test tries: an election that happens to work proves little.
+/// Tests run with several seeds, because a single election can succeed by luck.
 const SEEDS: std::ops::Range<u64> = 1..6;
 
-/// Starts a cluster of which every node has heard, and returns it with its leader.
+/// Starts a cluster and lets it settle. Returns the world and the leader.
 fn calm(seed: u64, setup: Setup) -> (World, NodeId) {
     let mut world = World::start(seed, setup);
     world.pass(1_000);
@@ -16,13 +17,14 @@ fn calm(seed: u64, setup: Setup) -> (World, NodeId) {
     (world, leader)
 }
 
-/// Lets time pass until another node than this one leads, and returns how much, ms.
+/// Steps the world until a node other than `old` leads, and returns the elapsed time in ms.
 fn until_another_leads(world: &mut World, old: NodeId) -> u64 {
     let since_us = world.now_us;
     world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
     (world.now_us - since_us) / 1_000
 }
 
+/// Returns the highest term among the running nodes.
 fn term(world: &World) -> u64 {
     let nodes = world.ids().into_iter().filter_map(|id| world.node(id));
     nodes.map(|node| node.leadership().term).max().expect("a node runs")
@@ -34,6 +36,7 @@ fn a_leader_that_died_is_replaced_before_its_lease_is_over() {
         let setup = Setup { nodes, ..Setup::default() };
         let lease_ms = setup.raft.election_ms_max;
         let (mut world, leader) = calm(seed, setup);
+
         world.crash(leader, 0, false);
         let took_ms = until_another_leads(&mut world, leader);
         assert!(took_ms < lease_ms, "seed {seed}, {nodes} nodes: {took_ms} ms");
@@ -41,31 +44,37 @@ fn a_leader_that_died_is_replaced_before_its_lease_is_over() {
 }
 
 #[test]
-fn a_leader_that_was_restarted_at_once_is_replaced_before_its_lease_is_over() {
+fn a_leader_that_was_restarted_immediately_is_replaced_before_its_lease_is_over() {
     for seed in SEEDS {
-        // Until it has read its disk, a node accepts connections and answers nothing. So a slow start is silence, which the lease covers.
+        // A starting node accepts connections but does not respond until it has read its disk. A
+        // slow start would therefore look like an unresponsive leader, which is replaced only after
+        // its lease. Setting `work_us` to 0 avoids that.
         let (mut world, leader) = calm(seed, Setup { work_us: 0, ..Setup::default() });
         let before = term(&world);
+
         world.crash(leader, 0, false);
         world.boot(leader);
         let since_us = world.now_us;
         world.until("there is a leader again", |world| {
             world.leader().is_some() && term(world) > before
         });
+
         let took_ms = (world.now_us - since_us) / 1_000;
         assert!(took_ms < Setup::default().raft.election_ms_max, "seed {seed}: {took_ms} ms");
     }
 }
 
 #[test]
-fn a_silent_leader_is_replaced_after_its_lease_but_before_an_election_timeout() {
+fn an_unresponsive_leader_is_replaced_after_its_lease_but_before_an_election_timeout() {
     for seed in SEEDS {
         let setup = Setup::default();
         let (lease_ms, timeout_ms) = (setup.raft.election_ms_max, setup.raft.election_ms_min);
         let (mut world, leader) = calm(seed, setup);
+
         world.pause(leader);
         let took_ms = until_another_leads(&mut world, leader);
-        // Its last heartbeat was sent up to two intervals before.
+
+        // The leader sent its last heartbeat up to two intervals before the pause.
         let range = lease_ms - 100..lease_ms + timeout_ms;
         assert!(range.contains(&took_ms), "seed {seed}: {took_ms} ms");
     }
@@ -76,9 +85,14 @@ fn a_leader_hands_over_before_it_stops() {
     for seed in SEEDS {
         let (mut world, leader) = calm(seed, Setup::default());
         let before = term(&world);
+
         world.run_on(leader, |node| async move { node.cluster().hand_over().await });
-        assert!(world.leader().is_some_and(|now| now != leader), "seed {seed}: another one leads");
+        assert!(
+            world.leader().is_some_and(|current| current != leader),
+            "seed {seed}: another one leads"
+        );
         assert_eq!(term(&world), before + 1, "seed {seed}: after one election");
+
         world.run_on(leader, |node| done(node, create("/x", b"", CreateMode::Persistent)));
     }
 }
@@ -93,22 +107,27 @@ fn a_leader_that_nobody_can_replace_stops_without_waiting() {
         );
         (world.now_us - since_us) / 1_000
     };
+
     let (mut world, only) = calm(1, Setup { nodes: 1, ..Setup::default() });
     assert!(hand_over(&mut world, only) < 5);
-    // It also does not wait for long if it does not know yet that the others have ended.
+
+    // The wait is also short if the leader does not yet know that its followers have crashed.
     let (mut world, leader) = calm(2, Setup::default());
     let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != leader).collect();
-    others.iter().for_each(|other| world.crash(*other, 0, false));
+    for other in others {
+        world.crash(other, 0, false);
+    }
     assert!(hand_over(&mut world, leader) <= Setup::default().raft.election_ms_min + 5);
 }
 
 #[test]
-fn a_leader_that_refuses_connections_but_sends_heartbeats_goes_on_leading() {
+fn a_leader_that_refuses_connections_but_sends_heartbeats_keeps_leading() {
     let (mut world, leader) = calm(3, Setup::default());
     let before = term(&world);
     for other in world.ids().into_iter().filter(|other| *other != leader) {
         world.links.set_refused(other, leader, true);
     }
+
     world.pass(5_000);
     assert_eq!((world.leader(), term(&world)), (Some(leader), before));
 }
@@ -121,13 +140,15 @@ fn a_leader_that_refuses_connections_and_is_late_costs_one_election_at_most() {
         for other in world.ids().into_iter().filter(|other| *other != leader) {
             world.links.set_refused(other, leader, true);
         }
-        // Now and then a heartbeat is missing.
+
+        // Make the leader miss a heartbeat now and then.
         for _ in 0..8 {
             world.pause(leader);
             world.pass(110);
             world.resume(leader, true);
             world.pass(400);
         }
+
         let terms = term(&world) - before;
         assert!(terms <= 1, "seed {seed}: {terms} elections");
         assert!(world.leader().is_some(), "seed {seed}: there is a leader");

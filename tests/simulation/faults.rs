@@ -1,4 +1,4 @@
-//! The faults of a world, which begin at random moments, last a while, and overlap.
+//! Fault injection. Faults start at random times, last for a random duration and may overlap.
 
 use rand::Rng;
 use rand::SeedableRng;
@@ -8,24 +8,37 @@ use roost::types::NodeId;
 use crate::check::Checker;
 use crate::world::World;
 
-/// How a fault ends.
+/// The action that ends a fault.
 #[derive(Clone, Copy, Debug, Hash)]
 enum End {
+    /// Restarts a crashed node.
     Boot(NodeId),
-    /// And whether its clock went on meanwhile.
+    /// Resumes a paused node. The flag says whether its clock advanced during the pause.
     Resume(NodeId, bool),
+
+    /// Restores a link that was cut, from the first node to the second.
     Join(NodeId, NodeId),
+
+    /// Removes the extra delay from the first node to the second.
     Hasten(NodeId, NodeId),
+
+    /// Kills the copy of a node.
     Unclone(NodeId),
+
+    /// Stops the packet loss.
     Deliver,
 }
 
-/// The faults of one run.
+/// Injects the faults of one run.
 pub(crate) struct Faults {
     random: StdRng,
+
+    /// When the next fault starts.
     next_us: u64,
+
+    /// The repairs of the active faults, each with the time at which it is due.
     ends: Vec<(u64, End)>,
-    /// How many have begun.
+    /// The number of faults injected so far.
     pub(crate) begun: u64,
 }
 
@@ -35,14 +48,15 @@ impl Faults {
         Faults { random, next_us: from_us, ends: Vec::new(), begun: 0 }
     }
 
-    /// Ends the faults whose time has come, and begins another one now and then.
+    /// Repairs the faults that are due, and injects a new one at random intervals.
     pub(crate) fn step(&mut self, world: &mut World, checker: &mut Checker) {
         let now_us = world.now_us;
-        while let Some(at) = self.ends.iter().position(|(end_us, _)| *end_us <= now_us) {
-            let end = self.ends.swap_remove(at).1;
-            checker.note((now_us, end));
-            undo(world, end);
+        while let Some(index) = self.ends.iter().position(|(due_us, _)| *due_us <= now_us) {
+            let repair = self.ends.swap_remove(index).1;
+            checker.note((now_us, repair));
+            undo(world, repair);
         }
+
         if now_us >= self.next_us {
             self.begin(world, checker);
             self.begun += 1;
@@ -50,55 +64,67 @@ impl Faults {
         }
     }
 
-    /// Ends all of them.
+    /// Repairs all active faults.
     pub(crate) fn end(&mut self, world: &mut World) {
-        for (_, end) in self.ends.drain(..) {
-            undo(world, end);
+        for (_, repair) in self.ends.drain(..) {
+            undo(world, repair);
         }
     }
 
-    fn until(&mut self, now_us: u64, ms: std::ops::Range<u64>, end: End) {
-        let us = 1_000 * self.random.random_range(ms);
-        self.ends.push((now_us + us, end));
+    /// Schedules `repair` after a random delay in the range `ms`.
+    fn until(&mut self, now_us: u64, ms: std::ops::Range<u64>, repair: End) {
+        let delay_us = 1_000 * self.random.random_range(ms);
+        self.ends.push((now_us + delay_us, repair));
     }
 
+    /// Injects a random fault.
     fn begin(&mut self, world: &mut World, checker: &mut Checker) {
         let ids = world.ids();
         let now_us = world.now_us;
-        // The leader is worth more than the others.
+
+        // Faults on the leader are the most revealing, so prefer it as the victim.
         let victim = match world.leader() {
             Some(leader) if self.random.random_range(0..2) == 0 => leader,
             _ => ids[self.random.random_range(0..ids.len())],
         };
         let kind = self.random.random_range(0..108);
         checker.note(("fault", now_us, victim, kind));
+
         match kind {
             0..28 => self.crash(world, victim),
-            28..33 => ids.iter().for_each(|id| self.crash(world, *id)),
+            28..33 => {
+                for id in &ids {
+                    self.crash(world, *id);
+                }
+            }
             33..48 => {
                 if world.is_up(victim) && !world.is_paused(victim) {
                     world.pause(victim);
-                    let clock_goes_on = self.random.random_range(0..2) == 0;
-                    self.until(now_us, 50..2_500, End::Resume(victim, clock_goes_on));
+                    let clock_advances = self.random.random_range(0..2) == 0;
+                    self.until(now_us, 50..2_500, End::Resume(victim, clock_advances));
                 }
             }
             48..76 => self.cut(world, victim, kind),
             76..84 => {
                 let other = ids[self.random.random_range(0..ids.len())];
-                let us = self.random.random_range(5_000..120_000);
-                world.links.set_slow(victim, other, us);
+                let delay_us = self.random.random_range(5_000..120_000);
+                world.links.set_slow(victim, other, delay_us);
                 self.until(now_us, 200..3_000, End::Hasten(victim, other));
             }
             84..90 => {
                 world.links.set_loss(self.random.random_range(3..30));
                 self.until(now_us, 200..3_000, End::Deliver);
             }
-            90..95 => ids.iter().for_each(|other| world.links.reset(victim, *other)),
+            90..95 => {
+                for other in &ids {
+                    world.links.reset(victim, *other);
+                }
+            }
             95..100 => world.jump_wall(victim, self.random.random_range(-3_600_000..3_600_000)),
             _ => {
                 world.boot_copy(victim);
                 self.until(now_us, 500..8_000, End::Unclone(victim));
-                // It has the best chance if the original does not answer.
+                // The copy is most likely to take over if the original is unreachable.
                 match kind % 4 {
                     0 => self.crash(world, victim),
                     1 => self.cut(world, victim, 48),
@@ -112,33 +138,39 @@ impl Faults {
         if !world.is_up(victim) {
             return;
         }
+
         let kept = self.random.random_range(0..4);
-        let power = self.random.random_range(0..2) == 0;
-        world.crash(victim, kept, power);
-        // Clients learn of connections that a power cut has ended when the node is back.
+        let is_power_failure = self.random.random_range(0..2) == 0;
+        world.crash(victim, kept, is_power_failure);
+        // After a power failure, peers notice their broken connections only when the node restarts.
         self.until(world.now_us, 50..3_000, End::Boot(victim));
     }
 
-    /// Cuts a node off: both ways, one way, or only from one other.
+    /// Partitions `victim`. Depending on `kind`, cuts both directions, only the outgoing or the
+    /// incoming one, or only the links to one other node.
     fn cut(&mut self, world: &mut World, victim: NodeId, kind: u32) {
         let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != victim).collect();
-        let one = others[self.random.random_range(0..others.len())];
-        let breaks = self.random.random_range(0..2) == 0;
-        let ms = self.random.random_range(100..4_000);
+        let single_peer = others[self.random.random_range(0..others.len())];
+        let resets_connections = self.random.random_range(0..2) == 0;
+        let duration_ms = self.random.random_range(100..4_000);
+
         for other in others {
-            let (out, back) = match kind {
+            let (outgoing, incoming) = match kind {
                 48..60 => (true, true),
                 60..65 => (true, false),
                 65..70 => (false, true),
-                _ => (other == one, other == one),
+                _ => (other == single_peer, other == single_peer),
             };
-            for (from, to) in [(victim, other, out), (other, victim, back)]
-                .into_iter()
-                .filter_map(|(from, to, is_cut)| is_cut.then_some((from, to)))
-            {
+
+            let links = [(victim, other, outgoing), (other, victim, incoming)];
+            for (from, to, is_cut) in links {
+                if !is_cut {
+                    continue;
+                }
+
                 world.links.set_cut(from, to, true);
-                self.ends.push((world.now_us + ms * 1_000, End::Join(from, to)));
-                if breaks {
+                self.ends.push((world.now_us + duration_ms * 1_000, End::Join(from, to)));
+                if resets_connections {
                     world.links.reset(from, to);
                 }
             }
@@ -146,11 +178,11 @@ impl Faults {
     }
 }
 
-fn undo(world: &mut World, end: End) {
-    match end {
+fn undo(world: &mut World, repair: End) {
+    match repair {
         End::Boot(id) if !world.is_up(id) => world.boot(id),
         End::Boot(_) => {}
-        End::Resume(id, clock_went_on) => world.resume(id, clock_went_on),
+        End::Resume(id, clock_advanced) => world.resume(id, clock_advanced),
         End::Join(from, to) => world.links.set_cut(from, to, false),
         End::Unclone(id) => world.end_copy(id),
         End::Hasten(from, to) => world.links.set_slow(from, to, 0),

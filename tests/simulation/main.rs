@@ -1,13 +1,19 @@
-//! Deterministic simulation: whole clusters on one thread, with a network, disks and clocks that depend on a seed. The same seed gives the
-//! same run, step by step, so each violation can be repeated.
+//! Deterministic simulation of whole clusters on a single thread.
 //!
-//! A run has clients that read, write, append, keep sessions and subscribe, while nodes crash with and without their unsynced
-//! writes, pause, lose the network and are copied, and their wall clocks jump. `check` has the properties of every run.
-//! In runs of the `mixed` workload, sessions hold locks and instances while an operator intervenes.
+//! The network, the disks and the clocks are all driven by a seed. The same seed produces the same
+//! run, step by step, so every violation can be reproduced.
 //!
-//! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and `ROOST_SIM_FROM=5000` begins with that one.
-//! `ROOST_SIM_SEED=17` runs only that seed and prints what happened. The simulation cannot find errors of sled, the kernel, real TCP, or
-//! several threads. Tests with processes do.
+//! In a run, clients read, write, append, keep sessions alive and subscribe. Meanwhile, nodes crash
+//! with or without losing their unsynced writes, pause, are partitioned or copied, and their wall
+//! clocks jump. `check` contains the properties that every run must satisfy. In the `mixed`
+//! workload, sessions hold locks and instances while an operator intervenes.
+//!
+//! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and
+//! `ROOST_SIM_FROM=5000` sets the first one. `ROOST_SIM_SEED=17` runs only that seed and prints
+//! what happened.
+//!
+//! The simulation cannot find bugs that involve sled, the kernel, real TCP or multiple threads. The
+//! tests that start real processes cover those.
 
 mod check;
 mod clients;
@@ -27,15 +33,16 @@ use std::thread;
 
 use run::{Report, run, run_mixed};
 
-/// How many seeds a run of the tests takes.
+/// The default number of seeds.
 const SEEDS: u64 = 12;
 
+/// Reads a number from the environment variable `variable`, if it is set.
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
-/// Returns the seeds that the environment asks for.
+/// Returns the seeds that the environment variables select.
 fn choose_seeds() -> Range<u64> {
     match (number("ROOST_SIM_SEED"), number("ROOST_SIM_FROM").unwrap_or(1)) {
         (Some(seed), _) => seed..seed + 1,
@@ -43,18 +50,22 @@ fn choose_seeds() -> Range<u64> {
     }
 }
 
-/// Prints the violations with the command that repeats them, and fails if there are any.
+/// Prints each violation with the command that reproduces it, and panics if there are any.
 fn assert_no_violations(reports: &[(u64, Report)], test: &str) {
     let mut failed = Vec::new();
-    for (seed, report) in reports.iter().filter(|(_, it)| !it.violations.is_empty()) {
+    for (seed, report) in reports.iter().filter(|(_, report)| !report.violations.is_empty()) {
         println!("seed {seed}: ROOST_SIM_SEED={seed} cargo test --test simulation {test}");
-        report.violations.iter().for_each(|what| println!("    {what}"));
+        for violation in &report.violations {
+            println!("    {violation}");
+        }
         failed.push(seed);
     }
+
     assert!(failed.is_empty(), "of {} seeds these fail: {failed:?}", reports.len());
 }
 
-/// Runs these seeds until one fails, on as many threads as there are processors, and returns the reports by seed.
+/// Runs `seeds` on one thread per CPU and returns the reports, sorted by seed. Starts no further
+/// seeds after a violation.
 fn run_all(seeds: Range<u64>, run: fn(u64) -> Report) -> Vec<(u64, Report)> {
     let next = AtomicU64::new(seeds.start);
     let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -65,6 +76,7 @@ fn run_all(seeds: Range<u64>, run: fn(u64) -> Report) -> Vec<(u64, Report)> {
             if seed >= seeds.end {
                 return reports;
             }
+
             let report = run(seed);
             if !report.violations.is_empty() {
                 next.store(seeds.end, Ordering::Relaxed);
@@ -72,6 +84,7 @@ fn run_all(seeds: Range<u64>, run: fn(u64) -> Report) -> Vec<(u64, Report)> {
             reports.push((seed, report));
         }
     };
+
     let mut reports: Vec<(u64, Report)> = thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(work)).collect();
         workers
@@ -79,36 +92,40 @@ fn run_all(seeds: Range<u64>, run: fn(u64) -> Report) -> Vec<(u64, Report)> {
             .flat_map(|worker| worker.join().expect("a run does not panic"))
             .collect()
     });
+
     reports.sort_by_key(|(seed, _)| *seed);
     reports
 }
 
 #[test]
-fn no_seed_violates_what_must_always_be_true() {
+fn no_seed_violates_an_invariant() {
     let reports = run_all(choose_seeds(), run);
-    let sum = |of: fn(&Report) -> u64| reports.iter().map(|(_, report)| of(report)).sum::<u64>();
+
+    let sum =
+        |field: fn(&Report) -> u64| reports.iter().map(|(_, report)| field(report)).sum::<u64>();
     println!(
         "{} seeds, {} simulated s: {} faults, {} elections, {} acknowledged writes, {} reads ({} values compared), {} changes received",
         reports.len(),
-        sum(|it| it.simulated_ms) / 1_000,
-        sum(|it| it.faults),
-        sum(|it| it.terms as u64),
-        sum(|it| it.acknowledged),
-        sum(|it| it.reads),
-        sum(|it| it.reads_checked),
-        sum(|it| it.changes_told),
+        sum(|r| r.simulated_ms) / 1_000,
+        sum(|r| r.faults),
+        sum(|r| r.terms as u64),
+        sum(|r| r.acknowledged),
+        sum(|r| r.reads),
+        sum(|r| r.reads_checked),
+        sum(|r| r.changes_told),
     );
     assert_no_violations(&reports, "no_seed");
+
     // A run in which nothing happens proves nothing.
     let count = reports.len() as u64;
-    assert!(sum(|it| it.acknowledged) >= 50 * count, "too little was written");
-    assert!(sum(|it| it.reads_checked) >= 50 * count, "too little was read");
-    assert!(sum(|it| it.faults) >= 5 * count, "too little went wrong");
+    assert!(sum(|r| r.acknowledged) >= 50 * count, "too little was written");
+    assert!(sum(|r| r.reads_checked) >= 50 * count, "too little was read");
+    assert!(sum(|r| r.faults) >= 5 * count, "too little went wrong");
 }
 
 #[test]
 fn registry_features_never_weaken_a_lock() {
-    // These runs are longer than the others, so take only the first third of the seeds.
+    // These runs take longer, so use only the first third of the seeds.
     let Range { start, end } = choose_seeds();
     let reports = run_all(start..start + (end - start).div_ceil(3), run_mixed);
 
@@ -135,6 +152,9 @@ fn a_seed_gives_the_same_mixed_run_again() {
 fn a_seed_gives_the_same_run_again() {
     let twice: Vec<(Report, Report)> =
         [3, 14].into_iter().map(|seed| (run(seed), run(seed))).collect();
-    twice.iter().for_each(|(once, again)| assert_eq!(once, again));
+
+    for (first, second) in &twice {
+        assert_eq!(first, second);
+    }
     assert_ne!(twice[0].0.trace, twice[1].0.trace);
 }

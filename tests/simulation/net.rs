@@ -1,5 +1,8 @@
-//! The network between simulated nodes. What is written arrives after a while, in order, as with TCP: a message that is lost
-//! is sent again and is only late; a connection breaks or hangs, but never swallows something in its middle.
+//! The simulated network between nodes.
+//!
+//! As with TCP, data arrives in order after a delay. A lost packet is retransmitted and merely
+//! arrives late. A connection can break or hang, but it never drops data in the middle of the
+//! stream.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -20,14 +23,15 @@ use roost::types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
-/// Bytes under way in one direction of a connection; beyond, the writer waits.
+/// The maximum number of unread bytes in one direction of a connection. Beyond this, the writer
+/// blocks.
 const PIPE_BYTES_MAX: usize = 64 << 10;
-/// Connections that wait to be accepted.
+/// The maximum number of connections waiting to be accepted.
 const BACKLOG_MAX: usize = 64;
-/// How long a connection may take to be made.
+/// How long a connection attempt over a cut link hangs before it times out.
 const CONNECT_MAX: Duration = Duration::from_millis(1_000);
 
-/// The whole network. A clone is the same one.
+/// The whole network. Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Links {
     state: Arc<Mutex<State>>,
@@ -37,13 +41,13 @@ struct State {
     now_us: u64,
     random: StdRng,
     listeners: BTreeMap<NodeId, mpsc::Sender<(Stream, String)>>,
-    /// Directions in which nothing arrives.
+    /// The links `(from, to)` on which nothing is delivered.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// Which node refuses the connections of which other one, as (from, to).
+    /// The pairs `(from, to)` where `to` refuses new connections from `from`.
     refused: BTreeSet<(NodeId, NodeId)>,
-    /// Directions with an additional delay, µs.
+    /// The extra delay of each link `(from, to)`, in µs.
     slow: BTreeMap<(NodeId, NodeId), u64>,
-    /// One of this many messages is lost and sent again.
+    /// One in this many messages is lost and retransmitted. Zero means no loss.
     loss: u32,
     pipes: Vec<Weak<Mutex<Pipe>>>,
 }
@@ -52,14 +56,22 @@ struct State {
 struct Pipe {
     from: NodeId,
     to: NodeId,
-    /// What is under way, with the moment of its arrival; an empty chunk is the end.
+    /// The chunks in flight, each with its arrival time. An empty chunk marks the end of the
+    /// stream.
     travelling: VecDeque<(u64, Bytes)>,
     arrived: VecDeque<Bytes>,
+
+    /// The number of bytes written but not yet read.
     bytes: usize,
+
+    /// The arrival time of the latest chunk. Later chunks must not overtake it.
     last_arrival_us: u64,
+
+    /// Whether the writer has closed the stream.
     ended: bool,
     broken: bool,
-    /// The writer lost its power: it sends nothing any more, not even that.
+    /// Whether either end has lost power. If so, nothing is delivered, not even the end of the
+    /// stream.
     silent: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
@@ -83,9 +95,15 @@ impl Pipe {
     }
 
     fn wake(&mut self) {
-        self.reader.take().into_iter().chain(self.writer.take()).for_each(Waker::wake);
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
     }
 
+    /// Breaks the pipe and discards its unread data.
     fn cut(&mut self) {
         self.broken = true;
         self.travelling.clear();
@@ -109,12 +127,13 @@ impl Links {
         Links { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Returns the network as one node sees it.
+    /// Returns the network interface of `node`.
     pub(crate) fn at(&self, node: NodeId) -> Arc<dyn Net> {
         Arc::new(Place { links: self.clone(), node })
     }
 
-    /// Cuts one direction, or lets through again what was held up there.
+    /// Cuts or restores the link from `from` to `to`. Data that was held back is delivered once the
+    /// link is restored.
     pub(crate) fn set_cut(&self, from: NodeId, to: NodeId, is_cut: bool) {
         let mut state = self.state.lock();
         match is_cut {
@@ -123,7 +142,7 @@ impl Links {
         };
     }
 
-    /// Makes a node refuse another one's new connections, or accept them again.
+    /// Sets whether `to` refuses new connections from `from`.
     pub(crate) fn set_refused(&self, from: NodeId, to: NodeId, is_refused: bool) {
         let mut state = self.state.lock();
         match is_refused {
@@ -132,42 +151,46 @@ impl Links {
         };
     }
 
-    /// Delays one direction by this many µs; 0 ends this.
-    pub(crate) fn set_slow(&self, from: NodeId, to: NodeId, us: u64) {
-        self.state.lock().slow.insert((from, to), us);
+    /// Adds `delay_us` to the latency from `from` to `to`. Zero removes the extra delay.
+    pub(crate) fn set_slow(&self, from: NodeId, to: NodeId, delay_us: u64) {
+        self.state.lock().slow.insert((from, to), delay_us);
     }
 
-    /// Loses one of this many messages; 0 for none.
+    /// Makes the network lose one in `one_in` messages. Zero disables packet loss.
     pub(crate) fn set_loss(&self, one_in: u32) {
         self.state.lock().loss = one_in;
     }
 
-    /// Breaks every connection between two nodes.
-    pub(crate) fn reset(&self, one: NodeId, other: NodeId) {
+    /// Resets every connection between the nodes `a` and `b`.
+    pub(crate) fn reset(&self, a: NodeId, b: NodeId) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
-            if (pipe.from, pipe.to) == (one, other) || (pipe.from, pipe.to) == (other, one) {
+            if (pipe.from, pipe.to) == (a, b) || (pipe.from, pipe.to) == (b, a) {
                 pipe.cut();
             }
         }
     }
 
-    /// Takes a node's side of its connections away: they end, or with its power gone they hang until it is back. Done here,
-    /// connection by connection, since the tasks of a runtime that is dropped go in an order that no seed knows.
-    pub(crate) fn leave(&self, node: NodeId, power: bool) {
+    /// Closes all connections of a crashed node. After a power failure, they hang instead, until
+    /// the node restarts.
+    ///
+    /// This cannot be left to the streams' destructors, because a runtime that is dropped drops its
+    /// tasks in a nondeterministic order.
+    pub(crate) fn leave(&self, node: NodeId, is_power_failure: bool) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
-            if power {
+            if is_power_failure {
                 pipe.silent |= pipe.from == node || pipe.to == node;
             }
             if pipe.from == node && !pipe.ended {
                 self.end(&mut pipe);
-            } else if pipe.to == node && !power {
+            } else if pipe.to == node && !is_power_failure {
                 pipe.cut();
             }
         }
     }
 
+    /// Sends the end-of-stream marker, unless it has already been sent.
     fn end(&self, pipe: &mut Pipe) {
         if !pipe.ended {
             pipe.ended = true;
@@ -176,7 +199,8 @@ impl Links {
         }
     }
 
-    /// Breaks the connections that hang since a node lost its power: it is back and does not know them.
+    /// Resets the connections that have been hanging since `node` lost power. After its restart,
+    /// the node no longer knows them.
     pub(crate) fn refuse_silenced(&self, node: NodeId) {
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
@@ -190,7 +214,7 @@ impl Links {
         self.state.lock().pipes.iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// Moves time on, and hands over what has arrived by then.
+    /// Advances the time to `now_us` and delivers all data that is due.
     pub(crate) fn advance(&self, now_us: u64) {
         let cut = {
             let mut state = self.state.lock();
@@ -198,56 +222,65 @@ impl Links {
             state.pipes.retain(|pipe| pipe.strong_count() > 0);
             state.cut.clone()
         };
+
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
             if pipe.silent || cut.contains(&(pipe.from, pipe.to)) {
                 continue;
             }
+
             while pipe.travelling.front().is_some_and(|(due_us, _)| *due_us <= now_us) {
                 let chunk = pipe.travelling.pop_front().expect("it is there").1;
                 pipe.arrived.push_back(chunk);
-                pipe.reader.take().into_iter().for_each(Waker::wake);
+                if let Some(reader) = pipe.reader.take() {
+                    reader.wake();
+                }
             }
         }
     }
 
     fn connect(&self, from: NodeId, to: NodeId) -> io::Result<Stream> {
-        let refusal = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let (there, back) = (Pipe::new(from, to), Pipe::new(to, from));
+        let refused_error = || io::Error::from(io::ErrorKind::ConnectionRefused);
+        let (forward, backward) = (Pipe::new(from, to), Pipe::new(to, from));
+
         let listener = {
             let mut state = self.state.lock();
-            state.pipes.extend([Arc::downgrade(&there), Arc::downgrade(&back)]);
+            state.pipes.extend([Arc::downgrade(&forward), Arc::downgrade(&backward)]);
             state.listeners.get(&to).filter(|_| !state.refused.contains(&(from, to))).cloned()
         };
+
         let stream = |incoming: &Arc<Mutex<Pipe>>, outgoing: &Arc<Mutex<Pipe>>| Stream {
             links: self.clone(),
             incoming: incoming.clone(),
             outgoing: outgoing.clone(),
         };
-        let far = (stream(&there, &back), format!("node {from}"));
-        listener.ok_or_else(refusal)?.try_send(far).map_err(|_| refusal())?;
-        Ok(stream(&back, &there))
+        let accepted = (stream(&forward, &backward), format!("node {from}"));
+        listener.ok_or_else(refused_error)?.try_send(accepted).map_err(|_| refused_error())?;
+        Ok(stream(&backward, &forward))
     }
 
-    /// Returns the moment at which a message that is sent now arrives.
+    /// Returns the arrival time for a message that is sent on `pipe` now.
     fn arrival(&self, pipe: &Pipe) -> u64 {
         let mut state = self.state.lock();
-        let slow = state.slow.get(&(pipe.from, pipe.to)).copied().unwrap_or(0);
-        let usual = state.random.random_range(100..1_500);
+        let extra_us = state.slow.get(&(pipe.from, pipe.to)).copied().unwrap_or(0);
+        let latency_us = state.random.random_range(100..1_500);
         let loss = state.loss;
-        let again = match loss > 0 && state.random.random_range(0..loss) == 0 {
+        let retransmit_us = match loss > 0 && state.random.random_range(0..loss) == 0 {
             true => state.random.random_range(20_000..250_000),
             false => 0,
         };
-        (state.now_us + usual + again + slow).max(pipe.last_arrival_us)
+
+        (state.now_us + latency_us + retransmit_us + extra_us).max(pipe.last_arrival_us)
     }
 }
 
+/// One node's access to the simulated network.
 struct Place {
     links: Links,
     node: NodeId,
 }
 
+/// Extracts the node id from a simulated address such as `3:1`.
 fn number(addr: &str) -> io::Result<NodeId> {
     let id = addr.split(':').next().and_then(|id| id.parse().ok());
     id.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))
@@ -259,15 +292,17 @@ impl Net for Place {
         async move {
             let to = to?;
             tokio::time::sleep(Duration::from_millis(1)).await;
+
             let hangs = {
                 let state = links.state.lock();
                 state.cut.contains(&(from, to)) || state.cut.contains(&(to, from))
             };
             if hangs {
-                // In the time of the simulation.
+                // This sleeps in simulated time.
                 tokio::time::sleep(CONNECT_MAX).await;
                 return Err(io::Error::from(io::ErrorKind::TimedOut));
             }
+
             Ok(Box::new(links.connect(from, to)?) as Box<dyn Duplex>)
         }
         .boxed()
@@ -325,28 +360,35 @@ impl Drop for Stream {
 impl AsyncRead for Stream {
     fn poll_read(
         self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let mut pipe = self.incoming.lock();
         if pipe.broken {
             return Poll::Ready(Err(io::Error::from(io::ErrorKind::ConnectionReset)));
         }
+
         let Some(chunk) = pipe.arrived.front_mut() else {
-            pipe.reader = Some(context.waker().clone());
+            pipe.reader = Some(cx.waker().clone());
             return Poll::Pending;
         };
+
+        // An empty chunk marks the end of the stream. It stays queued for later reads.
         if chunk.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        let taken = chunk.len().min(into.remaining());
-        into.put_slice(&chunk[..taken]);
-        chunk.advance(taken);
+
+        let len = chunk.len().min(buf.remaining());
+        buf.put_slice(&chunk[..len]);
+        chunk.advance(len);
         if chunk.is_empty() {
             pipe.arrived.pop_front();
         }
-        pipe.bytes -= taken;
-        pipe.writer.take().into_iter().for_each(Waker::wake);
+
+        pipe.bytes -= len;
+        if let Some(writer) = pipe.writer.take() {
+            writer.wake();
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -354,25 +396,27 @@ impl AsyncRead for Stream {
 impl AsyncWrite for Stream {
     fn poll_write(
         self: Pin<&mut Self>,
-        context: &mut Context<'_>,
+        cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut pipe = self.outgoing.lock();
         if pipe.broken || pipe.ended {
             return Poll::Ready(Err(io::Error::from(io::ErrorKind::BrokenPipe)));
         }
-        let taken = bytes.len().min(PIPE_BYTES_MAX - pipe.bytes);
-        if taken == 0 && !bytes.is_empty() {
-            pipe.writer = Some(context.waker().clone());
+
+        let len = bytes.len().min(PIPE_BYTES_MAX - pipe.bytes);
+        if len == 0 && !bytes.is_empty() {
+            pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        if taken > 0 {
+
+        if len > 0 {
             let due_us = self.links.arrival(&pipe);
             pipe.last_arrival_us = due_us;
-            pipe.travelling.push_back((due_us, Bytes::copy_from_slice(&bytes[..taken])));
-            pipe.bytes += taken;
+            pipe.travelling.push_back((due_us, Bytes::copy_from_slice(&bytes[..len])));
+            pipe.bytes += len;
         }
-        Poll::Ready(Ok(taken))
+        Poll::Ready(Ok(len))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -1,4 +1,4 @@
-//! What random faults find only by luck, as scripts.
+//! Scripted scenarios that random faults would only hit by luck.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,25 @@ use roost::types::{CreateMode, NodeId, Op, Reply, SessionId, ZnodePath, Zxid};
 use crate::clients::{create, done, set};
 use crate::world::{Setup, World};
 
-/// Starts a cluster of which every node has heard.
+/// Starts a cluster and lets it settle.
 fn calm(seed: u64) -> World {
     let mut world = World::start(seed, Setup::default());
     world.pass(1_000);
     world
 }
 
-/// Returns the leader and two others.
+/// Returns the leader and two followers.
 fn cast(world: &World) -> (NodeId, NodeId, NodeId) {
     let leader = world.leader().expect("there is one");
     let others: Vec<NodeId> = world.ids().into_iter().filter(|id| *id != leader).collect();
     (leader, others[0], others[1])
 }
 
-fn set_cut(world: &World, one: NodeId, is_cut: bool) {
-    for other in world.ids().into_iter().filter(|other| *other != one) {
-        world.links.set_cut(one, other, is_cut);
-        world.links.set_cut(other, one, is_cut);
+/// Cuts or restores all links between `node` and the other nodes.
+fn set_cut(world: &World, node: NodeId, is_cut: bool) {
+    for other in world.ids().into_iter().filter(|other| *other != node) {
+        world.links.set_cut(node, other, is_cut);
+        world.links.set_cut(other, node, is_cut);
     }
 }
 
@@ -42,27 +43,31 @@ fn open_session(world: &mut World, through: NodeId, timeout_ms: u32) -> SessionI
     }
 }
 
+/// Sends a heartbeat for `session` and returns whether the session is still alive.
 fn renew(world: &mut World, through: NodeId, session: SessionId) -> bool {
     let renewed = world.run_on(through, |node| async move { node.sessions().renew(session).await });
     renewed.expect("there is a leader")
 }
 
 #[test]
-fn a_session_that_the_next_leader_renewed_outlives_what_the_last_one_had_decided_about_it() {
+fn a_session_renewed_by_the_new_leader_outlives_its_expiry_by_the_old_leader() {
     let mut world = calm(24);
     let (old, through, _) = cast(&world);
     let session = open_session(&mut world, through, 1_000);
     assert!(renew(&mut world, through, session));
-    // Its machine is suspended shortly before it would find the session silent.
+
+    // The leader's machine is suspended shortly before it would expire the session.
     world.pass(850);
     world.pause(old);
     world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
     assert!(renew(&mut world, through, session));
-    // It continues, believes that no time has passed, and receives no messages.
+
+    // The old leader resumes, believes that no time has passed, and receives no messages.
     set_cut(&world, old, true);
     world.resume(old, false);
     world.pass(300);
     assert!(renew(&mut world, through, session));
+
     set_cut(&world, old, false);
     for _ in 0..8 {
         world.pass(250);
@@ -71,23 +76,25 @@ fn a_session_that_the_next_leader_renewed_outlives_what_the_last_one_had_decided
 }
 
 #[test]
-fn a_node_that_has_voted_and_lost_its_power_does_not_vote_again_in_that_term() {
+fn a_node_that_voted_before_a_power_failure_does_not_vote_again_in_that_term() {
     let mut world = calm(3);
     let (old, _, _) = cast(&world);
     let term = world.node(old).expect("it runs").leadership().term;
     let mut leaders = BTreeMap::from([(term, old)]);
+
     world.crash(old, 0, true);
     world.until("another one leads", |world| world.leader().is_some());
-    let (new, voter) = {
-        let new = world.leader().expect("there is one");
-        let voter = world.ids().into_iter().find(|id| *id != new && *id != old);
-        (new, voter.expect("there are three"))
-    };
-    // No node learns that it leads. Its voter restarts, together with the old leader.
+    let new = world.leader().expect("there is one");
+    let voter = world.ids().into_iter().find(|id| *id != new && *id != old);
+    let voter = voter.expect("there are three");
+
+    // Isolate the new leader before any node learns that it has won. Then restart its voter
+    // together with the old leader.
     set_cut(&world, new, true);
     world.crash(voter, 0, true);
     world.boot(voter);
     world.boot(old);
+
     for _ in 0..4_000 {
         world.step();
         for node in world.ids().into_iter().filter_map(|id| world.node(id)) {
@@ -98,18 +105,21 @@ fn a_node_that_has_voted_and_lost_its_power_does_not_vote_again_in_that_term() {
             }
         }
     }
+
     assert!(leaders.len() >= 3, "the other two have found a leader: {leaders:?}");
 }
 
 #[test]
-fn a_node_that_comes_back_from_a_partition_does_not_unseat_a_leader_that_works() {
+fn a_node_that_returns_from_a_partition_does_not_unseat_a_healthy_leader() {
     let mut world = calm(4);
-    let (leader, lonely, _) = cast(&world);
+    let (leader, isolated, _) = cast(&world);
     let term = world.node(leader).expect("it runs").leadership().term;
-    set_cut(&world, lonely, true);
+
+    set_cut(&world, isolated, true);
     world.pass(5_000);
-    set_cut(&world, lonely, false);
+    set_cut(&world, isolated, false);
     world.pass(3_000);
+
     for node in world.ids().into_iter().filter_map(|id| world.node(id)) {
         let leadership = node.leadership();
         assert_eq!((leadership.leader, leadership.term), (Some(leader), term));
@@ -117,12 +127,13 @@ fn a_node_that_comes_back_from_a_partition_does_not_unseat_a_leader_that_works()
 }
 
 #[test]
-fn a_wall_clock_that_jumps_ends_neither_a_session_nor_a_ttl() {
+fn a_wall_clock_jump_expires_neither_a_session_nor_a_ttl() {
     let mut world = calm(5);
     let (leader, through, _) = cast(&world);
     let session = open_session(&mut world, through, 2_000);
     let ttl = create("/ttl", b"", CreateMode::Ttl(5_000));
     world.run_on(through, |node| done(node, ttl));
+
     for hours in [1, -2, 3] {
         world.jump_wall(leader, hours * 3_600_000);
         world.pass(700);
@@ -130,38 +141,45 @@ fn a_wall_clock_that_jumps_ends_neither_a_session_nor_a_ttl() {
         let tree = world.node(leader).expect("it runs").local();
         assert!(tree.get("/ttl").is_some(), "its TTL is not over");
     }
+
     world.pass(6_000);
     let tree = world.node(leader).expect("it runs").local();
     assert!(tree.get("/ttl").is_none() && tree.session(session).is_none(), "now their time is up");
 }
 
 #[test]
-fn a_ttl_ends_in_time_although_nobody_wrote_before_the_leader_changed() {
+fn a_ttl_expires_on_time_when_the_leader_of_an_idle_cluster_changes() {
     let mut world = calm(7);
     let (old, through, _) = cast(&world);
     let ttl = create("/ttl", b"", CreateMode::Ttl(20_000));
     world.run_on(through, |node| done(node, ttl));
+
     world.pass(14_000);
     world.crash(old, 0, true);
     world.until("another one leads", |world| world.leader().is_some());
     world.pass(4_000);
-    let present =
+
+    let is_present =
         |world: &World| world.node(through).expect("it runs").local().get("/ttl").is_some();
-    assert!(present(&world), "its TTL is not over");
-    // What the old leader had not written may come on top, and the time without a leader.
+    assert!(is_present(&world), "its TTL is not over");
+
+    // Expiry may be delayed by the time that the old leader had not yet committed, and by the time
+    // without a leader.
     world.pass(8_000);
-    assert!(!present(&world), "now its time is up");
+    assert!(!is_present(&world), "now its time is up");
 }
 
 #[test]
-fn a_leader_whose_clock_stood_still_while_another_one_was_elected_does_not_answer_from_the_past() {
+fn a_deposed_leader_whose_clock_stood_still_does_not_serve_stale_reads() {
     let mut world = calm(6);
     let (old, through, _) = cast(&world);
     world.run_on(through, |node| done(node, create("/x", b"old", CreateMode::Persistent)));
     world.pass(200);
+
     world.pause(old);
     world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
     world.run_on(through, |node| done(node, set("/x", b"new", None)));
+
     set_cut(&world, old, true);
     world.resume(old, false);
     let read = world.spawn_on(old, |node| async move {
@@ -169,6 +187,7 @@ fn a_leader_whose_clock_stood_still_while_another_one_was_elected_does_not_answe
     });
     world.pass(150);
     set_cut(&world, old, false);
+
     world.until("the read is answered", |_| read.lock().is_some());
     let tree = read.lock().take().expect("it is there").expect("there is a leader");
     let data = tree.get("/x").and_then(|znode| znode.data().map(|data| data.to_vec()));
@@ -176,32 +195,36 @@ fn a_leader_whose_clock_stood_still_while_another_one_was_elected_does_not_answe
 }
 
 #[test]
-fn of_ten_renewals_three_are_lost_and_no_session_is() {
+fn sessions_survive_the_loss_of_three_in_ten_heartbeats() {
     let mut world = calm(7);
     let (_, through, _) = cast(&world);
     let sessions: Vec<SessionId> =
         (0..10).map(|_| open_session(&mut world, through, 3_000)).collect();
-    // Three per timeout, each a little early, as their way takes time too; of three in a row one arrives.
+
+    // Send three heartbeats per timeout, each slightly early to allow for latency. At least one of
+    // any three in a row arrives.
     for beat in 0..60 {
         world.pass(900);
-        for (at, session) in sessions.iter().enumerate() {
-            let is_lost = matches!((beat + at) % 10, 0 | 1 | 5);
+        for (index, session) in sessions.iter().enumerate() {
+            let is_lost = matches!((beat + index) % 10, 0 | 1 | 5);
             assert!(is_lost || renew(&mut world, through, *session), "{session} at beat {beat}");
         }
     }
-    // Three in a row are too many.
+
+    // Losing three in a row expires the sessions.
     world.pass(4_000);
     let tree = world.node(through).expect("it runs").local();
     assert_eq!(tree.session_count(), 0);
 }
 
 #[test]
-fn a_node_that_receives_a_snapshot_while_it_writes_its_own_starts_again() {
-    // Snapshots all the time, and no log behind them.
+fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
+    // Take snapshots very often, and keep no log entries that they cover.
     let mut setup = Setup { snapshot_log_bytes: 4 << 10, ..Setup::default() };
     setup.raft.log_entries_kept = 0;
     let mut world = World::start(8, setup);
     let (_, through, slow) = cast(&world);
+
     let write = |world: &mut World| {
         world.run_on(through, |node| done(node, set("/x", &[7; 500], None)));
     };
@@ -210,18 +233,26 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_starts_again() {
         gauges.iter().any(|(name, value)| *name == "roost_snapshot_building" && *value == 1.0)
     };
     let zxid = |world: &World, id| world.node(id).expect("it runs").local().zxid();
+
     world.run_on(through, |node| done(node, create("/x", b"", CreateMode::Persistent)));
+
+    // Make the slow node start a snapshot that takes a long time to write.
     world.make_sluggish(Some(slow));
     while !is_writing(&world) {
         write(&mut world);
     }
     world.make_sluggish(None);
+
+    // Let it fall so far behind that the leader has to send it a snapshot.
     set_cut(&world, slow, true);
-    (0..100).for_each(|_| write(&mut world));
+    for _ in 0..100 {
+        write(&mut world);
+    }
     world.pass(1_000);
     set_cut(&world, slow, false);
     world.until("it has caught up", |world| zxid(world, slow) == zxid(world, through));
     assert!(is_writing(&world), "it was too quick");
+
     world.until("its own snapshot is finished", |world| !is_writing(world));
     world.pass(100);
     world.crash(slow, 0, true);
@@ -230,53 +261,62 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_starts_again() {
     world.until("it has caught up", |world| zxid(world, slow) == zxid(world, through));
 }
 
-/// Registers a provider at an address, which belongs to a session. Returns its path.
-fn register(world: &mut World, through: NodeId, session: SessionId, at: &str) -> String {
-    let (host, port) = at.split_once(':').expect("an address has a port");
+/// Registers an instance at `address`, owned by `session`, and returns its path.
+fn register(world: &mut World, through: NodeId, session: SessionId, address: &str) -> String {
+    let (host, port) = address.split_once(':').expect("an address has a port");
     let data = format!(r#"{{"host":"{host}","port":{port}}}"#);
-    let path = format!("/services/web/providers/{at}");
+    let path = format!("/services/web/providers/{address}");
     let op = create(&path, data.as_bytes(), CreateMode::Ephemeral);
-    let answer = world.run_on(through, move |node| async move {
+
+    let response = world.run_on(through, move |node| async move {
         node.submit(Request::new(session, Vec::new(), op)).await
     });
-    answer.expect("there is a leader").result.expect("nothing refuses it");
+    response.expect("there is a leader").result.expect("nothing refuses it");
     path
 }
 
 #[test]
-fn the_program_that_refuses_connections_is_gone_before_its_session_and_others_are_not() {
+fn only_the_provider_whose_port_refuses_connections_is_dead_before_its_session_expires() {
     let mut world = calm(8);
     let (old, through, _) = cast(&world);
     for folder in ["/services", "/services/web", "/services/web/providers"] {
         world.run_on(through, |node| done(node, create(folder, b"", CreateMode::Persistent)));
     }
+
     let addresses = ["10.0.0.7:80", "10.0.0.8:80", "10.0.0.9:80"];
     let ports = world.ports.clone();
-    let set = |at: &str, found| ports.set(at.parse().expect("it is an address"), found);
-    let programs = addresses.map(|at| {
-        set(at, ProbeOutcome::Answers);
+    let set =
+        |address: &str, outcome| ports.set(address.parse().expect("it is an address"), outcome);
+    let providers = addresses.map(|address| {
+        set(address, ProbeOutcome::Answers);
         let session = open_session(&mut world, through, 9_000);
-        (session, register(&mut world, through, session, at))
+        (session, register(&mut world, through, session, address))
     });
-    let is_gone = |world: &World, path: &str| {
+
+    let is_dead = |world: &World, path: &str| {
         let tree = world.node(through).expect("it runs").local();
         let czxid = tree.get(path).expect("its session lives").stat().czxid;
         tree.health(&ZnodePath::parse(path).expect("it is a path"), czxid).0 == Health::Gone
     };
-    let (dead, silent, alive) = (&programs[0], &programs[1], &programs[2]);
+    let (dead, unresponsive, alive) = (&providers[0], &providers[1], &providers[2]);
     world.pass(2_000);
-    // The first one dies. The second one pauses, and its port accepts connections.
+
+    // The first provider crashes. The second one stops sending heartbeats, but its port still
+    // accepts connections.
     set(addresses[0], ProbeOutcome::Refuses);
     for _ in 0..3 {
         world.pass(2_000);
         assert!(renew(&mut world, through, alive.0));
     }
-    assert!(is_gone(&world, &dead.1) && !is_gone(&world, &silent.1) && !is_gone(&world, &alive.1));
-    // The next leader knows it, and sees the program return.
+    assert!(
+        is_dead(&world, &dead.1) && !is_dead(&world, &unresponsive.1) && !is_dead(&world, &alive.1)
+    );
+
+    // The next leader still knows that the first provider is dead, and notices when it comes back.
     world.crash(old, 0, true);
     world.until("another one leads", |world| world.leader().is_some_and(|leader| leader != old));
-    assert!(is_gone(&world, &dead.1));
+    assert!(is_dead(&world, &dead.1));
     set(addresses[0], ProbeOutcome::Answers);
     assert!(renew(&mut world, through, dead.0));
-    world.until("it is listed again", |world| !is_gone(world, &dead.1));
+    world.until("it is listed again", |world| !is_dead(world, &dead.1));
 }
