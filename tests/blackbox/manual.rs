@@ -1,4 +1,7 @@
-//! The code of docs/SDK.md and docs/INTEGRATION.md, which compiles here, and that of the released version, which must go on compiling.
+//! Compiles the code samples in docs/SDK.md and docs/INTEGRATION.md, and those of the released
+//! version, which must keep compiling.
+//!
+//! The samples in this file must match the manual exactly, apart from whitespace.
 
 use std::error::Error;
 use std::time::Duration;
@@ -102,7 +105,7 @@ async fn lists(registry: Registry) -> Outcome {
     Ok(())
 }
 
-/// The manual of version 0.1.0, and what its example programs do beside.
+/// The samples from the manual of version 0.1.0, plus the other APIs that its example programs use.
 #[allow(dead_code, deprecated, clippy::cloned_ref_to_slice_refs, reason = "it has to compile")]
 async fn released() -> Outcome {
     use roost::client::model::Registration;
@@ -134,7 +137,8 @@ async fn released() -> Outcome {
     Ok(())
 }
 
-/// Returns a text without white space and the signs of comments.
+/// Strips whitespace and comment markers from `text`, so that code can be compared regardless of
+/// formatting.
 fn bare(text: &str) -> String {
     let lines = text.lines().map(|line| line.trim_start_matches(['/', '!', ' ']));
     lines.flat_map(str::chars).filter(|c| !c.is_whitespace()).collect()
@@ -146,6 +150,7 @@ fn the_code_of_the_manual_compiles() {
         concat!(include_str!("../../docs/SDK.md"), include_str!("../../docs/INTEGRATION.md"));
     let compiled = bare(include_str!("manual.rs"));
     let compiled = compiled + &bare(include_str!("../../examples/grpc/src/lib.rs"));
+
     let blocks: Vec<&str> = manual.split("```rust\n").skip(1).collect();
     assert!(blocks.len() > 4);
     for block in blocks {
@@ -163,15 +168,19 @@ async fn a_few_lines_register_a_service_change_it_and_call_it() {
     let addr = listener.local_addr().unwrap();
     let registry = Registry::at(&cluster.endpoints()).unwrap();
     let registrar = registry.register("web", addr).await.unwrap();
+
     let web = registry.service("web");
-    assert_eq!(web.request(|it| get(it.addr())).await.unwrap(), addr.to_string());
+    assert_eq!(web.request(|instance| get(instance.addr())).await.unwrap(), addr.to_string());
 
     registrar.update("web", |web| web.weight = Some(7)).await.unwrap();
     let client = cluster.client_from(0);
     assert_eq!(client.service("web").await.unwrap().providers[0].weight, 7);
-    // What no registry would ever take is refused at once.
-    let refused = registry.register("w/eb/..", Registration::new("", 0)).await.unwrap_err();
-    assert_eq!(refused.code(), "bad_arguments", "{refused}");
+
+    // A registration that no registry would ever accept is rejected immediately instead of being
+    // retried.
+    let err = registry.register("w/eb/..", Registration::new("", 0)).await.unwrap_err();
+    assert_eq!(err.code(), "bad_arguments", "{err}");
+
     registrar
         .shutdown(ShutdownOptions { drain: Duration::from_secs(9), grace: Duration::ZERO })
         .await;

@@ -1,10 +1,10 @@
 //! Client identities and access control lists (ACLs).
 //!
 //! A client's *authority* is the list of its identities, as [`AclId`](crate::types::AclId)s: one
-//! for its address (`address_identity`), and one for each accepted credential (`authenticate`,
-//! `password_identities`). An ACL is validated and normalized when it is set (`normalize_acl`),
-//! evaluated on each request ([`permits`]), and stripped of password hashes for clients that may
-//! not modify it (`mask_acl`).
+//! for its address (`address_identity`), and one for each accepted credential
+//! (`auth_packet_identities`, `password_identities`). An ACL is validated and normalized when it is
+//! set (`normalize_acl`), evaluated on each request ([`permits`]), and stripped of password hashes
+//! for clients that may not modify it (`mask_acl`).
 //!
 //! Rules:
 //!
