@@ -201,7 +201,7 @@ struct RegisteredCommand {
 }
 
 impl RegisteredCommand {
-    /// Deregisters the command, waiting at most [`LEAVE_PATIENCE`].
+    /// Deregisters the command, waiting at most [`DEREGISTER_TIMEOUT`].
     async fn leave(&self) {
         self.is_asked.send_replace(true);
         let mut registered = self.is_kept.subscribe();

@@ -146,8 +146,8 @@ impl Snapshots {
         self.store.begin(generation, bytes)
     }
 
-    /// Writes `tree` as a new generation, at most one chunk per [`SNAPSHOT_CHUNK_REST`]. Blocks for
-    /// seconds on a large tree.
+    /// Writes `tree` as a new generation, at most one chunk per [`SNAPSHOT_CHUNK_DELAY`]. Blocks
+    /// for seconds on a large tree.
     pub(super) fn write(&self, tree: Tree, meta: &Meta) -> io::Result<StoredSnapshot> {
         let mut writer = self.begin(tree.data_bytes())?;
         let mut chunks = SnapshotWriter::new(tree);

@@ -171,8 +171,8 @@ impl SnapshotStore {
     /// points to.
     ///
     /// Generations after `current` are incomplete and are removed. Earlier ones are kept until
-    /// [`SnapshotStore::tidy`], because the pointer may not be durable yet and a power failure
-    /// would then restore the previous one.
+    /// [`SnapshotStore::remove_unused`], because the pointer may not be durable yet and a power
+    /// failure would then restore the previous one.
     pub fn open(dir: &Path, current: Option<u64>) -> io::Result<SnapshotStore> {
         let created = fs::create_dir_all(dir).and_then(|()| sync_parent(dir));
         created.map_err(|err| error::named(dir.display(), err))?;

@@ -55,10 +55,10 @@ impl Tree {
         let zxid = znode.czxid;
         if let Some(parent) = path.parent_str() {
             self.update(parent, |parent| {
-                let offspring = parent.offspring_mut();
-                offspring.children.insert(path.clone());
-                offspring.pzxid = zxid;
-                offspring.created = offspring.created.wrapping_add(i32::from(counted));
+                let child_state = parent.offspring_mut();
+                child_state.children.insert(path.clone());
+                child_state.pzxid = zxid;
+                child_state.created = child_state.created.wrapping_add(i32::from(counted));
             });
         }
 
@@ -98,10 +98,10 @@ impl Tree {
         let (zxid, now_ms) = (self.zxid, self.time.cluster_ms);
         if let Some(parent) = path.parent_str() {
             self.update(parent, |parent| {
-                let offspring = parent.offspring_mut();
-                offspring.children.remove(path.as_str());
-                offspring.pzxid = zxid;
-                offspring.lost_ms = now_ms;
+                let child_state = parent.offspring_mut();
+                child_state.children.remove(path.as_str());
+                child_state.pzxid = zxid;
+                child_state.lost_ms = now_ms;
             });
         }
 

@@ -43,12 +43,12 @@ impl Tree {
         if znode.counter() < next {
             let now_ms = self.time.cluster_ms;
             self.update(path.as_str(), |znode| {
-                let offspring = znode.offspring_mut();
-                offspring.created = next.cast_signed();
+                let child_state = znode.offspring_mut();
+                child_state.created = next.cast_signed();
 
                 // An empty container now counts as used, so give it the full grace period to get
                 // children.
-                offspring.lost_ms = now_ms;
+                child_state.lost_ms = now_ms;
             });
         }
         Ok(Reply::Checked)

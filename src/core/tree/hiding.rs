@@ -145,9 +145,9 @@ impl Tree {
 
         let zxid = self.zxid;
         self.update(list, |list| {
-            let offspring = list.offspring_mut();
-            offspring.pzxid = zxid;
-            offspring.created = offspring.created.wrapping_add(i32::from(is_back));
+            let child_state = list.offspring_mut();
+            child_state.pzxid = zxid;
+            child_state.created = child_state.created.wrapping_add(i32::from(is_back));
         });
     }
 

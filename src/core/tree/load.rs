@@ -329,8 +329,8 @@ impl Loader {
         }
 
         // A snapshot does not record when a container became empty, so restart its grace period.
-        if let Some(offspring) = &mut znode.offspring {
-            offspring.lost_ms = self.tree.time.cluster_ms;
+        if let Some(child_state) = &mut znode.offspring {
+            child_state.lost_ms = self.tree.time.cluster_ms;
         }
 
         self.tree.put(path, znode);

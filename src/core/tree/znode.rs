@@ -177,29 +177,29 @@ impl Znode {
     /// Iterates over the paths of the children in name order. Use [`ZnodePath::name`] to get their
     /// names.
     pub fn children(&self) -> impl Iterator<Item = &ZnodePath> {
-        self.offspring.iter().flat_map(|offspring| offspring.children.iter())
+        self.offspring.iter().flat_map(|child_state| child_state.children.iter())
     }
 
     /// Like [`Znode::children`], but starts after `path`, which need not exist. Finding the first
     /// child takes O(log n).
     pub fn children_after(&self, path: &str) -> impl Iterator<Item = &ZnodePath> {
-        self.offspring.iter().flat_map(move |offspring| offspring.children.iter_after(path))
+        self.offspring.iter().flat_map(move |child_state| child_state.children.iter_after(path))
     }
 
     /// Returns the number of children.
     pub fn num_children(&self) -> usize {
-        self.offspring.as_ref().map_or(0, |offspring| offspring.children.len())
+        self.offspring.as_ref().map_or(0, |child_state| child_state.children.len())
     }
 
     /// Returns the zxid at which a child was last created or deleted, or the znode's own creation
     /// zxid if that never happened.
     pub(super) fn pzxid(&self) -> Zxid {
-        self.offspring.as_ref().map_or(self.czxid, |offspring| offspring.pzxid)
+        self.offspring.as_ref().map_or(self.czxid, |child_state| child_state.pzxid)
     }
 
     /// Returns the wrapping count of all children ever created.
     pub(super) fn created(&self) -> i32 {
-        self.offspring.as_ref().map_or(0, |offspring| offspring.created)
+        self.offspring.as_ref().map_or(0, |child_state| child_state.created)
     }
 
     /// Returns the child state for modification, allocating it on first use.
@@ -212,8 +212,8 @@ impl Znode {
     pub(super) fn due(&self) -> Option<DeletionTime> {
         match (self.lifetime, &self.offspring) {
             _ if self.num_children() > 0 => None,
-            (Lifetime::Container, Some(offspring)) if offspring.created != 0 => {
-                Some(DeletionTime::Emptied(offspring.lost_ms))
+            (Lifetime::Container, Some(child_state)) if child_state.created != 0 => {
+                Some(DeletionTime::Emptied(child_state.lost_ms))
             }
             (Lifetime::Ttl { ttl_ms, renewed_ms }, _) => {
                 Some(DeletionTime::At(renewed_ms.saturating_add(ttl_ms).saturating_add(1)))

@@ -6,16 +6,16 @@
 //! (`unread`). It adds these extensions to each request:
 //!
 //! - the client ([`Peer`](crate::identity::Peer))
-//! - the socket ([`Wire`])
+//! - the socket ([`SocketHandle`])
 //! - the session that uses the connection ([`Presence`])
 //! - [`Holder::Operator`](crate::process::Holder), if the connection is reserved for operators
 //!
 //! Handlers parse a request's credentials with [`authorization`], its query with [`parameters`],
 //! and its body, within limits, with [`read_body`]. [`check_client`] rejects requests that only the
-//! native `http` API serves. [`in_time`] and [`ends`] send clients to another node when that would
-//! serve them better. [`Packed`] compresses responses, and [`ResponseCache`] shares one response
-//! among many clients. The `browser` module blocks DNS rebinding, and stops other sites from
-//! embedding responses.
+//! native `http` API serves. [`with_limits`] and [`wait_for_failover`] send clients to another node
+//! when that would serve them better. [`EncodedBody`] compresses responses, and [`ResponseCache`]
+//! shares one response among many clients. The `browser` module blocks DNS rebinding, and stops
+//! other sites from embedding responses.
 //!
 //! A protocol that enables HTTP/2 ([`Http2`]) can serve [`grpc`] methods, whose requests also have
 //! the [`Connection`] extension. `pacing` and `read_ahead` keep bursts of small messages within
