@@ -5,12 +5,10 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use serde_json::Value;
-use tokio::time::timeout;
 
 use super::ConsulServer;
 use super::answer::ConsulError;
@@ -20,9 +18,8 @@ use super::query_options::is_on;
 use super::registrations::{IdKind, find, need};
 use super::request::ConsulRequest;
 use crate::api::Registration;
-use crate::http_server::{BodyBudget, read_body};
+use crate::http_server::{BODY_TIMED_OUT, BodyBudget, BodyError, try_read_body};
 use crate::identity::Network;
-use crate::limits::HTTP_BODY_MS_MAX;
 use crate::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
 use crate::services;
 
@@ -43,12 +40,15 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
             ("the request, in bytes,", BodyBudget::of(request.extensions().get()));
         request.extensions_mut().insert(budget.clone());
 
-        let reading = read_body(request, &server.bodies, label, CONSUL_BODY_BYTES_MAX);
-        // Time out just before `read_body` does, because its error does not tell clients to retry.
-        let result = timeout(Duration::from_millis(HTTP_BODY_MS_MAX - 1), reading).await;
-        let timeout_message = "the body did not arrive in time";
-        let body = result
-            .map_err(|_| ConsulError::new(StatusCode::REQUEST_TIMEOUT, timeout_message))??;
+        let body = match try_read_body(request, &server.bodies, label, CONSUL_BODY_BYTES_MAX).await
+        {
+            Ok(body) => body,
+            // Unlike 400, this status tells clients that they can retry.
+            Err(BodyError::TimedOut) => {
+                return Err(ConsulError::new(StatusCode::REQUEST_TIMEOUT, BODY_TIMED_OUT));
+            }
+            Err(BodyError::Rejected(err)) => return Err(err.into()),
+        };
 
         let body = serde_json::from_slice(&body);
         let body = body.map_err(|err| ConsulError::bad(format!("Request decode failed: {err}")))?;

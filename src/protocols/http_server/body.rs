@@ -60,11 +60,35 @@ impl BodyBudget {
 ///
 /// A rejected body is still drained, so that the client can read the error response.
 pub(crate) async fn read_body(
-    mut request: Request,
+    request: Request,
     pool: &FairLimit,
     what: &'static str,
     limit: usize,
 ) -> Result<Bytes, ServiceError> {
+    try_read_body(request, pool, what, limit).await.map_err(|err| match err {
+        BodyError::TimedOut => ServiceError::bad_request(BODY_TIMED_OUT),
+        BodyError::Rejected(err) => err,
+    })
+}
+
+/// The message for [`BodyError::TimedOut`].
+pub(crate) const BODY_TIMED_OUT: &str = "the body did not arrive in time";
+
+/// Why a request body could not be read.
+pub(crate) enum BodyError {
+    /// The body did not arrive within [`HTTP_BODY_MS_MAX`].
+    TimedOut,
+    /// The body is too large or incomplete, or the node has no memory left for it.
+    Rejected(ServiceError),
+}
+
+/// Like [`read_body`], for protocols that have their own response to a timeout.
+pub(crate) async fn try_read_body(
+    mut request: Request,
+    pool: &FairLimit,
+    what: &'static str,
+    limit: usize,
+) -> Result<Bytes, BodyError> {
     let budget = request.extensions_mut().remove::<BodyBudget>();
     let budget = budget.unwrap_or_else(|| BodyBudget::of(request.extensions().get()));
     let mut body = request.into_body();
@@ -96,14 +120,13 @@ pub(crate) async fn read_body(
     };
 
     let result = tokio::time::timeout(Duration::from_millis(HTTP_BODY_MS_MAX), reading).await;
-    let result =
-        result.map_err(|_| ServiceError::bad_request("the body did not arrive in time"))?;
+    let result = result.map_err(|_| BodyError::TimedOut)?;
     if result.is_err() {
         // The chunks received so far have been dropped.
         budget.free();
         drain(body).await;
     }
-    result
+    result.map_err(BodyError::Rejected)
 }
 
 fn too_large(what: &'static str, limit: usize) -> ServiceError {

@@ -45,7 +45,7 @@ pub(crate) mod testing;
 mod unread;
 
 pub(crate) use authorization::{authorization, check_client};
-pub(crate) use body::{BodyBudget, read_body};
+pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
 pub(crate) use http2::{Connection, Http2};
 pub(crate) use node::{answer_memory, check_readiness, ends, in_time, make_answer, site_of};
 pub(crate) use packed::{Packed, takes_gzip};

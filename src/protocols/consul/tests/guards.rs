@@ -209,8 +209,17 @@ async fn request_whose_body_never_arrives_times_out() {
     let stalled = futures::stream::pending::<Result<Vec<u8>, std::io::Error>>();
     let request_line = "PUT /v1/agent/service/register";
     let sending = bed.send(HOST, request_line, Body::from_stream(stalled));
-    let sending = tokio::time::timeout(PATIENCE * 2, sending);
-    let (response, ()) = tokio::join!(sending, bed.node.pass(HTTP_BODY_MS_MAX + 1_000));
+
+    // Jump past the deadline in one step, as on a stalled machine, so that every timer of the
+    // request has expired when it is polled again.
+    let stalling = async {
+        bed.node.pass(1_000).await;
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_millis(HTTP_BODY_MS_MAX)).await;
+        tokio::time::resume();
+    };
+
+    let (response, ()) = tokio::join!(tokio::time::timeout(PATIENCE * 2, sending), stalling);
     assert_eq!(response.expect("it is answered").status, 408);
     bed.node.stop().await;
 }
