@@ -9,9 +9,9 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::codec;
+use crate::codec::{self, DecodeError};
 use crate::limits::TXN_BYTES_MAX;
-use crate::types::{Txn, TxnTime, ensure};
+use crate::types::{Txn, TxnTime};
 
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 1 + 8 + 8 + 4;
@@ -19,13 +19,33 @@ const HEADER_BYTES: usize = 1 + 8 + 8 + 4;
 /// constant because `origin` is the first field and all of its fields have a fixed width.
 const SEQ_AT: usize = 16;
 
+/// Why a batch could not be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BatchError {
+    /// The batch was written in this format, by a newer version of roost.
+    #[error("the batch has format {0}, but this program reads only format {FORMAT}")]
+    UnknownFormat(u8),
+
+    /// The batch ends after this many bytes, in the middle of a header or a transaction.
+    #[error("the batch is cut off at byte {0}")]
+    Truncated(usize),
+
+    /// This many bytes follow the last transaction.
+    #[error("the batch has {0} bytes after its last transaction")]
+    TrailingBytes(usize),
+
+    /// One of the transactions could not be decoded.
+    #[error(transparent)]
+    Txn(#[from] DecodeError),
+}
+
 /// Encodes a transaction in the form in which it is sent to the leader and stored in the log.
 pub fn encode_txn(txn: &Txn) -> Vec<u8> {
     codec::encode(txn)
 }
 
 /// Decodes a transaction that was encoded with [`encode_txn`].
-pub fn decode_txn(bytes: &[u8]) -> Result<Txn, String> {
+pub fn decode_txn(bytes: &[u8]) -> Result<Txn, DecodeError> {
     codec::decode(bytes, TXN_BYTES_MAX)
 }
 
@@ -59,17 +79,15 @@ pub fn encode(time: TxnTime, txns: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
-/// Splits a batch into its time and its still encoded transactions. Fails with a description of the
-/// problem if the batch is malformed.
-pub fn decode(batch: &Bytes) -> Result<(TxnTime, Vec<Bytes>), String> {
+/// Splits a batch into its time and its still encoded transactions.
+pub fn decode(batch: &Bytes) -> Result<(TxnTime, Vec<Bytes>), BatchError> {
     let mut rest = batch.clone();
-    let truncated = |_| format!("the batch is cut off at byte {}", batch.len());
+    let truncated = |_| BatchError::Truncated(batch.len());
 
     let format = rest.try_get_u8().map_err(truncated)?;
-    ensure!(
-        format == FORMAT,
-        "the batch has format {format}, but this program reads only format {FORMAT}"
-    );
+    if format != FORMAT {
+        return Err(BatchError::UnknownFormat(format));
+    }
 
     let wall_ms = rest.try_get_u64_le().map_err(truncated)?;
     let cluster_ms = rest.try_get_u64_le().map_err(truncated)?;
@@ -79,11 +97,16 @@ pub fn decode(batch: &Bytes) -> Result<(TxnTime, Vec<Bytes>), String> {
     let mut txns = Vec::with_capacity((count as usize).min(batch.len() / 4));
     for _ in 0..count {
         let length = rest.try_get_u32_le().map_err(truncated)? as usize;
-        ensure!(length <= rest.len(), "the batch is cut off at byte {}", batch.len());
+        if length > rest.len() {
+            return Err(BatchError::Truncated(batch.len()));
+        }
         txns.push(rest.split_to(length));
     }
 
-    ensure!(rest.is_empty(), "the batch has {} bytes after its last transaction", rest.len());
+    if !rest.is_empty() {
+        return Err(BatchError::TrailingBytes(rest.len()));
+    }
+
     Ok((TxnTime { wall_ms, cluster_ms }, txns))
 }
 
@@ -123,11 +146,11 @@ mod tests {
     fn truncated_batches_and_unknown_formats_are_rejected() {
         let batch = encode(TxnTime::default(), &[encode_txn(&txn(1)).into()]);
         for end in 0..batch.len() {
-            assert!(decode(&batch.slice(..end)).is_err(), "prefix of {end} bytes");
+            assert_eq!(decode(&batch.slice(..end)), Err(BatchError::Truncated(end)));
         }
 
         let mut other = batch.to_vec();
         other[0] = FORMAT + 1;
-        assert!(decode(&other.into()).unwrap_err().contains("format"));
+        assert_eq!(decode(&other.into()), Err(BatchError::UnknownFormat(FORMAT + 1)));
     }
 }

@@ -8,6 +8,30 @@ use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// Why bytes could not be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// The input is longer than the caller allows.
+    #[error("{bytes} bytes, the limit is {limit}")]
+    TooLarge {
+        /// The length of the input.
+        bytes: usize,
+        /// The maximum length.
+        limit: usize,
+    },
+
+    /// The input is truncated, has trailing bytes, or is not a valid value of the expected type.
+    #[error("{0}")]
+    Malformed(String),
+}
+
+/// Allows `?` in functions whose error is only shown to a person or sent to a peer.
+impl From<DecodeError> for String {
+    fn from(err: DecodeError) -> String {
+        err.to_string()
+    }
+}
+
 fn options() -> impl Options {
     bincode::DefaultOptions::new().with_fixint_encoding()
 }
@@ -26,11 +50,15 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Decodes a value that takes up all of `bytes`, allocating at most about `limit` bytes.
 ///
-/// Fails with the reason if there are trailing bytes, a length exceeds `limit`, or the value is
+/// Fails if there are trailing bytes, a length exceeds `limit`, or the value is
 /// invalid for its type, such as a malformed path.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, String> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     if bytes.len() > limit {
-        return Err(format!("{} bytes, the limit is {limit}", bytes.len()));
+        return Err(DecodeError::TooLarge { bytes: bytes.len(), limit });
     }
-    options().with_limit(limit as u64).deserialize(bytes).map_err(|err| err.to_string())
+
+    options()
+        .with_limit(limit as u64)
+        .deserialize(bytes)
+        .map_err(|err| DecodeError::Malformed(err.to_string()))
 }

@@ -122,7 +122,8 @@ impl Peers {
         timeout: Duration,
     ) -> Result<A, PeerError> {
         let response = self.call(node, kind, codec::encode(request).into(), timeout).await?;
-        codec::decode(&response, PEER_PAYLOAD_BYTES_MAX).map_err(PeerError::Failed)
+        codec::decode(&response, PEER_PAYLOAD_BYTES_MAX)
+            .map_err(|err| PeerError::Failed(err.to_string()))
     }
 }
 

@@ -42,7 +42,7 @@ pub fn read_batch(encoded: &Bytes) -> Result<(TxnTime, Vec<Txn>), String> {
         let txns = txns.iter().map(|txn| batch::decode_txn(txn)).collect::<Result<_, _>>()?;
         Ok((time, txns))
     };
-    read().map_err(|reason: String| {
+    read().map_err(|reason: batch::BatchError| {
         format!("written by a newer version of roost: upgrade this node ({reason})")
     })
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::http_server::{CachedResponse, Packed};
 use crate::services::ServiceError;
+use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::types::{Code, Error, hash, shortened};
 
 /// The index that a client passes to its next blocking query.
@@ -56,23 +57,23 @@ impl From<ServiceError> for ConsulError {
     fn from(err: ServiceError) -> ConsulError {
         let reason = err.reason();
         let status = match &reason.cause {
-            Ok(Code::NoAuth | Code::AuthFailed) => StatusCode::FORBIDDEN,
-            Ok(Code::NoNode) => StatusCode::NOT_FOUND,
+            Rejected(Code::NoAuth | Code::AuthFailed) => StatusCode::FORBIDDEN,
+            Rejected(Code::NoNode) => StatusCode::NOT_FOUND,
             // An immediate retry would exceed the quota too, but capacity frees up as sessions end.
-            Ok(Code::QuotaExceeded) if reason.retry_after_ms.is_some() => {
+            Rejected(Code::QuotaExceeded) if reason.retry_after_ms.is_some() => {
                 StatusCode::TOO_MANY_REQUESTS
             }
-            Ok(_) | Err(Error::Refused(_)) => StatusCode::BAD_REQUEST,
-            Err(Error::Busy { .. }) => StatusCode::TOO_MANY_REQUESTS,
-            Err(Error::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
+            Rejected(_) | Failed(Error::Refused(_)) => StatusCode::BAD_REQUEST,
+            Failed(Error::Busy { .. }) => StatusCode::TOO_MANY_REQUESTS,
+            Failed(Error::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
             // Avoid 500, which makes some clients re-register even though their registration still
             // exists.
-            Err(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Failed(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
 
         let prefix = match &reason.cause {
             _ if status == StatusCode::FORBIDDEN => "Permission denied: ",
-            Err(Error::NoLeader) => "No cluster leader: ",
+            Failed(Error::NoLeader) => "No cluster leader: ",
             _ => "",
         };
 

@@ -3,6 +3,7 @@
 
 use crate::http_server::grpc::{Code, Status};
 use crate::services::ServiceError;
+use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::types::{Code as TreeCode, Error, table};
 
 table! {
@@ -62,12 +63,12 @@ pub(super) fn failed(error: Error) -> Status {
 /// Converts a service error to a gRPC status.
 pub(super) fn status(err: ServiceError) -> Status {
     let etcd_error = match &err.reason().cause {
-        Ok(TreeCode::NoAuth) => Refusal::PermissionDenied,
-        Ok(TreeCode::AuthFailed) => Refusal::InvalidToken,
-        Ok(TreeCode::QuotaExceeded) => Refusal::NoSpace,
-        Ok(TreeCode::SessionExpired) => Refusal::LeaseNotFound,
-        Err(Error::OutcomeUnknown | Error::Timeout(_)) => Refusal::TimedOut,
-        Err(Error::TooLarge { .. }) => Refusal::RequestTooLarge,
+        Rejected(TreeCode::NoAuth) => Refusal::PermissionDenied,
+        Rejected(TreeCode::AuthFailed) => Refusal::InvalidToken,
+        Rejected(TreeCode::QuotaExceeded) => Refusal::NoSpace,
+        Rejected(TreeCode::SessionExpired) => Refusal::LeaseNotFound,
+        Failed(Error::OutcomeUnknown | Error::Timeout(_)) => Refusal::TimedOut,
+        Failed(Error::TooLarge { .. }) => Refusal::RequestTooLarge,
         _ if err.is_temporary() => Refusal::NothingDone,
         _ => {
             let message = format!("etcdserver: {}", err.into_message());

@@ -59,6 +59,7 @@ use crate::http_server::{
 };
 use crate::node::{Gauge, Node};
 use crate::process::memory_part;
+use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{Caller, Catalogue, ServiceError};
 use crate::tls::Listener;
 use crate::types::{Code, Error};
@@ -195,18 +196,18 @@ async fn handle(State(server): State<Arc<EurekaServer>>, request: Request) -> Re
 fn refusal(err: ServiceError, omit_body: bool) -> Response {
     let reason = err.reason();
     let status = match &reason.cause {
-        Ok(Code::AuthFailed) => StatusCode::UNAUTHORIZED,
-        Ok(Code::NoAuth) => StatusCode::FORBIDDEN,
-        Ok(Code::NoNode) => StatusCode::NOT_FOUND,
-        Ok(Code::NodeExists) | Err(Error::Refused(_)) => StatusCode::CONFLICT,
-        Ok(Code::SessionExpired | Code::SessionMoved) => StatusCode::SERVICE_UNAVAILABLE,
+        Rejected(Code::AuthFailed) => StatusCode::UNAUTHORIZED,
+        Rejected(Code::NoAuth) => StatusCode::FORBIDDEN,
+        Rejected(Code::NoNode) => StatusCode::NOT_FOUND,
+        Rejected(Code::NodeExists) | Failed(Error::Refused(_)) => StatusCode::CONFLICT,
+        Rejected(Code::SessionExpired | Code::SessionMoved) => StatusCode::SERVICE_UNAVAILABLE,
         // An immediate retry would exceed the quota too, but capacity frees up as sessions end.
-        Ok(Code::QuotaExceeded) if reason.retry_after_ms.is_some() => {
+        Rejected(Code::QuotaExceeded) if reason.retry_after_ms.is_some() => {
             StatusCode::SERVICE_UNAVAILABLE
         }
-        Ok(_) => StatusCode::BAD_REQUEST,
-        Err(Error::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
-        Err(_) => StatusCode::SERVICE_UNAVAILABLE,
+        Rejected(_) => StatusCode::BAD_REQUEST,
+        Failed(Error::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
+        Failed(_) => StatusCode::SERVICE_UNAVAILABLE,
     };
 
     let message = err.into_message();

@@ -7,6 +7,7 @@ use utoipa::ToSchema;
 
 use super::answer::{self, ZXID};
 use crate::manual::ErrorCode;
+use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::error::ErrorDetails;
 use crate::services::write;
 use crate::tree::Tree;
@@ -202,14 +203,16 @@ fn answer_to(err: ServiceError) -> (StatusCode, ErrorBody) {
         err.into_reason();
     let status = match &cause {
         // Most quotas also reject a retry, but this one frees up as sessions end.
-        Ok(Code::QuotaExceeded) if retry_after_ms.is_some() => StatusCode::TOO_MANY_REQUESTS,
-        Ok(tree_code) => status_of(*tree_code),
-        Err(error) => status_of_error(error),
+        Rejected(Code::QuotaExceeded) if retry_after_ms.is_some() => StatusCode::TOO_MANY_REQUESTS,
+        Rejected(tree_code) => status_of(*tree_code),
+        Failed(error) => status_of_error(error),
     };
 
     // A malformed request has its own error name, and no ZooKeeper code.
-    let tree_code = cause.ok().filter(|tree_code| tree_code.name() == code);
-    let zk_code = tree_code.map(Code::number);
+    let zk_code = match cause {
+        Rejected(tree_code) if tree_code.name() == code => Some(tree_code.number()),
+        _ => None,
+    };
 
     let is_transient =
         matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);

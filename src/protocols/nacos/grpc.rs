@@ -34,6 +34,7 @@ use crate::fair_limit::ClientNetwork;
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
 use crate::http_server::{Connection, in_time};
 use crate::identity::Peer;
+use crate::services::error::ErrorCause::Rejected;
 use crate::services::{self, Caller, ServiceError};
 use crate::types::{self, ZnodePath};
 
@@ -112,8 +113,8 @@ type NacosError = (u16, ServiceError);
 /// Picks the Nacos error code for `err`.
 fn refusal(err: ServiceError) -> NacosError {
     let code = match &err.reason().cause {
-        Ok(types::Code::AuthFailed | types::Code::NoAuth) => code::NO_RIGHT,
-        Ok(types::Code::NoNode) => code::MISSING,
+        Rejected(types::Code::AuthFailed | types::Code::NoAuth) => code::NO_RIGHT,
+        Rejected(types::Code::NoNode) => code::MISSING,
         _ if err.is_temporary() => code::FAILED,
         _ => code::INVALID,
     };

@@ -23,6 +23,7 @@ use crate::http_server::{
     BodyBudget, authorization, check_client, in_time, make_answer, read_body,
 };
 use crate::identity::{Credentials, Peer};
+use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{self, Caller, ServiceError};
 use crate::types::{Code, Error};
 
@@ -72,9 +73,9 @@ async fn handle(State(server): State<NacosServer>, request: Request) -> Response
 /// Builds the response for a failed request. Clients try their next server after any error.
 fn refusal(server: &NacosServer, version: ApiVersion, err: ServiceError) -> Response {
     let (status, code) = match &err.reason().cause {
-        Ok(Code::AuthFailed | Code::NoAuth) => (StatusCode::FORBIDDEN, 10_002),
-        Err(Error::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, 20_002),
-        Ok(Code::BadVersion) => (StatusCode::CONFLICT, 20_005),
+        Rejected(Code::AuthFailed | Code::NoAuth) => (StatusCode::FORBIDDEN, 10_002),
+        Failed(Error::TooLarge { .. }) => (StatusCode::PAYLOAD_TOO_LARGE, 20_002),
+        Rejected(Code::BadVersion) => (StatusCode::CONFLICT, 20_005),
         _ if err.is_temporary() => (StatusCode::SERVICE_UNAVAILABLE, 30_000),
         _ => (StatusCode::BAD_REQUEST, 20_002),
     };

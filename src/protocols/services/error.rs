@@ -19,10 +19,7 @@ pub(crate) struct ServiceError(Box<ErrorDetails>);
 #[derive(Clone, Debug)]
 pub(crate) struct ErrorDetails {
     /// The cause, from which a protocol chooses its response.
-    ///
-    /// `Ok` means that the registry rejected the request with this code, and will keep doing so
-    /// until something changes. `Err` means that the node could not execute the request.
-    pub(crate) cause: Result<Code, Error>,
+    pub(crate) cause: ErrorCause,
     /// The stable, machine-readable name of the error.
     pub(crate) name: &'static str,
     pub(crate) message: Cow<'static, str>,
@@ -36,10 +33,22 @@ pub(crate) struct ErrorDetails {
     pub(crate) zxid: Option<Zxid>,
 }
 
+/// The two ways in which a request can fail.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum ErrorCause {
+    /// The registry rejected the request, and will keep doing so until its state changes.
+    Rejected(Code),
+    /// The node could not execute the request, for example because there is no leader.
+    Failed(Error),
+}
+
 impl ServiceError {
-    fn new(cause: Result<Code, Error>, message: impl Into<Cow<'static, str>>) -> ServiceError {
+    fn new(cause: ErrorCause, message: impl Into<Cow<'static, str>>) -> ServiceError {
         ServiceError(Box::new(ErrorDetails {
-            name: cause.as_ref().map_or_else(Error::name, |code| code.name()),
+            name: match &cause {
+                ErrorCause::Rejected(code) => code.name(),
+                ErrorCause::Failed(error) => error.name(),
+            },
             cause,
             message: shortened(message),
             rule: None,
@@ -56,7 +65,7 @@ impl ServiceError {
 
     /// Creates a rejection with `code` and a more specific `message`.
     pub(crate) fn because(code: Code, message: impl Into<Cow<'static, str>>) -> ServiceError {
-        ServiceError::new(Ok(code), message)
+        ServiceError::new(ErrorCause::Rejected(code), message)
     }
 
     /// Creates the error for a transaction that the tree rejected at `zxid`.
@@ -119,7 +128,7 @@ impl ServiceError {
 
     /// Creates the error for a node that is not ready to serve requests.
     pub(crate) fn not_ready(reason: String) -> ServiceError {
-        let mut err = ServiceError::new(Err(Error::NotInitialized), reason);
+        let mut err = ServiceError::new(ErrorCause::Failed(Error::NotInitialized), reason);
         err.0.name = "not_ready";
         err
     }
@@ -183,14 +192,16 @@ impl ServiceError {
 
     /// Returns whether the error is a rejection with `code`.
     pub(crate) fn is(&self, code: Code) -> bool {
-        self.0.cause == Ok(code)
+        self.0.cause == ErrorCause::Rejected(code)
     }
 
     /// Returns whether retrying the same request may succeed.
     pub(crate) fn is_temporary(&self) -> bool {
         match &self.0.cause {
-            Ok(_) => self.0.retry_after_ms.is_some(),
-            Err(error) => !matches!(error, Error::Refused(_) | Error::TooLarge { .. }),
+            ErrorCause::Rejected(_) => self.0.retry_after_ms.is_some(),
+            ErrorCause::Failed(error) => {
+                !matches!(error, Error::Refused(_) | Error::TooLarge { .. })
+            }
         }
     }
 
@@ -219,7 +230,7 @@ impl From<Error> for ServiceError {
                     Error::Busy { retry_after_ms, .. } => Some(*retry_after_ms),
                     _ => None,
                 };
-                let mut service_error = ServiceError::new(Err(error), message);
+                let mut service_error = ServiceError::new(ErrorCause::Failed(error), message);
                 service_error.0.retry_after_ms = retry_after_ms;
                 return service_error;
             }

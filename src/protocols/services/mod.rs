@@ -5,7 +5,7 @@
 //! | task | names | notes |
 //! |---|---|---|
 //! | identify the caller | [`Caller`] | `Caller::authenticate` takes the connection's peer and its credentials, which `http_server` extracts |
-//! | reject a request | [`ServiceError`] | `details().cause` is a `Code` or an `Error`, from which the protocol chooses its response |
+//! | reject a request | [`ServiceError`] | `details().cause` is an `ErrorCause`, from which the protocol chooses its response |
 //! | register, renew and remove an instance | [`register`], [`renew`], [`remove`] | Clients need no session. [`find`] returns the path of an instance given by ID. [`renewable`] is sufficient for most heartbeats |
 //! | update health checks | [`change_checks`], [`report`] | |
 //! | override an instance's values | [`set_status`], [`set_values`] | |
