@@ -12,12 +12,13 @@ use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
 use super::typ::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
+use super::wire::{self, LogIdFormat, Wire, encode};
 use crate::blocking;
 use crate::codec;
-use crate::limits::{APPEND_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use crate::limits::APPEND_BYTES_MAX;
 use crate::storage::{self, LogEntry, LogRecord, Recovered, WalHandle, Write};
 
-/// The variant index of [`EntryPayload::Normal`] in an encoded entry.
+/// The variant index of a batch in an encoded entry.
 const BATCH: u32 = 1;
 /// The offset of the batch in an encoded entry. It follows the log id (term and index), [`BATCH`]
 /// and the batch length.
@@ -86,20 +87,17 @@ pub(crate) fn decode_entry(bytes: &Bytes) -> io::Result<Entry> {
 /// Returns `None` for any other payload.
 fn decode_batch(bytes: &Bytes) -> Option<Entry> {
     let (head, batch) = (bytes.get(..BATCH_AT)?, bytes.slice(BATCH_AT..));
-    let (log_id, kind, length): (LogId, u32, u64) = codec::decode(head, BATCH_AT).ok()?;
+    let (log_id, kind, length): (LogIdFormat, u32, u64) = codec::decode(head, BATCH_AT).ok()?;
+    let log_id = LogId::from_format(log_id).ok()?;
+
     if kind != BATCH || length != (bytes.len() - BATCH_AT) as u64 {
         return None;
     }
     Some(Entry { log_id, payload: EntryPayload::Normal(EncodedBatch(batch)) })
 }
 
-fn decode<T: serde::de::DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, String> {
-    codec::decode(bytes, PEER_FRAME_BYTES_MAX)
-        .map_err(|reason| format!("cannot decode the stored {what}: {reason}"))
-}
-
-fn encode<T: serde::Serialize>(value: &T) -> Bytes {
-    codec::encode(value).into()
+fn decode<T: Wire>(what: &str, bytes: &[u8]) -> Result<T, String> {
+    wire::decode(bytes).map_err(|reason| format!("cannot decode the stored {what}: {reason}"))
 }
 
 fn to_range(range: impl RangeBounds<u64>) -> std::ops::Range<u64> {

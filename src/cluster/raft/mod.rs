@@ -30,6 +30,7 @@ mod state_machine;
 #[cfg(test)]
 mod tests;
 mod typ;
+mod wire;
 
 /// A log filter that stops the leader from logging every failed heartbeat to a dead node.
 pub const QUIET: (&str, tracing::Level) = ("openraft::core::heartbeat", tracing::Level::ERROR);

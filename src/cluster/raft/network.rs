@@ -16,14 +16,12 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use super::consensus::{Consensus, quorum_ack_age_ms};
 use super::snapshot::{self, SnapshotData};
 use super::typ::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
-use crate::codec;
-use crate::limits::{APPENDS_IN_FLIGHT_MAX, PEER_FRAME_BYTES_MAX};
+use super::wire::{self, Wire};
+use crate::limits::APPENDS_IN_FLIGHT_MAX;
 use crate::peer::{CallKind, Peer};
 use crate::types::{Member, NodeId};
 
@@ -84,19 +82,14 @@ impl Link {
         peer.0.clone()
     }
 
-    async fn call<A: DeserializeOwned>(
-        &self,
-        kind: CallKind,
-        rpc: &impl Serialize,
-        timeout: Duration,
-    ) -> Rpc<A> {
-        let payload = codec::encode(rpc).into();
+    async fn call<A: Wire>(&self, kind: CallKind, rpc: &impl Wire, timeout: Duration) -> Rpc<A> {
+        let payload = wire::encode(rpc);
         let response = self.peer().call(kind, payload, timeout).await.map_err(unreachable)?;
         read(&response)
     }
 
     fn message(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Append {
-        (self.raft.get().and_then(quorum_ack_age_ms), rpc)
+        (self.raft.get().and_then(quorum_ack_age_ms), without_foreign_commit(rpc))
     }
 
     /// Queues an append request and returns a future for the response.
@@ -111,7 +104,7 @@ impl Link {
         }
 
         let log_ids = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
-        let message = codec::encode(&self.message(rpc)).into();
+        let message = wire::encode(&self.message(rpc));
         let sent = self.peer().begin(CallKind::Append, message, APPEND_PATIENCE).await;
 
         async move {
@@ -123,9 +116,25 @@ impl Link {
     }
 }
 
-fn read<A: DeserializeOwned>(response: &Bytes) -> Rpc<A> {
-    codec::decode(response, PEER_FRAME_BYTES_MAX)
-        .map_err(|reason| Unreachable::from_string(reason).into())
+/// Removes the commit index from `rpc` unless it refers to an entry of the sender's own term.
+///
+/// openraft 0.10.0-alpha.37 first checks that the node is still the leader, and then reads the
+/// commit index (openraft issue 2245). If the thread is descheduled between the two while the
+/// leadership changes, the request combines the old vote with the commit index of a later leader.
+/// A follower that is still in the old term would then apply an entry that was never committed.
+///
+/// An entry of the sender's own term is always in the sender's log, so its index is safe to send.
+/// The only cost is that a new leader sends no commit index until its first entry is committed.
+fn without_foreign_commit(
+    mut rpc: AppendEntriesRequest<TypeConfig>,
+) -> AppendEntriesRequest<TypeConfig> {
+    let term = rpc.vote.leader_id.term;
+    rpc.leader_commit = rpc.leader_commit.filter(|id| id.committed_leader_id().term == term);
+    rpc
+}
+
+fn read<A: Wire>(response: &Bytes) -> Rpc<A> {
+    wire::decode(response).map_err(|reason| Unreachable::from_string(reason).into())
 }
 
 /// Reports every failure as unreachable, which makes openraft back off before it retries.
@@ -240,7 +249,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             closed = cancel => return Err(closed.into()),
             response = sent => response.map_err(|reason| StreamingError::Unreachable(Unreachable::from_string(reason)))?,
         };
-        codec::decode(&response, PEER_FRAME_BYTES_MAX)
+        wire::decode(&response)
             .map_err(|reason| StreamingError::Unreachable(Unreachable::from_string(reason)))
     }
 }
@@ -251,9 +260,9 @@ impl Consensus {
     /// The request has been handed to Raft by the time this returns, so pipelined requests stay in
     /// order. Otherwise the leader would have to resend them.
     pub fn serve_append(&self, payload: &Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let (age_ms, rpc): Append = match codec::decode(payload, PEER_FRAME_BYTES_MAX) {
+        let (age_ms, rpc): Append = match wire::decode(payload) {
             Ok(message) => message,
-            Err(reason) => return std::future::ready(Err(reason)).boxed(),
+            Err(reason) => return std::future::ready(Err(reason.to_string())).boxed(),
         };
         self.hear(rpc.vote.leader_id.term);
 
@@ -272,7 +281,7 @@ impl Consensus {
                 let commit = commit.filter(|_| response.is_success());
                 consensus.heard_from_leader(age_ms, commit.map(|id| id.index));
             }
-            Ok(codec::encode(&response).into())
+            Ok(wire::encode(&response))
         };
 
         // Poll once now, which hands the request to Raft. `unconstrained` keeps that poll from
@@ -288,7 +297,7 @@ impl Consensus {
     pub async fn serve(&self, kind: CallKind, payload: Bytes) -> Result<Bytes, String> {
         match kind {
             CallKind::Vote | CallKind::PreVote => {
-                let rpc: VoteRequest<TypeConfig> = codec::decode(&payload, PEER_FRAME_BYTES_MAX)?;
+                let rpc: VoteRequest<TypeConfig> = wire::decode(&payload)?;
                 let response = match kind {
                     CallKind::Vote => self.raft.vote(rpc).await,
                     _ => {
@@ -296,16 +305,13 @@ impl Consensus {
                         self.raft.pre_vote(rpc).await
                     }
                 };
-                response
-                    .map(|response| codec::encode(&response).into())
-                    .map_err(|err| err.to_string())
+                response.map(|response| wire::encode(&response)).map_err(|err| err.to_string())
             }
             CallKind::TransferLeader => {
-                let rpc: TransferLeaderRequest<TypeConfig> =
-                    codec::decode(&payload, PEER_FRAME_BYTES_MAX)?;
+                let rpc: TransferLeaderRequest<TypeConfig> = wire::decode(&payload)?;
                 let response =
                     self.raft.handle_transfer_leader(rpc).await.map_err(|err| err.to_string())?;
-                Ok(codec::encode(&response).into())
+                Ok(wire::encode(&response))
             }
             other => Err(format!("{other:?} is not a message of consensus")),
         }
@@ -321,7 +327,7 @@ impl Consensus {
         let snapshot = openraft::storage::Snapshot { meta, snapshot: data };
         let response =
             self.raft.install_full_snapshot(vote, snapshot).await.map_err(|err| err.to_string())?;
-        Ok(codec::encode(&response).into())
+        Ok(wire::encode(&response))
     }
 }
 
@@ -330,6 +336,21 @@ mod tests {
     use futures::channel::{mpsc, oneshot};
 
     use super::*;
+    use crate::raft::tests::log_id;
+
+    #[test]
+    fn a_leader_sends_only_a_commit_index_of_its_own_term() {
+        for (commit_term, expected) in [(1, None), (2, Some(log_id(2, 9))), (3, None)] {
+            let rpc = AppendEntriesRequest {
+                vote: Vote::new_committed(2, 1),
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: Some(log_id(commit_term, 9)),
+            };
+
+            assert_eq!(without_foreign_commit(rpc).leader_commit, expected);
+        }
+    }
 
     #[tokio::test]
     async fn a_stale_response_does_not_confirm_the_leader() {

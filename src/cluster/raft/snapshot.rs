@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::Membership;
-use serde::{Deserialize, Serialize};
 
 use super::consensus::Consensus;
 use super::log_store::{on_disk, store};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, Vote};
+use super::wire;
 use crate::blocking;
 use crate::clock::Clock;
 use crate::codec;
-use crate::limits::{PEER_FRAME_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use crate::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::peer::{CallKind, Peer, StreamReceiver, StreamSender};
 use crate::storage::{
     GenerationWriter, LogRecord, SnapshotPointer, SnapshotStore, StoredSnapshot, WalHandle, Write,
@@ -37,9 +37,8 @@ pub(super) const NOBODY: NodeId = 0;
 /// the rate to 64 MiB/s.
 const SNAPSHOT_CHUNK_REST: Duration = Duration::from_millis(1);
 
-/// A snapshot's last log id and membership. This is stored instead of openraft's own type, which
-/// cannot be deserialized from its own serialized form.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// A snapshot's last log id and membership.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Meta {
     pub(super) last_log_id: Option<LogId>,
     pub(super) membership: StoredMembership,
@@ -51,7 +50,7 @@ impl Meta {
     }
 
     pub(super) fn decode(pointer: &SnapshotPointer) -> io::Result<Meta> {
-        codec::decode(&pointer.meta, PEER_FRAME_BYTES_MAX)
+        wire::decode(&pointer.meta)
             .map_err(|reason| invalid(format!("cannot decode the snapshot's record: {reason}")))
     }
 
@@ -156,7 +155,7 @@ impl Snapshots {
             // Leave disk bandwidth and CPU time for the log and for clients.
             std::thread::sleep(SNAPSHOT_CHUNK_REST);
         }
-        writer.finish(codec::encode(meta).into())
+        writer.finish(wire::encode(meta))
     }
 
     /// Durably records that the state needs feature `level`, so that binaries that do not know it
@@ -335,7 +334,7 @@ fn invalid(reason: String) -> io::Error {
 /// [`Meta`], then the chunks, then an empty item.
 pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: Snapshot) -> Result<Bytes, String> {
     let (sender, mut receiver) = peer.open_stream(CallKind::Snapshot).await?;
-    sender.send(codec::encode(&(vote, Meta::of(&snapshot.meta))).into()).await?;
+    sender.send(wire::encode(&(vote, Meta::of(&snapshot.meta)))).await?;
 
     let stored = snapshot.snapshot.stored.ok_or("there is no snapshot")?;
     let mut reader = stored.read().map_err(|err| err.to_string())?;
@@ -369,7 +368,7 @@ pub(crate) async fn receive(
     mut receiver: StreamReceiver,
 ) -> Result<(), String> {
     let header = next(&mut receiver).await?;
-    let (vote, meta): (Vote, Meta) = codec::decode(&header, PEER_FRAME_BYTES_MAX)?;
+    let (vote, meta): (Vote, Meta) = wire::decode(&header)?;
 
     // The sender does not announce the size.
     let mut writer = snapshots.begin(0).map_err(|err| err.to_string())?;
@@ -391,10 +390,10 @@ pub(crate) async fn receive(
         (writer, loader) = pushed.await.map_err(|err| err.to_string())?;
     }
 
-    let encoded = codec::encode(&meta);
+    let encoded = wire::encode(&meta);
     let finished = on_disk(move || {
         let tree = loader.finish().map_err(invalid)?;
-        Ok((tree, writer.finish(encoded.into())?))
+        Ok((tree, writer.finish(encoded)?))
     });
     let (tree, stored) = finished.await.map_err(|err| err.to_string())?;
 

@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Store, creation, log_id, vote};
 use crate::clock::Clock;
-use crate::codec;
 use crate::limits::LOG_ROOM_BYTES;
 use crate::peer::{
     CallKind, Handler, Hello, MemoryLinks, Net, NodeIdentity, Peer, Secret, StreamReceiver,
@@ -20,6 +19,7 @@ use crate::peer::{
 };
 use crate::raft::snapshot::{Meta, load};
 use crate::raft::typ::{Snapshot, SnapshotMeta, StoredMembership};
+use crate::raft::wire;
 use crate::raft::{Consensus, Dial, Options, Snapshots, receive_snapshot};
 use crate::storage::{LogFiles, MemoryDisk, MemoryDisks, SnapshotStore};
 use crate::tree::{SnapshotWriter, Tree};
@@ -193,7 +193,7 @@ impl Drop for Bed {
 fn header(vote_term: u64, meta: &SnapshotMeta) -> Bytes {
     let mut vote = vote(vote_term);
     vote.committed = true;
-    codec::encode(&(vote, Meta::of(meta))).into()
+    wire::encode(&(vote, Meta::of(meta)))
 }
 
 /// Loads the current snapshot from a freshly opened `store`.
