@@ -15,7 +15,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::flaws::{self, Offer};
 use super::reason::OF_AUTHORITY;
-use super::tickets::{Tickets, Trust, trust};
+use super::tickets::{RecordingVerifier, Tickets, Trust, trust};
 use super::{files, validity};
 use crate::clock::Clock;
 use crate::types::ensure;
@@ -300,7 +300,7 @@ impl Files {
             let mut config = ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()
                 .map_err(|err| err.to_string())?
-                .with_client_cert_verifier(verifier)
+                .with_client_cert_verifier(Arc::new(RecordingVerifier(verifier)))
                 .with_single_cert(chain.clone(), key.clone_key())
                 .map_err(key_mismatch)?;
             if is_verified {

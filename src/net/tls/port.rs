@@ -25,6 +25,7 @@ use super::credentials::{Files, NodeCredentials, follow};
 use super::flaws::{authority_of, has_name};
 use super::reason;
 use super::stream::Stream;
+use super::tickets::with_tickets;
 use crate::limits::{TLS_HANDSHAKE_MS_MAX, TLS_HANDSHAKES_MAX};
 use crate::log_throttle::LogThrottle;
 use crate::overload::Gate;
@@ -226,7 +227,8 @@ impl Tls {
         let is_name_mismatch =
             name.as_ref().is_some_and(|name| !has_name(loaded.certificate(), name));
         if let Some(tickets) = self.credentials.tickets.as_ref().filter(|_| !is_node) {
-            Arc::make_mut(&mut config).ticketer = tickets.at(name.as_deref(), loaded.trust);
+            Arc::make_mut(&mut config).ticketer =
+                tickets.for_client(&start.client_hello(), loaded.trust);
         }
 
         let turn = match gate {
@@ -251,7 +253,7 @@ impl Tls {
             // Box the future. Otherwise, each enclosing future would reserve space for two copies
             // of it, and all of that is moved to another thread.
             let accepting = Box::pin(async {
-                let mut stream = handshake(start, config).await?;
+                let mut stream = with_tickets(handshake(start, config)).await?;
                 if is_node {
                     stream.write_u8(ADMITTED).await?;
                     stream.flush().await?;

@@ -281,8 +281,10 @@ async fn session_resumes_on_any_node_of_the_cluster_and_nowhere_else() {
     for (port, name, kind) in [
         (&first, "localhost", HandshakeKind::Full),
         (&other, "localhost", HandshakeKind::Resumed),
-        (&first, "127.0.0.1", HandshakeKind::Resumed),
-        (&other, "LocalHost", HandshakeKind::Resumed),
+        (&first, "LocalHost", HandshakeKind::Resumed),
+        // A session is tied to its host name. Clients send no name when they connect by address.
+        (&first, "127.0.0.1", HandshakeKind::Full),
+        (&other, "127.0.0.1", HandshakeKind::Resumed),
         (&other_cluster, "localhost", HandshakeKind::Full),
         (&no_client_ca, "localhost", HandshakeKind::Full),
         // This node requests a client certificate, and the previous one did not.

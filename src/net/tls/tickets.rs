@@ -10,10 +10,12 @@
 //! CAs: on other nodes, the client may have a certificate to present. The CA of the node's own
 //! certificate must match too, because the client may not trust another one.
 //!
-//! rustls only resumes a session under the same host name, and does not expose whether the client
-//! had a certificate. This module therefore parses the rustls session encoding, which is why
-//! `Cargo.toml` pins the rustls version.
+//! The content of a session is private to rustls, so this module encrypts it without looking
+//! inside. rustls resumes a session only under the same host name. A client that connects to each
+//! node under a different name therefore needs a full handshake when it changes nodes, whereas a
+//! client that connects by IP address does not.
 
+use std::cell::Cell;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
@@ -22,9 +24,12 @@ use ring::digest::{Context, SHA256, digest};
 use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use ring::rand::{SecureRandom, SystemRandom};
+use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring::Ticketer;
-use rustls::pki_types::CertificateDer;
-use rustls::server::ProducesTickets;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ProducesTickets};
+use rustls::{CipherSuite, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
 use super::certificate::authority_key;
 use crate::clock::Clock;
@@ -39,12 +44,28 @@ const STRETCHES: NonZeroU32 = NonZeroU32::new(20_000).expect("it is not 0");
 /// The values of the byte after the `TrustFingerprint` in a ticket, which says who can decrypt the
 /// rest.
 const OF_PROCESS: u8 = 0;
-const OF_CLUSTER: u8 = 1;
+/// Version 0.5 uses 1, for tickets with a different content.
+const OF_CLUSTER: u8 = 2;
 const PERIOD_BYTES: usize = 4;
 /// The size of a `TrustFingerprint`.
 const TRUST_BYTES: usize = 8;
-/// The encoding of TLS 1.3 in a rustls session.
-const TLS_1_3: [u8; 2] = [3, 4];
+/// The cipher suites that only exist in TLS 1.3.
+const TLS_1_3_SUITES: [CipherSuite; 3] = [
+    CipherSuite::TLS13_AES_128_GCM_SHA256,
+    CipherSuite::TLS13_AES_256_GCM_SHA384,
+    CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
+];
+
+tokio::task_local! {
+    /// Whether the client of the handshake that this task runs has presented a certificate. rustls
+    /// tells the certificate verifier, but not the ticketer.
+    static HAS_CERTIFICATE: Cell<bool>;
+}
+
+/// Runs the server side of a handshake. Tickets are issued only inside this function.
+pub(super) async fn with_tickets<T>(handshake: impl Future<Output = T>) -> T {
+    HAS_CERTIFICATE.scope(Cell::new(false), handshake).await
+}
 
 /// A fingerprint of the CA that issued a node's certificate and of the client CAs that the node
 /// trusts. Every ticket starts with it.
@@ -92,15 +113,16 @@ impl Tickets {
         Ok(Arc::new(Tickets { of_cluster, of_process, clock }))
     }
 
-    /// Returns the ticketer for a connection to the host `name`. A session can be resumed under any
-    /// of the cluster's names.
-    pub(super) fn at(
+    /// Returns the ticketer for the connection that sent `hello`.
+    pub(super) fn for_client(
         self: &Arc<Tickets>,
-        name: Option<&str>,
+        hello: &ClientHello<'_>,
         trust: Trust,
     ) -> Arc<dyn ProducesTickets> {
-        let name = name.map(str::to_ascii_lowercase);
-        Arc::new(TicketsAt { tickets: self.clone(), name, trust })
+        // rustls prefers TLS 1.3, and clients offer its cipher suites only if they support it.
+        let is_tls_1_3 = hello.cipher_suites().iter().any(|suite| TLS_1_3_SUITES.contains(suite));
+
+        Arc::new(ConnectionTicketer { tickets: self.clone(), is_tls_1_3, trust })
     }
 
     fn period(&self) -> u32 {
@@ -114,34 +136,16 @@ impl Tickets {
     }
 }
 
-/// The ticketer for connections to one host name.
-struct TicketsAt {
+/// Issues and accepts the tickets of one connection.
+struct ConnectionTicketer {
     tickets: Arc<Tickets>,
-    name: Option<String>,
+    is_tls_1_3: bool,
     trust: Trust,
 }
 
-opaque!(TicketsAt);
+opaque!(ConnectionTicketer);
 
-/// Strips the host name from an encoded rustls session, which starts with either 0, or 1 and the
-/// name. The rest holds the version, the cipher suite, the secret, the extended master secret flag,
-/// the client certificate flag, and more.
-fn without_name(session: &[u8]) -> Option<&[u8]> {
-    match session {
-        [0, rest @ ..] => Some(rest),
-        [1, length, rest @ ..] => rest.get(usize::from(*length)..),
-        _ => None,
-    }
-}
-
-/// Returns whether the client presented a certificate in `session`, whose host name has been
-/// stripped.
-fn has_certificate(session: &[u8]) -> Option<bool> {
-    let secret_bytes = usize::from(*session.get(4)?);
-    Some(*session.get(5 + secret_bytes + 1)? != 0)
-}
-
-impl ProducesTickets for TicketsAt {
+impl ProducesTickets for ConnectionTicketer {
     fn enabled(&self) -> bool {
         true
     }
@@ -150,104 +154,130 @@ impl ProducesTickets for TicketsAt {
         PERIOD_S as u32
     }
 
-    fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
-        let session = without_name(plain)?;
-        if has_certificate(session)? {
+    fn encrypt(&self, session: &[u8]) -> Option<Vec<u8>> {
+        // Outside `with_tickets`, it is unknown whether the client has a certificate.
+        if HAS_CERTIFICATE.try_with(Cell::get).unwrap_or(true) {
             return None;
         }
 
-        // TLS 1.2 tickets stay local to this process.
-        if !session.starts_with(&TLS_1_3) {
-            let ticket = self.tickets.of_process.encrypt(plain)?;
+        if !self.is_tls_1_3 {
+            let ticket = self.tickets.of_process.encrypt(session)?;
             return Some([&self.trust[..], &[OF_PROCESS], &ticket].concat());
         }
 
         let period = self.tickets.period().to_be_bytes();
+        let key = self.tickets.key(&period)?;
         let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).ok()?;
+
         let mut sealed = session.to_vec();
-        let key = self.tickets.key(&period)?;
-        let unique_nonce = Nonce::assume_unique_for_key(nonce);
-        key.seal_in_place_append_tag(unique_nonce, Aad::empty(), &mut sealed).ok()?;
+        key.seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::empty(),
+            &mut sealed,
+        )
+        .ok()?;
+
         Some([&self.trust[..], &[OF_CLUSTER], &period, &nonce, &sealed].concat())
     }
 
     fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
-        let (kind, rest) = ticket.strip_prefix(&self.trust)?.split_first()?;
-        if *kind != OF_CLUSTER {
+        let (scope, rest) = ticket.strip_prefix(&self.trust)?.split_first()?;
+        if *scope != OF_CLUSTER {
             return self.tickets.of_process.decrypt(rest);
         }
 
+        // Accept the next period as well as the previous one, because the nodes' clocks differ.
         let (period, rest) = rest.split_first_chunk::<PERIOD_BYTES>()?;
-        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
-        // Allow one period in either direction, because the nodes' clocks differ.
         if self.tickets.period().abs_diff(u32::from_be_bytes(*period)) > 1 {
             return None;
         }
 
+        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
         let mut sealed = sealed.to_vec();
         let key = self.tickets.key(period)?;
-        let nonce = Nonce::assume_unique_for_key(*nonce);
-        let session: &[u8] = key.open_in_place(nonce, Aad::empty(), &mut sealed).ok()?;
+        let session =
+            key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut sealed);
 
-        // Insert the current host name, so that rustls accepts the session.
-        Some(match &self.name {
-            None => [&[0][..], session].concat(),
-            Some(name) => {
-                let length = u8::try_from(name.len()).ok()?;
-                [&[1, length][..], name.as_bytes(), session].concat()
-            }
-        })
+        session.ok().map(|session| session.to_vec())
+    }
+}
+
+/// Wraps a verifier of client certificates, so that a client with a certificate gets no ticket.
+#[derive(Debug)]
+pub(super) struct RecordingVerifier(pub(super) Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for RecordingVerifier {
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        // This fails only outside `with_tickets`, where no ticket is issued anyway.
+        let _ = HAS_CERTIFICATE.try_with(|has_certificate| has_certificate.set(true));
+
+        self.0.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    fn offer_client_auth(&self) -> bool {
+        self.0.offer_client_auth()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.0.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rustls::internal::msgs::codec::Codec;
-    use rustls::internal::msgs::persist::ServerSessionValue;
-
     use super::*;
 
-    const NAME: [u8; 3] = [1, 1, b'a'];
-    const CERTIFICATE: [u8; 9] = [1, 0, 0, 5, 0, 0, 2, 7, 7];
-
-    fn session(name: &[u8], version: [u8; 2], certificate: &[u8]) -> Vec<u8> {
-        let suite_secret_and_extension = [0x13, 1, 2, 9, 9, 0];
-        let protocol_data_and_times = [0; 15];
-        [name, &version, &suite_secret_and_extension, certificate, &protocol_data_and_times]
-            .concat()
-    }
-
-    #[test]
-    fn session_encoding_matches_rustls() {
-        for (certificate, field) in
-            [(&[0][..], "client_cert_chain: None"), (&CERTIFICATE, "client_cert_chain: Some")]
-        {
-            let session = session(&NAME, TLS_1_3, certificate);
-            let read = ServerSessionValue::read_bytes(&session).unwrap();
-            assert_eq!(read.get_encoding(), session);
-
-            let text = format!("{read:?}");
-            for field in ["sni: Some(DnsName(\"a\"))", "version: TLSv1_3", field] {
-                assert!(text.contains(field), "{field}: {text}");
-            }
-
-            let rest = without_name(&session).unwrap();
-            assert!(rest.starts_with(&TLS_1_3));
-            assert_eq!(has_certificate(rest), Some(certificate != [0]));
-        }
-    }
-
-    #[test]
-    fn session_resumes_under_another_name_unless_the_client_had_a_certificate() {
+    /// Returns a ticketer of a new process of the same cluster.
+    fn ticketer(is_tls_1_3: bool) -> ConnectionTicketer {
         let tickets = Tickets::new(Some("secret"), Clock::system()).unwrap();
-        let [original, other, unnamed] =
-            [Some("a"), Some("B"), None].map(|name| tickets.at(name, Trust::default()));
-        let ticket = original.encrypt(&session(&NAME, TLS_1_3, &[0])).unwrap();
-        for (tickets, name) in [(&original, &NAME[..]), (&other, &[1, 1, b'b']), (&unnamed, &[0])] {
-            assert_eq!(tickets.decrypt(&ticket), Some(session(name, TLS_1_3, &[0])));
-        }
+        ConnectionTicketer { tickets, is_tls_1_3, trust: Trust::default() }
+    }
 
-        assert_eq!(original.encrypt(&session(&NAME, TLS_1_3, &CERTIFICATE)), None);
+    #[tokio::test]
+    async fn only_tls_1_3_tickets_are_valid_on_other_nodes() {
+        for is_tls_1_3 in [true, false] {
+            let issuer = ticketer(is_tls_1_3);
+            let ticket = with_tickets(async { issuer.encrypt(b"session") }).await.unwrap();
+
+            assert_eq!(issuer.decrypt(&ticket).unwrap(), b"session");
+            assert_eq!(ticketer(is_tls_1_3).decrypt(&ticket).is_some(), is_tls_1_3);
+        }
+    }
+
+    #[test]
+    fn no_ticket_is_issued_outside_a_handshake() {
+        assert_eq!(ticketer(true).encrypt(b"session"), None);
     }
 }
