@@ -33,7 +33,7 @@ pub(super) fn of(config: &LogConfig) -> Result<Targets, String> {
 
 /// Parses a filter. Modules are named as in `roost::raft`, whichever of roost's crates they are in.
 pub(super) fn parse(text: &str) -> Result<Targets, String> {
-    // roost has no spans, so span directives would match nothing.
+    // `Targets` filters by module only, so directives that select spans are ignored.
     let directives: Vec<&str> =
         text.split(',').map(str::trim).filter(|directive| !directive.contains('[')).collect();
     if let Some(directive) =

@@ -18,6 +18,7 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 
 use super::browser;
 use super::grpc::{self, Status};
@@ -157,7 +158,9 @@ pub(crate) async fn serve(
         let Some((holder, descriptor)) = admitted else { continue };
 
         // Box the future. Otherwise each future that wraps it would reserve space for two copies.
-        let serving = Box::pin(connection(stream, peer, holder, id, shared.clone()));
+        let span = tracing::debug_span!("connection", protocol = name, %peer);
+        let serving =
+            Box::pin(connection(stream, peer, holder, id, shared.clone()).instrument(span));
         let node = node.clone();
         let connection = for_one_client(async move {
             if let Some(presence) = serving.await {
@@ -295,6 +298,12 @@ async fn connection(
             _ => browser::refusal(request.headers(), is_known),
         };
 
+        let span = tracing::debug_span!(
+        "request",
+        method = %request.method(),
+        route = route_prefix(request.uri().path()),
+        );
+
         let is_grpc = grpc::is_call(request.headers());
         let request = request.map(|body| match &call_bodies {
             Some(bodies) if is_grpc => {
@@ -328,8 +337,11 @@ async fn connection(
                 // connection may reach another node.
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
+
+            tracing::debug!(status = response.status().as_u16(), "sending the response");
             Ok::<_, Infallible>(response)
         }
+        .instrument(span)
     });
 
     if let Some(Connection { leaving, .. }) = http2
@@ -376,6 +388,15 @@ async fn connection(
         }
     };
     has_left(&result, peer).then_some(presence)
+}
+
+/// Returns the first two segments of a request path, such as `/v1/sessions`. The rest must not be
+/// logged, because it can contain a session token.
+fn route_prefix(path: &str) -> &str {
+    match path.match_indices('/').nth(2) {
+        Some((end, _)) => &path[..end],
+        None => path,
+    }
 }
 
 /// Returns whether a connection ended because the client closed it.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 use super::ZkServer;
 use super::connection::connection;
@@ -75,7 +76,8 @@ pub async fn serve(
         let (server, port, pending) = (server.clone(), port.clone(), acceptor.expect());
         connections.spawn(async move {
             // Box the future, or each future that wraps it would need memory for two copies.
-            let future = Box::pin(connection(&server, &port, stream, &slot, pending));
+            let span = tracing::debug_span!("connection", protocol = "ZooKeeper", %peer);
+let future = Box::pin(connection(&server, &port, stream, &slot, pending).instrument(span));
             let reason = for_one_client(future).await;
             tracing::debug!(%peer, session = %slot.tally.session(), why = reason, "a ZooKeeper connection ended");
             drop(descriptor);

@@ -380,6 +380,13 @@ impl ApplySink for Applier {
                     }
 
                     if is_own {
+                        tracing::debug!(
+                            seq = txn.origin.seq,
+                            index,
+                            zxid = applied.zxid.0,
+                            ok = applied.result.is_ok(),
+                            "applied a write from this node"
+                        );
                         results.push((
                             txn.origin.seq,
                             TxnResult { zxid: applied.zxid, result: applied.result },

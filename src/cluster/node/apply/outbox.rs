@@ -74,7 +74,10 @@ impl Outbox {
             return Err(Error::Busy { what: "the node's queue of writes", retry_after_ms: 100 });
         }
 
-        batch::set_seq(&mut encoded, self.front_seq + self.slots.len() as u64);
+        let seq = self.front_seq + self.slots.len() as u64;
+        batch::set_seq(&mut encoded, seq);
+        tracing::debug!(seq, bytes = encoded.len(), "queued a write for the leader");
+
         self.bytes += encoded.len();
         self.slots.push_back(Slot { encoded: encoded.into(), waiter });
         Ok(())

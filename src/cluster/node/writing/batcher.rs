@@ -77,6 +77,7 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
             in_flight.len() < BATCHES_IN_FLIGHT_MAX,
             "an entry is proposed only while the number in flight is below the limit"
         );
+        tracing::debug!(writes = txns.len(), bytes = encoded.len(), "proposing a log entry");
         let outcome = consensus.propose(encoded).await;
         in_flight.spawn(async move {
             if outcome.await.is_ok() {
