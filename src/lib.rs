@@ -1,14 +1,56 @@
-//! roost: a service registry. See ARCHITECTURE.md for the map.
+//! roost is a strongly consistent service registry. This crate is its Rust API.
 //!
-//! Without features it has only the pure layers of the crate `roost-core`. The feature `client` adds the HTTP client and the SDK;
-//! `server` (the default) adds the node. The program has the command line.
+//! | to | use | feature |
+//! |---|---|---|
+//! | register instances and subscribe to services | `sdk` | `client` |
+//! | send single requests to the HTTP API | `client` and [`api`] | `client` |
+//! | embed a node in your own process | `server` and `config` | `server` (default) |
+//!
+//! The other modules are internals of roost. They stay reachable because earlier releases exported
+//! them, but they are hidden from this documentation. ARCHITECTURE.md describes them.
 
-#[cfg(not(feature = "client"))]
-pub use roost_core::*;
-#[cfg(all(feature = "client", not(feature = "server")))]
-pub use roost_net::*;
+mod compat;
+
+pub use roost_core::{api, limits, registry, types};
+
+#[cfg(feature = "client")]
+pub use roost_client::{client, sdk};
+#[cfg(feature = "client")]
+pub use roost_net::tls;
+
 #[cfg(feature = "server")]
-pub use roost_protocols::*;
-
+pub use roost_protocols::config;
 #[cfg(feature = "server")]
 pub mod server;
+
+#[doc(hidden)]
+pub use compat::{batch, codec};
+#[doc(hidden)]
+pub use roost_core::{
+    access, checkup, ensure, identity, jute, opaque, policy, session, table, traffic, tree, values,
+    watch, with_optional_fields,
+};
+
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub use roost_client::zk_client;
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub use roost_net::{probe, text, threads};
+
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use roost_cluster::{
+    backup, blocking, fair_limit, file_access, node, ordered_watch, peer, raft, storage,
+};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use roost_core::move_optional_fields;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use roost_net::{clock, log_throttle, overload, panics, process};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use roost_protocols::{
+    consul, dns, etcd, eureka, http, interface, manual, metrics, nacos, xds, zk,
+};

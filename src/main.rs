@@ -9,8 +9,6 @@ pub mod mirror;
 use std::process::ExitCode;
 use std::time::Duration;
 
-pub use roost::*;
-
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

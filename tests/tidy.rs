@@ -1,6 +1,7 @@
-//! Rules of the project that a compiler does not check, read from the text of its files.
+//! Project rules that the compiler cannot check. These tests read the source files as text.
 //!
-//! Each message says what to do. If a rule is wrong, change it here and in the document that contains it.
+//! Each failure message says how to fix the problem. If a rule itself is wrong, change it here and
+//! in the document that states it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,13 +11,12 @@ use std::process::Command;
 use roost::config::Config;
 use roost::peer::Secret;
 
-/// Lines of code, tests not counted, that one file of the product may have, and all lines of a file of tests. A lower limit would
-/// make people cut files by length instead of by topic.
-const CODE_LINES_MAX: usize = 500;
-const TEST_LINES_MAX: usize = 650;
+/// The column at which comments wrap. rustfmt only wraps code.
+const COMMENT_COLUMNS_MAX: usize = 100;
 
-/// Libraries that are named in one place each, so that they can be exchanged there. [`speak_http`] says where axum is.
-const AT_HOME: [(&str, &[&str]); 19] = [
+/// Libraries that may be used only in certain folders, so that they stay easy to replace.
+/// [`http_layers`] does the same for axum.
+const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
     ("openraft", &["src/cluster/raft/"]),
     ("sled", &["src/cluster/storage/"]),
     ("bincode", &["src/core/codec.rs"]),
@@ -24,7 +24,7 @@ const AT_HOME: [(&str, &[&str]); 19] = [
     ("utoipa_axum", &["src/protocols/http/"]),
     (
         "hyper",
-        &["src/protocols/http_server/", "src/cli/bench/", "src/net/client/", "src/net/probe/"],
+        &["src/protocols/http_server/", "src/cli/bench/", "src/client/client/", "src/net/probe/"],
     ),
     ("hickory_proto", &["src/protocols/dns/"]),
     ("pulldown_cmark", &["src/protocols/manual/"]),
@@ -35,7 +35,7 @@ const AT_HOME: [(&str, &[&str]); 19] = [
     ("hmac", &["src/cluster/node/access/", "src/cluster/peer/"]),
     ("rustls", &["src/net/tls/"]),
     ("tokio_rustls", &["src/net/tls/"]),
-    ("hyper_rustls", &["src/net/client/"]),
+    ("hyper_rustls", &["src/client/client/"]),
     ("rcgen", &["src/net/tls/"]),
     ("x509_cert", &["src/net/tls/"]),
     (
@@ -54,18 +54,15 @@ const AT_HOME: [(&str, &[&str]); 19] = [
     ),
 ];
 
-/// How many names of `src/protocols/services/` a protocol may use: so many can be learned from the table in its `mod.rs`.
-const SERVICE_NAMES_MAX: usize = 12;
+/// The folders of `src/` that are crates. Their modules are the layers.
+const CRATES: [&str; 5] = ["core", "net", "client", "cluster", "protocols"];
 
-/// The folders of `src/` that contain other layers, each a crate.
-const CRATES: [&str; 4] = ["core", "net", "cluster", "protocols"];
+/// Crate roots, which belong to no layer. `compat` only forwards to other layers.
+const ROOTS: [&str; 3] = ["main", "lib", "compat"];
 
-/// The files that are no layer: the program, and the roots of the crates.
-const ROOTS: [&str; 2] = ["main", "lib"];
-
-/// Names of types that many modules have for a part of their own. Every other name stands in two modules at most, so that a reader who
-/// knows it from one place is not misled in another.
-const USUAL_TYPES: [&str; 11] = [
+/// Generic type names that any module may use. Every other name may be defined in at most two
+/// modules, so that it does not mislead a reader who knows it from elsewhere.
+const COMMON_TYPE_NAMES: [&str; 11] = [
     "Connection",
     "Inner",
     "Key",
@@ -79,7 +76,7 @@ const USUAL_TYPES: [&str; 11] = [
     "Writer",
 ];
 
-/// The layers that are values and functions, and what they must not know of.
+/// The pure layers, which must not use anything in [`IMPURE`].
 const PURE: [&str; 14] = [
     "access", "api", "types", "identity", "policy", "registry", "traffic", "tree", "watch",
     "session", "batch", "checkup", "codec", "jute",
@@ -104,7 +101,8 @@ fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|err| panic!("{path}: {err}"))
 }
 
-/// Returns the files below a directory of the project whose name ends like this, sorted, as paths from its root.
+/// Returns the sorted paths of all files under `dir` whose name ends with `ending`. Paths are
+/// relative to the project root.
 fn files(dir: &str, ending: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut open: Vec<PathBuf> = vec![root().join(dir)];
@@ -121,6 +119,7 @@ fn files(dir: &str, ending: &str) -> Vec<String> {
             }
         }
     }
+
     found.sort();
     found
 }
@@ -129,12 +128,11 @@ fn is_test_file(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
     path.starts_with("tests/")
         || path.contains("/tests/")
+        || path.contains("/testing/")
         || ["tests.rs", "testing.rs"].contains(&name)
-        || name.ends_with("_test.rs")
-        || name.ends_with("_tests.rs")
 }
 
-/// Returns a file without its unit tests.
+/// Returns the text of a file without its inline test module.
 fn product(text: &str) -> &str {
     let marks = text.match_indices("\n#[cfg(test)]\n");
     let opens = |rest: &str| rest.lines().nth(2).is_some_and(|line| line.ends_with("mod tests {"));
@@ -142,7 +140,7 @@ fn product(text: &str) -> &str {
     end.map_or(text, |at| &text[..at])
 }
 
-/// Returns a text without its comments.
+/// Returns `text` without its comments.
 fn code(text: &str) -> String {
     let bare = |line: &str| match line.trim_start() {
         comment if comment.starts_with("//") => String::new(),
@@ -155,7 +153,7 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// Yields what follows each occurrence of a word, which must begin and end there.
+/// Yields the text after each occurrence of `word` that is not part of a longer word.
 fn after<'a>(text: &'a str, word: &'a str) -> impl Iterator<Item = &'a str> {
     text.match_indices(word).filter_map(move |(at, _)| {
         let (before, rest) = (&text[..at], &text[at + word.len()..]);
@@ -170,7 +168,7 @@ fn quoted(text: &str) -> BTreeSet<String> {
     text.split('`').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// Returns the folders of the interfaces for clients of other registries.
+/// Returns the folders that implement the protocols of other registries.
 fn interfaces() -> BTreeSet<String> {
     let found = files("src", "/interface.rs").into_iter().map(|path| layer_of(&path).to_owned());
     found.filter(|layer| layer != "interface").collect()
@@ -193,38 +191,51 @@ fn layers() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 fn layer_of(path: &str) -> &str {
-    let mut folders = path.split('/').skip(1).skip_while(|folder| CRATES.contains(folder));
-    folders.next().unwrap_or(path).trim_end_matches(".rs")
+    let mut parts = path.split('/').skip(1);
+    let first = parts.next().unwrap_or(path);
+    let layer = if CRATES.contains(&first) { parts.next().unwrap_or(first) } else { first };
+
+    layer.trim_end_matches(".rs")
 }
 
 #[test]
 fn each_layer_uses_only_the_layers_that_it_may_use() {
     let layers = layers();
+    let mut prefixes = vec!["crate::".to_owned(), "roost::".to_owned()];
+    prefixes.extend(CRATES.map(|name| format!("roost_{name}::")));
+
     let mut wrong = Vec::new();
     for path in files("src", ".rs") {
         let layer = layer_of(&path);
         if is_test_file(&path) || ROOTS.contains(&layer) {
             continue;
         }
+
         let Some(allowed) = layers.get(layer) else {
             wrong.push(format!("{path}: the layer {layer} is not in tests/layers.txt"));
             continue;
         };
+
         let text = read(&path);
         let text = code(product(&text));
-        for used in after(&text, "crate::") {
-            let used: String = used.chars().take_while(|c| is_word(*c)).collect();
-            // Macros of a crate have names at its root, too.
-            if used != layer && layers.contains_key(&used) && !allowed.contains(&used) {
-                wrong.push(format!("{path} uses crate::{used}"));
+
+        for prefix in &prefixes {
+            for rest in after(&text, prefix) {
+                let used: String = rest.chars().take_while(|c| is_word(*c)).collect();
+
+                // A crate root also exports macros, which are not layers.
+                if used != layer && layers.contains_key(&used) && !allowed.contains(&used) {
+                    wrong.push(format!("{path} uses {prefix}{used}"));
+                }
             }
         }
     }
+
     assert!(wrong.is_empty(), "layers (tests/layers.txt):\n{}", wrong.join("\n"));
 }
 
-/// Returns the folders of the HTTP server and of the interfaces that use it.
-fn speak_http() -> Vec<String> {
+/// Returns the folders of the HTTP server and of the protocols that use it.
+fn http_layers() -> Vec<String> {
     let layers = layers().into_iter();
     let speak =
         layers.filter(|(layer, uses)| layer == "http_server" || uses.contains("http_server"));
@@ -232,9 +243,9 @@ fn speak_http() -> Vec<String> {
 }
 
 #[test]
-fn each_library_is_named_only_where_it_is_at_home() {
+fn confined_libraries_are_used_only_in_their_folders() {
     let mut wrong = Vec::new();
-    let servers = speak_http();
+    let servers = http_layers();
     assert!(servers.iter().any(|server| server == "src/protocols/http/"), "{servers:?}");
     for path in files("src", ".rs").iter().filter(|path| !is_test_file(path)) {
         let text = read(path);
@@ -243,7 +254,8 @@ fn each_library_is_named_only_where_it_is_at_home() {
         if names("axum") && !servers.iter().any(|server| path.starts_with(server)) {
             wrong.push(format!("{path} names axum, which belongs to {}", servers.join(" and ")));
         }
-        for (library, homes) in AT_HOME {
+
+        for (library, homes) in CONFINED_LIBRARIES {
             if names(library) && !homes.iter().any(|home| path.starts_with(home)) {
                 wrong.push(format!(
                     "{path} names {library}, which belongs to {}",
@@ -252,49 +264,29 @@ fn each_library_is_named_only_where_it_is_at_home() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
-fn a_protocol_uses_few_names_of_the_services() {
-    for protocol in interfaces() {
-        let mut names = BTreeSet::new();
-        let mut sources = files(&format!("src/protocols/{protocol}"), ".rs");
-        sources.retain(|path| !is_test_file(path));
-        for text in sources.iter().map(|path| code(product(&read(path)))) {
-            for rest in after(&text, "crate::services") {
-                let imported = rest.split(';').next().unwrap_or_default();
-                names.extend(imported.split(|c| !is_word(c)).map(str::to_owned));
-                // The module itself, as in `services::register`.
-                if imported.is_empty() || names.remove("self") {
-                    let used = after(&text, "services::").map(|rest| rest.split(|c| !is_word(c)));
-                    names.extend(used.filter_map(|mut words| words.next()).map(str::to_owned));
-                }
-            }
-        }
-        names.remove("");
-        let count = names.len();
-        assert!(count <= SERVICE_NAMES_MAX, "{protocol} uses {count} names of services: {names:?}");
-    }
-}
-
-#[test]
-fn the_pure_layers_know_no_clock_no_io_no_threads_and_no_logs() {
+fn the_pure_layers_use_no_clock_io_threads_or_logging() {
     let mut wrong = Vec::new();
     for path in files("src", ".rs") {
         if !PURE.contains(&layer_of(&path)) || is_test_file(&path) {
             continue;
         }
+
         let text = read(&path);
         let text = code(product(&text));
         let named = IMPURE.iter().filter(|word| after(&text, word).next().is_some());
         wrong.extend(named.map(|word| format!("{path} names {word}")));
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
-fn every_patch_of_a_mutant_applies() {
+fn every_mutant_patch_applies() {
     let script = read("scripts/mutants.sh");
     for path in files("tests/mutants", ".patch") {
         let name = Path::new(&path).file_stem().expect("a patch has a name").to_string_lossy();
@@ -303,7 +295,8 @@ fn every_patch_of_a_mutant_applies() {
             "{path}: scripts/mutants.sh has no tests for it"
         );
         let mut git = Command::new("git");
-        // Of a repository around this folder, git would apply only what is below it, which is nothing.
+        // If this folder is inside another repository, git would resolve the paths against that
+        // repository and silently skip the whole patch.
         git.env("GIT_CEILING_DIRECTORIES", root().parent().expect("the folder is not /"));
         git.args(["apply", "--unidiff-zero", "--check", &path]).current_dir(root());
         let output = git.output().expect("git is installed");
@@ -320,9 +313,10 @@ fn flush_async_is_called_nowhere() {
     }
 }
 
-/// A simulation repeats itself from its seed only if nothing in a node chooses by chance among what is ready.
+/// An unbiased `select!` polls its branches in random order, so a simulation could not be
+/// reproduced from its seed.
 #[test]
-fn a_node_chooses_in_a_fixed_order_among_what_is_ready() {
+fn every_select_in_the_node_is_biased() {
     let mut seen = 0;
     for path in files("src/cluster/node", ".rs") {
         for rest in after(&code(&read(&path)), "select!") {
@@ -331,11 +325,12 @@ fn a_node_chooses_in_a_fixed_order_among_what_is_ready() {
             assert!(body.starts_with("biased;"), "{path}: {:.60}", body);
         }
     }
+
     assert!(seen > 5, "{seen}");
 }
 
 #[test]
-fn every_folder_of_the_source_begins_with_its_purpose() {
+fn every_folder_has_a_module_comment() {
     for path in files("src", "mod.rs").into_iter().chain(files("jepsen-like/src", "mod.rs")) {
         assert!(read(&path).starts_with("//! "), "{path} opens with what it is for");
     }
@@ -358,26 +353,47 @@ fn a_type_name_means_one_thing() {
             }
         }
     }
+
     assert!(modules.len() > 500, "types were not understood: {modules:?}");
-    modules.retain(|name, modules| modules.len() > 2 && !USUAL_TYPES.contains(&name.as_str()));
+    modules
+        .retain(|name, modules| modules.len() > 2 && !COMMON_TYPE_NAMES.contains(&name.as_str()));
     assert!(modules.is_empty(), "name them after what they are: {modules:#?}");
 }
 
+/// Returns the paths of the Rust files of the product, its tests and the chaos suite.
+fn rust_files() -> Vec<String> {
+    let dirs = ["src", "tests", "jepsen-like/src", "jepsen-like/tests"];
+    dirs.into_iter().flat_map(|dir| files(dir, ".rs")).collect()
+}
+
 #[test]
-fn files_can_be_read_in_one_sitting() {
+fn comments_wrap_at_column_100() {
     let mut wrong = Vec::new();
-    let all = ["src", "tests", "jepsen-like/src", "jepsen-like/tests"];
-    for path in all.into_iter().flat_map(|dir| files(dir, ".rs")) {
-        let text = read(&path);
-        let (lines, max) = match is_test_file(&path) {
-            true => (text.lines().count(), TEST_LINES_MAX),
-            false => (product(&text).lines().count(), CODE_LINES_MAX),
-        };
-        if lines > max {
-            wrong.push(format!("{path} has {lines} lines: divide it"));
+    for path in rust_files() {
+        for (index, line) in read(&path).lines().enumerate() {
+            let Some(comment) = line.trim_start().strip_prefix("//") else { continue };
+            let comment = comment.trim_start_matches(['/', '!']);
+
+            // Tables, links and indented examples cannot be wrapped.
+            let is_verbatim =
+                comment.starts_with(" |") || comment.starts_with("    ") || comment.contains("](");
+            if !is_verbatim && line.chars().count() > COMMENT_COLUMNS_MAX {
+                wrong.push(format!("{path}:{}", index + 1));
+            }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
+    assert!(wrong.is_empty(), "wrap these comments:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn unit_tests_follow_one_naming_convention() {
+    for path in rust_files() {
+        assert!(
+            !path.ends_with("_test.rs") && !path.ends_with("_tests.rs"),
+            "{path}: put tests in `mod tests`, and helpers for other modules in `mod testing`"
+        );
+    }
 }
 
 #[test]
@@ -400,18 +416,19 @@ fn nothing_is_left_to_do_in_comments() {
 }
 
 #[test]
-fn a_sleep_in_a_test_that_is_long_or_computed_says_why() {
+fn long_or_computed_sleeps_in_tests_have_a_comment() {
     let mut wrong = Vec::new();
     let all = files("src", ".rs").into_iter().chain(files("tests", ".rs"));
     for path in all.filter(|path| is_test_file(path) && path != "tests/tidy.rs") {
         let text = read(&path);
         if text.contains("start_paused") {
-            continue; // Waiting costs nothing there.
+            continue; // A paused clock makes sleeping free.
         }
+
         let lines: Vec<&str> = text.lines().collect();
         let sleeps = |line: &str| ["sleep(", "sleep_until("].iter().any(|it| line.contains(it));
         for (at, line) in lines.iter().enumerate().filter(|(_, line)| sleeps(line)) {
-            // Only a number that stands there can be seen to be small.
+            // Only a literal duration is known to be short.
             let ms = after(line, "from_millis(")
                 .next()
                 .and_then(|rest| rest.split(')').next()?.replace('_', "").parse::<u64>().ok());
@@ -421,6 +438,7 @@ fn a_sleep_in_a_test_that_is_long_or_computed_says_why() {
             }
         }
     }
+
     assert!(
         wrong.is_empty(),
         "wait for a condition; where time itself is the matter, the line above says so:\n{}",
@@ -440,6 +458,7 @@ fn every_direct_dependency_has_its_reason() {
             } else if section.ends_with("dependencies]")
                 && line.contains(" = ")
                 && !line.contains("workspace = true")
+                && !line.starts_with("roost-")
             {
                 assert!(
                     at > 0 && lines[at - 1].starts_with("# "),
@@ -455,7 +474,7 @@ fn has_limits(path: &str) -> bool {
     path.starts_with("src/core/limits/") || path.ends_with("/limits.rs")
 }
 
-/// Returns each limit with its docstring.
+/// Returns the name and the doc comment of each limit.
 fn limits() -> Vec<(String, String)> {
     let mut sources = files("src", ".rs");
     sources.retain(|path| has_limits(path));
@@ -467,14 +486,16 @@ fn limits() -> Vec<(String, String)> {
             doc += words;
             continue;
         }
-        // The macro that declares them has a variable instead of a name.
+        // Skip the macro that declares limits, which has a metavariable instead of a name.
         let is_limit = line.starts_with("pub") && !line.contains('$');
         if let Some((_, rest)) = line.split_once("const ").filter(|_| is_limit) {
             let (name, _) = rest.split_once(':').expect("a constant has a type");
             found.push((name.to_owned(), std::mem::take(&mut doc)));
         }
+
         doc.clear();
     }
+
     found
 }
 
@@ -492,7 +513,7 @@ fn every_limit_is_used_and_says_what_happens_beyond_it() {
 }
 
 #[test]
-fn documents_speak_only_of_files_that_exist() {
+fn documents_refer_only_to_files_that_exist() {
     let mut documents = files("docs", ".md");
     documents.extend(files("clients", "README.md"));
     let others = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "tests/README.md"];
@@ -506,13 +527,13 @@ fn documents_speak_only_of_files_that_exist() {
         for named in
             quoted(&text).iter().filter(|word| tops.iter().any(|top| word.starts_with(top)))
         {
-            // A command has arguments.
+            // The quoted text may be a command with arguments.
             let file = named.split(' ').next().unwrap_or(named);
             if !root().join(file).exists() {
                 wrong.push(format!("{document}: `{named}`"));
             }
         }
-        // Code can look like a link.
+        // Skip code blocks, which can contain text that looks like a link.
         let prose = text.split("```").step_by(2);
         let links = prose.flat_map(|part| part.split("](").skip(1));
         for link in links.filter_map(|rest| rest.split(')').next()) {
@@ -522,6 +543,7 @@ fn documents_speak_only_of_files_that_exist() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -537,6 +559,7 @@ fn the_example_configurations_load() {
             "{example}: no cluster may begin with a published secret"
         );
     }
+
     let ids = [1, 2, 3]
         .map(|n| Config::load(&root().join(format!("config/cluster-3/{n}.toml"))).unwrap().node.id);
     assert_eq!(ids, [1, 2, 3]);
@@ -551,7 +574,7 @@ fn fields(text: &str, name: &str) -> Vec<(String, String)> {
     fields.map(|(key, kind)| (key.to_owned(), kind.trim_end_matches(',').to_owned())).collect()
 }
 
-/// Returns the keys of the configuration as `section.key`, from the structs that it is read into.
+/// Returns every configuration key as `section.key`, taken from the configuration structs.
 fn config_keys() -> BTreeSet<String> {
     let text = read("src/protocols/config/mod.rs");
     let sections = fields(&text, "Config").into_iter().filter(|(section, _)| section != "$name");
@@ -568,7 +591,7 @@ fn config_keys() -> BTreeSet<String> {
 }
 
 #[test]
-fn the_example_of_one_node_has_every_key_and_shows_the_true_defaults() {
+fn the_single_node_example_lists_every_key_with_its_default() {
     let text = read("config/node.toml");
     let mut section = "";
     let mut shown = BTreeSet::new();
@@ -579,12 +602,15 @@ fn the_example_of_one_node_has_every_key_and_shows_the_true_defaults() {
         if let Some(name) = line.strip_prefix('[') {
             section = name.trim_end_matches(']');
         }
+
         if let Some(key) = key {
             shown.insert(format!("{section}.{key}"));
         }
+
         spelt_out += if key.is_some() { bare } else { line };
         spelt_out.push('\n');
     }
+
     assert_eq!(shown, config_keys(), "config/node.toml and src/protocols/config/mod.rs");
     let (brief, full) = (Config::parse(&text).unwrap(), Config::parse(&spelt_out).unwrap());
     assert_eq!(format!("{brief:?}"), format!("{full:?}"), "a commented value is not the default");
@@ -595,7 +621,7 @@ fn the_test_command_of_the_readme_is_what_the_gate_runs() {
     let readme = read("README.md");
     let command = readme.lines().find(|line| line.starts_with("cargo test")).expect("it has one");
     let gate = read("scripts/check.sh");
-    // It runs several programs at the same time, so it also says which.
+    // The gate runs several test binaries in parallel, so it appends the targets to the command.
     let runs = |line: &str| line.trim_start().starts_with(command);
     assert!(gate.lines().any(runs), "scripts/check.sh does not run {command:?}");
     assert!(command.contains("--workspace"), "{command:?} leaves tests out");

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use roost::jute::{ConnectRequest, ConnectResponse, Jute, Reader, Writer, split_frame};
+use roost_core::jute::{ConnectRequest, ConnectResponse, Jute, Reader, Writer, split_frame};
 
 /// Checks that a decoded value re-encodes to the same length and decodes to the same value. The
 /// bytes may differ in how booleans are encoded.

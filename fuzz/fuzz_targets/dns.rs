@@ -4,8 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 // The included files refer to these modules through `crate::`.
-use roost::limits::limits;
-use roost::types;
+use roost_core::limits::limits;
 
 // Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/dns/answer.rs"]

@@ -3,8 +3,6 @@
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The included files refer to this module through `crate::`.
-use roost::limits;
 
 // Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/etcd/gateway.rs"]

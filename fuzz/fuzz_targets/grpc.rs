@@ -4,8 +4,6 @@
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The included files refer to this module through `crate::`.
-use roost::limits;
 
 // Include only the parser, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/http_server/frame.rs"]

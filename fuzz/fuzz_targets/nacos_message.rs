@@ -3,8 +3,6 @@
 #![allow(dead_code, missing_docs)]
 
 use libfuzzer_sys::fuzz_target;
-// The included files refer to these modules through `crate::`.
-use roost::{identity, limits, types};
 
 // Include only the parsers, because the rest of the server takes minutes to compile.
 #[path = "../../src/cluster/fair_limit.rs"]

@@ -3,7 +3,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use roost::jute::{Reader, ReplyHeader, Response, WatcherEvent, append_message, xids};
+use roost_core::jute::{Reader, ReplyHeader, Response, WatcherEvent, append_message, xids};
 
 /// The worst-case growth when re-encoding: an invalid UTF-8 byte becomes U+FFFD, which takes three
 /// bytes.

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use roost::jute::{Reader, Request, RequestHeader, append_message};
+use roost_core::jute::{Reader, Request, RequestHeader, append_message};
 
 /// The worst-case growth when re-encoding: an invalid UTF-8 byte becomes U+FFFD, which takes three
 /// bytes.

@@ -8,12 +8,13 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::output::{CliError, at, headed, local, time};
-use super::{Context, explain, parse};
-use crate::client::model::{
+use roost_client::client::model::{
     Access, AccessClient, AccessClients, CreateToken, SetGrant, SetLogins, SetUser, TestAccess,
 };
-use crate::text;
+use roost_net::text;
+
+use super::output::{CliError, at, headed, local, time};
+use super::{Context, explain, parse};
 
 #[derive(Debug, Subcommand)]
 pub enum AccessCommand {

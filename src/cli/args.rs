@@ -8,6 +8,10 @@ use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
+use roost_client::client::model::Member;
+use roost_client::sdk::Registry;
+use roost_protocols::config::INTERFACES;
+
 use super::access::AccessCommand;
 use super::agent::args::{RenderArgs, RunArgs};
 use super::backup::BackupArgs;
@@ -34,9 +38,6 @@ use super::undo::UndoArgs;
 use super::watch::WatchArgs;
 use super::xds::XdsCommand;
 use super::znode::{CreateArgs, GetArgs, LsArgs, RmArgs, SetAclArgs, SetArgs};
-use crate::client::model::Member;
-use crate::config::INTERFACES;
-use crate::sdk::Registry;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -517,8 +518,9 @@ mod tests {
 
     use clap::FromArgMatches;
 
+    use roost_client::client::WatchKind;
+
     use super::{Args, Command, OsString, Verb, guess};
-    use crate::client::WatchKind;
 
     impl Args {
         /// Parses `words`, the first of which is the program name.

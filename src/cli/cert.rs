@@ -9,10 +9,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::Subcommand;
 use serde_json::json;
 
+use roost_net::clock::Clock;
+use roost_net::tls::{Authority, Issued, Subject, TlsFiles, check_name, names_in};
+
 use super::args::GlobalArgs;
 use super::output::{CliError, Output, at, local};
-use crate::clock::Clock;
-use crate::tls::{Authority, Issued, Subject, TlsFiles, check_name, names_in};
 
 /// The file stem of the CA's certificate and key.
 const AUTHORITY: &str = "ca";

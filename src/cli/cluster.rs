@@ -6,10 +6,13 @@ use futures::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use roost_client::client::Error;
+use roost_client::client::model::{
+    Checkup, Cluster, Finding, Member, NewAddresses, NodeStatus, Urgency,
+};
+
 use super::Context;
 use super::output::{CliError, cell, headed, items, local, status_table};
-use crate::client::Error;
-use crate::client::model::{Checkup, Cluster, Finding, Member, NewAddresses, NodeStatus, Urgency};
 
 /// How long to wait for each member's digest.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,9 +4,10 @@ use std::io::{IsTerminal, stdin};
 
 use serde_json::Value;
 
+use roost_client::client::Error;
+use roost_client::client::model::HarmedService;
+
 use super::output::{CliError, local};
-use crate::client::Error;
-use crate::client::model::HarmedService;
 
 /// Prints `warning`, then asks `question` unless `force` is set or stdin is not a terminal. Fails
 /// if the user declines.

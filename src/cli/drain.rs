@@ -7,11 +7,12 @@ use futures::{StreamExt, stream};
 use serde_json::json;
 use tokio::time::Instant;
 
+use roost_client::client::model::{Drain, DrainMany, Drained};
+use roost_client::client::{Client, Error};
+use roost_core::limits::POLL_WAIT_MS_MAX;
+
 use super::output::{CliError, local};
 use super::{Context, confirm, explain, parse};
-use crate::client::model::{Drain, DrainMany, Drained};
-use crate::client::{Client, Error};
-use crate::limits::POLL_WAIT_MS_MAX;
 
 /// The number of instances whose drain progress is polled concurrently.
 const AT_ONCE: usize = 16;

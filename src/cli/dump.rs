@@ -5,15 +5,16 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde_json::json;
 
+use roost_client::client::model::{AclRule, Mode, Payload};
+use roost_cluster::raft::{Content, apply_txn, is_in_force, read_batch};
+use roost_core::tree::{Lifetime, Tree, Znode};
+use roost_core::types::{Outcome, Stat, Txn, TxnTime};
+use roost_protocols::http::acl_out;
+
 use super::args::GlobalArgs;
 use super::backup::{IdentityArgs, load};
 use super::output::{CliError, Output, local};
 use super::stopped::{EntryPosition, Stopped};
-use crate::client::model::{AclRule, Mode, Payload};
-use crate::http::acl_out;
-use crate::raft::{Content, apply_txn, is_in_force, read_batch};
-use crate::tree::{Lifetime, Tree, Znode};
-use crate::types::{Outcome, Stat, Txn, TxnTime};
 
 #[derive(Debug, clap::Args)]
 pub struct DumpArgs {

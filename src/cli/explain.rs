@@ -1,8 +1,9 @@
 //! Turns bare server errors into messages that name the object and suggest a fix.
 
+use roost_client::client::{Error, Refusal};
+use roost_client::sdk::ServiceProvider;
+
 use super::output::CliError;
-use crate::client::{Error, Refusal};
-use crate::sdk::ServiceProvider;
 
 /// Explains the failure of a command on the znode at `path`.
 pub(super) fn znode(error: Error, path: &str) -> CliError {

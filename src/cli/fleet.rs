@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use roost_client::client::{Error, encode_element};
+use roost_net::clock::Clock;
+
 use super::args::SomeServices;
 use super::output::{CliError, cell, cells, headed, items, qualified, time};
 use super::{Context, explain};
-use crate::client::{Error, encode_element};
-use crate::clock::Clock;
 
 /// Prints the services in `namespace` with their versions, sorted by name.
 pub(super) async fn services(

@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+use roost_client::client::encode_element;
+
 use super::Context;
 use super::fleet::number;
 use super::output::{CliError, cell, items, qualified};
 use super::service::NamespaceArgs;
-use crate::client::encode_element;
 
 /// The number of incidents for which callers are looked up.
 const EXPLAINED_MAX: usize = 5;

@@ -10,9 +10,10 @@ use clap_complete::Shell;
 use clap_mangen::{Man, roff};
 use tempfile::NamedTempFile;
 
+use roost_protocols::http;
+use roost_protocols::manual::{Manual, Sources};
+
 use super::output::{CliError, Output, local};
-use crate::http;
-use crate::manual::{Manual, Sources};
 
 /// The man section for user commands.
 const SECTION: &str = "1";

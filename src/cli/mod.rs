@@ -1,9 +1,10 @@
 //! The `roost` command-line tool.
 //!
 //! `args` declares the command line. Each group of commands has a file that turns arguments into
-//! [`client`](crate::client) calls and responses into output. One-shot commands and the shell share
-//! the same [`Verb`]s and differ only in their [`Context`]: a shell keeps one session for all its
-//! ephemeral znodes, while a one-shot command holds its own session until it is interrupted.
+//! [`client`](roost_client::client) calls and responses into output. One-shot commands and the
+//! shell share the same [`Verb`]s and differ only in their [`Context`]: a shell keeps one session
+//! for all its ephemeral znodes, while a one-shot command holds its own session until it is
+//! interrupted.
 //!
 //! Output conventions:
 //!
@@ -61,11 +62,11 @@ use output::{CliError, Output, local};
 use args::{Command, GlobalArgs, ServeArgs, Verb};
 use session::HeldSession;
 
-use crate::client::{Client, Credentials, Error, ReadOptions};
-use crate::config::Config;
-use crate::file_access;
-use crate::sdk::Registry;
-use crate::tls::TlsFiles;
+use roost_client::client::{Client, Credentials, Error, ReadOptions};
+use roost_client::sdk::Registry;
+use roost_cluster::file_access;
+use roost_net::tls::TlsFiles;
+use roost_protocols::config::Config;
 
 /// The default request timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -240,9 +241,9 @@ pub async fn execute(args: Args) -> ExitCode {
                     config.listen_everywhere();
                 }
             };
-            match crate::server::run(config, adapt, *stop_on_stdin_eof, manual::all()).await {
+            match roost::server::run(config, adapt, *stop_on_stdin_eof, manual::all()).await {
                 Ok(()) => Ok(0),
-                Err(exit) if exit.is_final && crate::server::is_notifying() => {
+                Err(exit) if exit.is_final && roost::server::is_notifying() => {
                     CliError::Local(exit.why).report(global.json);
                     Ok(EXIT_FINAL)
                 }
@@ -275,7 +276,7 @@ pub async fn execute(args: Args) -> ExitCode {
 /// Validates a node's configuration. The last problem is returned as the error, and the others are
 /// printed to stderr.
 fn check(config: &std::path::Path, global: &GlobalArgs) -> Result<(), CliError> {
-    match crate::server::check(config) {
+    match roost::server::check(config) {
         Ok(text) => {
             let output = Output { json: global.json };
             output.result(&serde_json::json!({ "checked": text }), || format!("{text}\n"))

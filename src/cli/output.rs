@@ -9,9 +9,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::client;
-use crate::client::model::{Cluster, NodeStatus, Payload, Service, Stat, full_name};
-use crate::sdk::Instance;
+use roost_client::client;
+use roost_client::client::model::{Cluster, NodeStatus, Payload, Service, Stat, full_name};
+use roost_client::sdk::Instance;
 
 /// The smallest clock offset that `status` reports.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
@@ -405,12 +405,13 @@ fn status_remarks(cluster: &Cluster) -> String {
 
 #[cfg(test)]
 mod tests {
+    use roost_client::client::model::{Payload, Stat};
+    use roost_client::client::{Error, Refusal};
+
     use super::{
         CliError, change_line, data_line, service_table, stat_lines, status_remarks, status_table,
         table,
     };
-    use crate::client::model::{Payload, Stat};
-    use crate::client::{Error, Refusal};
 
     #[test]
     fn status_reports_outdated_nodes_and_clock_offsets() {

@@ -6,12 +6,13 @@
 
 use std::path::PathBuf;
 
+use roost_client::client::{Error, Refusal};
+use roost_cluster::file_access::{self, BACKUP_CREDENTIAL, CREDENTIAL};
+use roost_net::tls::TlsFiles;
+use roost_protocols::config::Config;
+
 use super::output::CliError;
-use crate::client::{Error, Refusal};
-use crate::config::Config;
-use crate::file_access::{self, BACKUP_CREDENTIAL, CREDENTIAL};
-use crate::server::{endpoint_of, is_running};
-use crate::tls::TlsFiles;
+use roost::server::{endpoint_of, is_running};
 
 /// The environment variable that names the data directory of a local node.
 const DATA_DIR: &str = "ROOST_DATA_DIR";

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::client::model::{AclRule, Member};
-use crate::limits::TTL_MS_MAX;
-use crate::types::ensure;
+use roost_client::client::model::{AclRule, Member};
+use roost_core::limits::TTL_MS_MAX;
+use roost_core::types::ensure;
 
 /// Parses a duration between 1 ms and one day, such as `500ms`, `10s`, `2m`, `1h` or `1d`. A bare
 /// number means seconds.
@@ -78,7 +78,7 @@ pub(super) fn path(text: &str) -> Result<String, String> {
 /// Parses a secret, which is given either literally or as `@FILE`.
 pub(super) fn secret(text: &str) -> Result<String, String> {
     let Some(file) = text.strip_prefix('@') else { return Ok(text.to_owned()) };
-    let read = crate::text::read(file.as_ref());
+    let read = roost_net::text::read(file.as_ref());
     read.map(|text| text.trim().to_owned()).map_err(|err| format!("cannot read {file}: {err}"))
 }
 

@@ -3,11 +3,12 @@
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
 
+use roost_client::client::Error;
+use roost_net::text;
+
 use super::output::{CliError, cell, cells, items, local};
 use super::parse;
 use super::{Context, confirm, explain};
-use crate::client::Error;
-use crate::text;
 
 #[derive(Debug, Subcommand)]
 pub enum PolicyCommand {

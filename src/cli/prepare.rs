@@ -7,15 +7,16 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use roost_cluster::node::{Founder, new_secret};
+use roost_net::clock::Clock;
+use roost_net::tls::{Authority, Subject, check_name};
+use roost_protocols::config::INTERFACES;
+use roost_protocols::interface::About;
+
 use super::args::GlobalArgs;
 use super::cert;
 use super::dev::new_cluster_secret;
 use super::output::{CliError, Output, at, local};
-use crate::clock::Clock;
-use crate::config::INTERFACES;
-use crate::interface::About;
-use crate::node::{Founder, new_secret};
-use crate::tls::{Authority, Subject, check_name};
 
 /// The name of the initial administrator.
 const ADMINISTRATOR: &str = "admin";

@@ -9,6 +9,10 @@ use clap::Args;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
+use roost_client::client::Client;
+use roost_client::client::model::Member;
+use roost_cluster::backup::{Head, Part, Reader};
+
 use super::Context;
 use super::args::GlobalArgs;
 use super::backup::{IdentityArgs, described, each_piece};
@@ -16,9 +20,6 @@ use super::output::{CliError, Output, local};
 use super::parse;
 use super::restore_path;
 use super::signal::interrupted;
-use crate::backup::{Head, Part, Reader};
-use crate::client::Client;
-use crate::client::model::Member;
 
 /// The number of file chunks that may be queued for upload.
 const PIECES_WAITING_MAX: usize = 2;

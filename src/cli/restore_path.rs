@@ -6,6 +6,14 @@ use std::io::{IsTerminal, stdin};
 
 use serde::Serialize;
 
+use roost_client::client::model::{FormerZnode, MultiOp, NotRestored, Payload, Stat, Undo};
+use roost_client::client::{Client, Error, ReadOptions};
+use roost_cluster::backup::Head;
+use roost_core::limits::RESTORED_AT_ONCE_MAX;
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::ZnodePath;
+use roost_protocols::http::acl_out;
+
 use super::Context;
 use super::backup::{IdentityArgs, load};
 use super::confirm::is_confirmed;
@@ -14,13 +22,6 @@ use super::output::{CliError, local};
 use super::restore::RestoreArgs;
 use super::undo::check_complete;
 use super::znode::descend;
-use crate::backup::Head;
-use crate::client::model::{FormerZnode, MultiOp, NotRestored, Payload, Stat, Undo};
-use crate::client::{Client, Error, ReadOptions};
-use crate::http::acl_out;
-use crate::limits::RESTORED_AT_ONCE_MAX;
-use crate::tree::{Tree, Znode};
-use crate::types::ZnodePath;
 
 /// The approximate maximum size of one request, in bytes.
 const REQUEST_BYTES: usize = 1 << 20;

@@ -5,12 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 
 use clap::ArgGroup;
 
+use roost_client::client::model::Registration;
+use roost_client::sdk::ServiceProvider;
+
 use super::args::{RegisterArgs, ServiceCommand};
 use super::output::{CliError, service_table};
 use super::parse;
 use super::{Context, explain, fleet};
-use crate::client::model::Registration;
-use crate::sdk::ServiceProvider;
 
 /// The namespace of a service.
 #[derive(Debug, clap::Args)]

@@ -6,10 +6,11 @@ use clap::Subcommand;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use roost_client::client::{Client, jittered};
+use roost_net::threads::spawn;
+
 use super::output::{CliError, headed};
 use super::{Context, explain, parse};
-use crate::client::{Client, jittered};
-use crate::threads::spawn;
 
 #[derive(Debug, Subcommand)]
 pub enum SessionCommand {

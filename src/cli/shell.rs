@@ -13,11 +13,12 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Editor, Helper};
 use tokio::runtime::Handle;
 
+use roost_client::client::{Client, ReadOptions};
+
 use super::args::{GlobalArgs, Verb};
 use super::output::{CliError, local};
 use super::signal::interrupted;
 use super::{Context, execute_verb};
-use crate::client::{Client, ReadOptions};
 
 /// The longest that completion may block the prompt.
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);

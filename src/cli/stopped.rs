@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 
+use roost_cluster::raft::{Content, inspect_committed, inspect_entry, inspect_snapshot};
+use roost_cluster::storage::{Log, LogRecord, SnapshotStore, look_at_log};
+use roost_core::tree::Tree;
+use roost_core::types::Member;
+
 use super::output::{CliError, local};
-use crate::raft::{Content, inspect_committed, inspect_entry, inspect_snapshot};
-use crate::storage::{Log, LogRecord, SnapshotStore, look_at_log};
-use crate::tree::Tree;
-use crate::types::Member;
 
 /// How many bytes of entries to read from the log at a time.
 const PIECE_BYTES: usize = 4 << 20;
@@ -31,7 +32,7 @@ pub(super) struct EntryPosition {
 /// The data on a stopped node's disk. Reading it changes nothing.
 pub(super) struct Stopped {
     log: Log,
-    /// The node's encoded [`Identity`](crate::node::Identity), if it has ever started.
+    /// The node's encoded [`Identity`](roost_cluster::node::Identity), if it has ever started.
     pub(super) identity: Option<Vec<u8>>,
     /// The last index that the node knew to be committed.
     committed: Option<u64>,

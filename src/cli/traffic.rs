@@ -7,13 +7,14 @@ use std::time::Duration;
 use clap::{ArgGroup, Subcommand};
 use serde_json::{Value, json};
 
+use roost_client::client::Error;
+use roost_client::client::model::Deregistration;
+use roost_core::types::map_of;
+
 use super::output::CliError;
 use super::parse;
 use super::policy::{self, PolicyCommand};
 use super::{Context, confirm, explain, fleet};
-use crate::client::Error;
-use crate::client::model::Deregistration;
-use crate::types::map_of;
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("target").required(true).args(["instance", "session", "ip", "selector"]))]

@@ -1,8 +1,9 @@
 //! `roost undo`: lists recent deletions, and restores one.
 
+use roost_client::client::model::{Deletion, Deletions, NotRestored, Undo, Undone};
+
 use super::output::{CliError, headed, local, time};
 use super::{Context, explain};
-use crate::client::model::{Deletion, Deletions, NotRestored, Undo, Undone};
 
 #[derive(Debug, clap::Args)]
 pub struct UndoArgs {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
+use roost_client::client::model::{ChangeKind, Payload, Snapshot, WatchEvent};
+use roost_client::client::{Error, WatchFilter, WatchKind};
+
 use super::Context;
 use super::output::{CliError, change_line};
 use super::parse;
 use super::signal::interrupted;
-use crate::client::model::{ChangeKind, Payload, Snapshot, WatchEvent};
-use crate::client::{Error, WatchFilter, WatchKind};
 
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
@@ -145,8 +146,9 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
 
 #[cfg(test)]
 mod tests {
+    use roost_client::client::model::WatchEvent;
+
     use super::Shown;
-    use crate::client::model::WatchEvent;
 
     fn event(kind: &str, json: &str) -> WatchEvent {
         match kind {

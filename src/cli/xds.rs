@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 
+use roost_core::types::parse_address;
+use roost_protocols::xds::{ABOUT, Channel, bootstrap};
+
 use super::args::GlobalArgs;
 use super::output::{CliError, Output, at};
-use crate::types::parse_address;
-use crate::xds::{ABOUT, Channel, bootstrap};
 
 #[derive(Debug, Subcommand)]
 pub enum XdsCommand {

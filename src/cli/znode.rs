@@ -4,12 +4,13 @@ use clap::ArgGroup;
 use futures::{StreamExt, stream};
 use serde_json::json;
 
+use roost_client::client::model::{Child, Create, Mode, MultiOp, Stat, Znode};
+use roost_client::client::{Client, Error, ReadOptions};
+
 use super::explain;
 use super::output::{CliError, data_line, local, stat_lines};
 use super::parse;
 use super::{Context, confirm};
-use crate::client::model::{Child, Create, Mode, MultiOp, Stat, Znode};
-use crate::client::{Client, Error, ReadOptions};
 
 /// The limits for one `rm -r` transaction: the number of znodes, and the total size of their paths.
 const BATCH_ZNODES: usize = 1_000;

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::{JoinError, JoinHandle, block_in_place, spawn_blocking};
 
-use crate::threads::spawn;
+use roost_net::threads::spawn;
 
 /// A generator for the simulated duration of each piece of blocking work.
 pub type Durations = Box<dyn FnMut() -> Duration>;

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
-use crate::limits::ADDRESS_SHARE;
+use roost_core::limits::ADDRESS_SHARE;
 
-pub use crate::identity::ClientNetwork;
+pub use roost_core::identity::ClientNetwork;
 
 /// A pool of units of a shared resource. Clones refer to the same pool.
 #[derive(Clone, Debug)]

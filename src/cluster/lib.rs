@@ -1,6 +1,5 @@
-//! A node of roost: its storage, its connections to other nodes, consensus, and the type `Node` that connects them.
-
-pub use roost_net::*;
+//! A node of roost: its storage, its connections to other nodes, consensus, and the type `Node`
+//! that connects them.
 
 pub mod backup;
 pub mod blocking;

@@ -3,9 +3,10 @@
 
 use std::slice;
 
+use roost_core::jute::{OpResult, Ops, PathWatch, ReadOp, Request, Response, WriteOp};
+
 use super::side::{Connection, ZkResult};
 use super::{Result, unexpected};
-use crate::jute::{OpResult, Ops, PathWatch, ReadOp, Request, Response, WriteOp};
 
 const OPS_MAX: usize = 500;
 /// The maximum size of a batch of writes. Servers accept 1 MB per request by default.
@@ -136,8 +137,9 @@ pub(super) fn outcome(response: ZkResult) -> Result<(), i32> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::jute::{PathVersion, SetAcl};
+
     use super::*;
-    use crate::jute::{PathVersion, SetAcl};
 
     #[test]
     fn each_batch_fits_into_one_multi() {

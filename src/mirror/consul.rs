@@ -2,12 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
+use roost_client::client::ConsulClient;
+use roost_core::types::map_of;
+
 use super::registry::{
     CopyChange, Instances, LEASE_S, MARK, MirroredInstance, MirroredName, Registry, RegistryAnswer,
     mark_of,
 };
-use crate::client::ConsulClient;
-use crate::types::map_of;
 
 const PROTOCOL: &str = "consul";
 

@@ -10,6 +10,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use roost_core::types::{CreateMode, ZnodePath, ensure};
+use roost_net::clock::Clock;
+
 use super::files::{self, Contents};
 use super::record::MirrorRecord;
 use super::side::{Connection, Session, Version};
@@ -17,8 +20,6 @@ use super::tally::{Progress, Summary};
 use super::walk::{Depth, Learned, Visit, Walk, WalkRule};
 use super::znode::ZnodeKind;
 use super::{MirrorError, MirrorRoot, Result, Side};
-use crate::clock::Clock;
-use crate::types::{CreateMode, ZnodePath, ensure};
 
 /// The interval between connection attempts, and between checks of another mirror's lock.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
+use roost_core::jute::{Create, Ops, PathVersion, Request, WriteOp};
+use roost_core::types::Code;
+
 use super::batch::{outcome, write};
 use super::known::Copies;
 use super::walk::Walk;
 use super::znode::{Head, ZnodeKind, counter, open};
 use super::{MirrorError, Result, reason};
-use crate::jute::{Create, Ops, PathVersion, Request, WriteOp};
-use crate::types::Code;
 
 /// The name of the temporary child that is created and deleted to advance its parent's counter. It
 /// is never visible, because both happen in one transaction.

@@ -10,13 +10,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
+use roost_client::client::{Error, Servers};
+use roost_core::registry::{EntryRole, Layouts, StoredEntry};
+use roost_core::types::{SessionId, ZnodePath, map_of};
+
 use super::registry::{
     CopyChange, Instances, LEASE_S, MirroredInstance, MirroredName, Registry, RegistryAnswer,
     mark_of,
 };
-use crate::client::{Error, Servers};
-use crate::registry::{EntryRole, Layouts, StoredEntry};
-use crate::types::{SessionId, ZnodePath, map_of};
 
 const PROTOCOL: &str = "etcd";
 

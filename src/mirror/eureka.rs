@@ -2,12 +2,13 @@
 
 use serde_json::{Map, Value, json};
 
+use roost_client::client::{Error, EurekaClient};
+use roost_net::clock::Clock;
+
 use super::registry::{
     CopyChange, Instances, LEASE_S, MARK, MirroredInstance, MirroredName, Registry, RegistryAnswer,
     mark_of,
 };
-use crate::client::{Error, EurekaClient};
-use crate::clock::Clock;
 
 const PROTOCOL: &str = "eureka";
 

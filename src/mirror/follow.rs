@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use roost_core::jute::{EventType, Request, WatcherEvent};
+
 use super::known::Copies;
 use super::place::parent;
 use super::side::Responder;
 use super::walk::{Depth, Pass, Visit, Walk};
 use super::{MirrorError, MirrorRoot, Result, reason, unexpected};
-use crate::jute::{EventType, Request, WatcherEvent};
 
 /// How long to wait for an event before checking that both sides are still reachable.
 const IDLE: Duration = Duration::from_secs(1);
@@ -136,8 +137,9 @@ fn keep_reached(visits: &mut BTreeMap<String, Depth>, known: &Copies) {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::ZnodePath;
+
     use super::*;
-    use crate::types::ZnodePath;
 
     #[test]
     fn changes_to_one_znode_are_coalesced() {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use sha1::{Digest, Sha1};
 
-use crate::types::ensure;
+use roost_core::types::ensure;
 
 /// The number of buckets. A 1 MB bucket holds 125,000 hashes, so this is enough for 32 million
 /// znodes.

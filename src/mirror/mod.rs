@@ -49,7 +49,7 @@ pub use place::MirrorRoot;
 pub use side::Side;
 pub use tally::{Difference, Progress, Summary};
 
-use crate::types::Code;
+use roost_core::types::Code;
 
 /// An error that stops the mirror.
 #[derive(Clone, Debug)]

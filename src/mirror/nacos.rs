@@ -4,12 +4,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use roost_client::client::{Error, Servers};
+use roost_core::types::map_of;
+
 use super::registry::{
     AT_ONCE, CopyChange, Instances, LEASE_S, MARK, MirroredInstance, MirroredName, Registry,
     RegistryAnswer, mark_of,
 };
-use crate::client::{Error, Servers};
-use crate::types::map_of;
 
 const PROTOCOL: &str = "nacos";
 

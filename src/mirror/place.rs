@@ -1,6 +1,6 @@
 //! The root of a mirrored subtree on each side, and the mapping of paths between them.
 
-use crate::types::ZnodePath;
+use roost_core::types::ZnodePath;
 
 /// The top-level znodes that belong to the servers, and are skipped when the root is mirrored.
 const OF_THE_SERVER: [&str; 2] = ["/zookeeper", "/roost"];

@@ -10,12 +10,13 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use roost_core::jute::{Create, PathVersion, Request, SetData, WriteOp};
+use roost_core::types::{Acl, AclId, Code, Data, Perms, ZnodePath};
+
 use super::known::{BUCKETS, Copies};
 use super::side::Connection;
 use super::znode::open;
 use super::{ASK_TARGET, Mirror, MirrorError, MirrorSource, Result, reason, unexpected};
-use crate::jute::{Create, PathVersion, Request, SetData, WriteOp};
-use crate::types::{Acl, AclId, Code, Data, Perms, ZnodePath};
 
 const RECORDS: &str = "/zookeeper/roost-mirror";
 const RUNNING: &str = "running";
@@ -230,8 +231,9 @@ fn create(path: String, data: Option<Data>, acl: Vec<Acl>, flags: i32) -> Reques
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::ZnodePath;
+
     use super::{name, path_of};
-    use crate::types::ZnodePath;
 
     #[test]
     fn record_name_round_trips() {

@@ -10,7 +10,7 @@ use futures::future::LocalBoxFuture;
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::client::Error;
+use roost_client::client::Error;
 
 /// The metadata key that marks a copy. Its value comes from [`mark_of`].
 pub const MARK: &str = "roost-mirror";

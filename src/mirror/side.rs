@@ -8,12 +8,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use roost_client::zk_client::{self, SharedConnection};
+use roost_core::jute::{Auth, ConnectRequest, ConnectResponse, Request, Response};
+use roost_core::types::Data;
+use roost_net::tls::{Connector, Duplex, TlsFiles};
+
 use super::files::Contents;
 use super::{MirrorError, Result, reason};
-use crate::jute::{Auth, ConnectRequest, ConnectResponse, Request, Response};
-use crate::tls::{Connector, Duplex, TlsFiles};
-use crate::types::Data;
-use crate::zk_client::{self, SharedConnection};
 
 /// The session timeout that a mirror requests. After a crash, the next mirror has to wait this long
 /// for the lock.

@@ -1,12 +1,13 @@
 //! Batched reads of znodes, from either side.
 
+use roost_core::jute::{AddWatch, PathWatch, ReadOp, Request, Response};
+use roost_core::types::{Code, Data};
+
 use super::batch::read_data;
 use super::services::stored_at;
 use super::side::{Connection, Version, ZkResult};
 use super::znode::{Head, ZnodeKind};
 use super::{MirrorError, Result, reason, unexpected};
-use crate::jute::{AddWatch, PathWatch, ReadOp, Request, Response};
-use crate::types::{Code, Data};
 
 /// The result of reading one path: the value, `None` if the znode does not exist, or an error code.
 pub(super) type AtPath<T> = Result<Option<T>, i32>;

@@ -6,6 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use roost_core::jute::{Request, SetAcl, SetData, WriteOp};
+use roost_core::types::{Code, CreateMode, Data};
+
 use super::batch::{size, write};
 use super::place::parent;
 use super::record::MirrorRecord;
@@ -14,8 +17,6 @@ use super::tally::Summary;
 use super::tree::some_of;
 use super::znode::{Head, TargetAcl, ZnodeKind, create, has_rules, open, rules};
 use super::{ASK_SOURCE, ASK_TARGET, Mirror, MirrorRoot, Result, reason};
-use crate::jute::{Request, SetAcl, SetData, WriteOp};
-use crate::types::{Code, CreateMode, Data};
 
 /// The maximum number of znodes compared in one batch.
 const AT_ONCE_MAX: usize = 1_000;

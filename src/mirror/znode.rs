@@ -1,7 +1,7 @@
 //! The znode metadata that a mirror compares and copies.
 
-use crate::jute::{Create, CreateTtl, Request, WriteOp};
-use crate::types::{Acl, Data, Perms, Stat};
+use roost_core::jute::{Create, CreateTtl, Request, WriteOp};
+use roost_core::types::{Acl, Data, Perms, Stat};
 
 /// The kind of a znode, which determines its lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,8 +120,9 @@ pub(super) fn create(path: String, data: Option<Data>, acl: Vec<Acl>, kind: Znod
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::AclId;
+
     use super::*;
-    use crate::types::AclId;
 
     fn rule(scheme: &str, id: &str) -> Acl {
         Acl { perms: Perms::READ, id: AclId::new(scheme, id) }

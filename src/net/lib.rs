@@ -1,10 +1,8 @@
-//! Connections of roost: its clocks and threads, TLS, probes of programs, and the client of the HTTP interface with the SDK above it.
+//! Building blocks for network services: TLS, health probes, overload protection, clocks and
+//! threads.
 //!
-//! Nodes turn on the feature `server`; programs that only use the SDK do without.
+//! A node enables the `server` feature. Applications that only use the SDK do not need it.
 
-pub use roost_core::*;
-
-pub mod client;
 #[cfg(feature = "server")]
 pub mod clock;
 #[cfg(feature = "server")]
@@ -16,8 +14,6 @@ pub mod panics;
 pub mod probe;
 #[cfg(feature = "server")]
 pub mod process;
-pub mod sdk;
 pub mod text;
 pub mod threads;
 pub mod tls;
-pub mod zk_client;

@@ -25,9 +25,9 @@ use futures::future::BoxFuture;
 use tokio::net::UdpSocket;
 use tokio_util::sync::CancellationToken;
 
-use crate::node::{Gauge, Node};
-use crate::tls::{Listener, TlsMode};
-use crate::types::AclId;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::types::AclId;
+use roost_net::tls::{Listener, TlsMode};
 
 /// Static information about a protocol.
 #[derive(Clone, Copy, Debug)]

@@ -1,13 +1,12 @@
 //! The interfaces of roost for its clients, which do not depend on each other.
 
-/// Passes all interfaces for clients of other registries to a macro: the folder of each, and its page in `docs/`.
+/// Passes all interfaces for clients of other registries to a macro: the folder of each, and its
+/// page in `docs/`.
 macro_rules! with_interfaces {
     ($macro:ident) => {
         $macro! { zk "ZOOKEEPER" eureka "EUREKA" consul "CONSUL" nacos "NACOS" xds "XDS" etcd "ETCD" dns "DNS" }
     };
 }
-
-pub use roost_cluster::*;
 
 pub mod config;
 pub mod consul;

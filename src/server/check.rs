@@ -10,14 +10,15 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::{AccessFlags, access};
 
+use roost_cluster::file_access;
+use roost_core::types::Member;
+use roost_net::tls::{self, TlsMode};
+use roost_protocols::config::Config;
+use roost_protocols::interface::Socket;
+
 use super::filter;
 use super::options::tls_files;
 use super::{MEMBER, hosts_of};
-use crate::config::Config;
-use crate::file_access;
-use crate::interface::Socket;
-use crate::tls::{self, TlsMode};
-use crate::types::Member;
 
 /// Checks the configuration file at `path`, and the files and ports that it refers to. Returns a
 /// one-line summary, or one line per problem.
@@ -132,9 +133,10 @@ fn check_directory(dir: &Path) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use roost_net::clock::Clock;
+    use roost_net::tls::{Authority, Subject};
+
     use super::*;
-    use crate::clock::Clock;
-    use crate::tls::{Authority, Subject};
 
     #[test]
     fn certificate_must_cover_the_advertised_hosts() {

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use tracing::Metadata;
 use tracing_subscriber::filter::{FilterFn, LevelFilter, ParseError, Targets, filter_fn};
 
-use crate::config::LogConfig;
-use crate::raft;
+use roost_cluster::raft;
+use roost_protocols::config::LogConfig;
 
 /// Builds the filter from `RUST_LOG` if that is set and valid, and otherwise from `config`. Fails
 /// if the configured filter is invalid.

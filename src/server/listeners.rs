@@ -6,14 +6,15 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::Node;
+use roost_core::limits::BACKLOG_MAX;
+use roost_net::threads::spawn;
+use roost_net::tls::{Listener, Port, Tls};
+use roost_protocols::config::Config;
+use roost_protocols::http::HttpExtras;
+use roost_protocols::interface::{Common, Configured, Opening, Socket, Sockets};
+
 use super::Serving;
-use crate::config::Config;
-use crate::http::HttpExtras;
-use crate::interface::{Common, Configured, Opening, Socket, Sockets};
-use crate::limits::BACKLOG_MAX;
-use crate::node::Node;
-use crate::threads::spawn;
-use crate::tls::{Listener, Port, Tls};
 
 /// Binds the sockets of every protocol that `config` enables. `hosts` are the host names that
 /// browsers may use to reach them.

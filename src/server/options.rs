@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use rand::RngCore;
 
+use roost_cluster::node::{AuditFile, NodeOptions, Surroundings};
+use roost_cluster::peer::{Acceptor, Net, Secret};
+use roost_cluster::raft;
+use roost_net::clock::Clock;
+use roost_net::probe::{NetNodeFinder, NetProber, Prober};
+use roost_net::tls::{Files, TlsFiles};
+use roost_protocols::config::{ClusterConfig, Config, ProbeConfig, TlsConfig};
+
 use super::settings;
-use crate::clock::Clock;
-use crate::config::{ClusterConfig, Config, ProbeConfig, TlsConfig};
-use crate::node::{AuditFile, NodeOptions, Surroundings};
-use crate::peer::{Acceptor, Net, Secret};
-use crate::probe::{NetNodeFinder, NetProber, Prober};
-use crate::raft;
-use crate::tls::{Files, TlsFiles};
 
 /// Returns the node's TLS settings, or `None` if no certificate is configured.
 pub(super) fn tls_files(config: &Config) -> Option<Files> {

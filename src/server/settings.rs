@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::Config;
-use crate::identity::SuperDigest;
-use crate::interface::About;
-use crate::types::map_of;
-use crate::values;
+use roost_core::identity::SuperDigest;
+use roost_core::types::map_of;
+use roost_core::values;
+use roost_protocols::config::Config;
+use roost_protocols::interface::About;
 
 /// Returns the shared settings by configuration key. Secrets are redacted or replaced by a
 /// fingerprint.
 pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
     let Config { raft, sessions, znodes, cluster, access, .. } = config;
-    let mode = |mode: crate::tls::TlsMode| format!("{mode:?}").to_ascii_lowercase();
+    let mode = |mode: roost_net::tls::TlsMode| format!("{mode:?}").to_ascii_lowercase();
     let superuser = |digest: &SuperDigest| format!("set ({})", digest.fingerprint(&cluster.secret));
     let mut settings = vec![
         ("raft.heartbeat_ms", raft.heartbeat_ms.to_string()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::tls::Tls;
+use roost_net::tls::Tls;
 
 /// Waits for a request to shut down, and returns its cause.
 pub(super) async fn told_to_stop(stop_on_stdin_eof: bool, tls: Option<Arc<Tls>>) -> &'static str {

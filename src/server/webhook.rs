@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::client::{Servers, TlsFiles};
-use crate::http::Messenger;
+use roost_client::client::{Servers, TlsFiles};
+use roost_protocols::http::Messenger;
 
 /// The timeout for one webhook request. Until it completes, only notifications that were started
 /// together with it are sent.

@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use roost_client::client::Probe;
+
 use super::shell;
-use crate::client::Probe;
 
 /// The maximum number of recent checks that a threshold can cover.
 const WINDOW_MAX: usize = 100;

@@ -3,7 +3,7 @@
 //!
 //! `run` keeps a command registered while it runs and, if there is a health check, while that check
 //! passes. `render` writes a file from a template and runs a command when a service's instances
-//! change. Both are built on the [`sdk`](crate::sdk).
+//! change. Both are built on the [`sdk`](roost_client::sdk).
 //!
 //! Rules:
 //!
@@ -23,11 +23,12 @@ pub(super) mod run;
 mod shell;
 mod template;
 
+use roost_client::client::Error;
+use roost_client::sdk::Registry;
+
 use super::args::GlobalArgs;
 use super::service::NamespaceArgs;
 use super::warn_of_secret;
-use crate::client::Error;
-use crate::sdk::Registry;
 
 /// Builds a registry client for the cluster and namespace given on the command line.
 fn registry(namespace_args: &NamespaceArgs, global: &GlobalArgs) -> Result<Registry, Error> {

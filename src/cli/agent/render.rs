@@ -14,16 +14,17 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_client::client::Error;
+use roost_client::sdk::{LookupError, Registry, Subscription, SubscriptionOptions};
+use roost_net::text;
+use roost_net::threads::spawn;
+
 use super::super::args::GlobalArgs;
 use super::super::output::{CliError, directory, local};
 use super::super::signal;
 use super::args::RenderArgs;
 use super::template::{self, Lookup, ServiceNames};
 use super::{registry, shell};
-use crate::client::Error;
-use crate::sdk::{LookupError, Registry, Subscription, SubscriptionOptions};
-use crate::text;
-use crate::threads::spawn;
 
 /// The timeout for the `--exec` command. The next update waits for that command to finish.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(60);

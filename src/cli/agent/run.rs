@@ -19,15 +19,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
+use roost_client::client::{Error, encode_element};
+use roost_client::sdk::{
+    Registrar, RegistrarOptions, RegistrationState, Registry, ServiceProvider, SessionStore,
+};
+use roost_net::threads::spawn;
+
 use super::super::args::GlobalArgs;
 use super::super::output::{CliError, local};
 use super::args::RunArgs;
 use super::{check, registry};
-use crate::client::{Error, encode_element};
-use crate::sdk::{
-    Registrar, RegistrarOptions, RegistrationState, Registry, ServiceProvider, SessionStore,
-};
-use crate::threads::spawn;
 
 /// The longest that a termination signal is delayed while the command is being deregistered.
 const LEAVE_PATIENCE: Duration = Duration::from_secs(1);

@@ -5,8 +5,9 @@ use minijinja::value::{Enumerator, Object, Value};
 use minijinja::{Environment, UndefinedBehavior, context};
 use parking_lot::Mutex;
 
+use roost_client::sdk::Instance;
+
 use super::lines::without_tag_lines;
-use crate::sdk::Instance;
 
 /// Looks up the instances of a service. Returns `None` if they are not known yet.
 pub(super) type Lookup = Arc<dyn Fn(&str) -> Option<Vec<Arc<Instance>>> + Send + Sync>;

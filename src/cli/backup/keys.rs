@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::json;
 
+use roost_cluster::backup::age::{Identity, MAGIC, Recipient};
+use roost_core::types::ensure;
+use roost_net::clock::Clock;
+
 use super::is_standard;
-use crate::backup::age::{Identity, MAGIC, Recipient};
 use crate::cli::cert;
 use crate::cli::output::{CliError, Output, local, time};
-use crate::clock::Clock;
-use crate::types::ensure;
 
 /// The most bytes that are read from a key file.
 const KEY_FILE_BYTES_MAX: u64 = 1 << 20;

@@ -12,16 +12,17 @@ use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
+use roost_client::client::Client;
+use roost_client::client::model::RecordBackup;
+use roost_cluster::backup::{Head, LogEnd, Part, Reader, Writer};
+use roost_cluster::node::Identity;
+use roost_cluster::raft::{Content, apply_txn, read_batch};
+use roost_core::tree::Tree;
+
 use super::args::GlobalArgs;
 use super::output::{CliError, Output, local, time};
 use super::signal::interrupted;
 use super::stopped::{EntryPosition, Stopped};
-use crate::backup::{Head, LogEnd, Part, Reader, Writer};
-use crate::client::Client;
-use crate::client::model::RecordBackup;
-use crate::node::Identity;
-use crate::raft::{Content, apply_txn, read_batch};
-use crate::tree::Tree;
 
 pub(super) use keys::IdentityArgs;
 pub(super) use source::{each_piece, load};

@@ -2,12 +2,13 @@ use std::fs::{self, File};
 use std::io::{self, Cursor, ErrorKind, Read};
 use std::path::Path;
 
+use roost_cluster::backup::age::{ARMOR, Decryptor, MAGIC};
+use roost_cluster::backup::{Head, Restorer};
+use roost_core::tree::Tree;
+
 use super::keys::IdentityArgs;
 use super::{is_standard, progress};
-use crate::backup::age::{ARMOR, Decryptor, MAGIC};
-use crate::backup::{Head, Restorer};
 use crate::cli::output::{CliError, local};
-use crate::tree::Tree;
 
 /// How many bytes to read from the file at a time.
 const PIECE_BYTES: usize = 1 << 20;

@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use indicatif::HumanBytes;
 use tempfile::NamedTempFile;
 
+use roost_cluster::backup::age::{self, Encryptor, Recipient};
+use roost_cluster::backup::{self, Head};
+
 use super::is_standard;
-use crate::backup::age::{self, Encryptor, Recipient};
-use crate::backup::{self, Head};
 use crate::cli::output::{CliError, directory, local};
 
 /// The destination of a backup: stdout, or a temporary file next to the final one.

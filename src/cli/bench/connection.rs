@@ -5,8 +5,8 @@ use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderValue};
 use tokio::net::TcpStream;
 
-use crate::client::Refusal;
-use crate::tls::{Connector, Duplex};
+use roost_client::client::Refusal;
+use roost_net::tls::{Connector, Duplex};
 
 /// An endpoint, with its TLS connector and request headers.
 #[derive(Clone, Debug)]

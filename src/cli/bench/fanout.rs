@@ -7,13 +7,14 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use roost_client::client::model::WatchEvent;
+use roost_client::client::{Watch, WatchFilter, WatchKind};
+use roost_net::threads::boxed;
+
 use super::args::FanoutArgs;
 use super::field::Field;
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, local};
-use crate::client::model::WatchEvent;
-use crate::client::{Watch, WatchFilter, WatchKind};
-use crate::threads::boxed;
 
 /// The timeout for one change to reach all subscribers.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,10 +1,11 @@
 use futures::{StreamExt, stream};
 use rand::Rng;
 
+use roost_client::client::Client;
+use roost_client::client::model::{Create, Mode, MultiOp, Payload};
+
 use crate::cli::output::CliError;
 use crate::cli::znode::remove_subtree;
-use crate::client::Client;
-use crate::client::model::{Create, Mode, MultiOp, Payload};
 
 const ROOT: &str = "/bench";
 /// The maximum number of operations per multi request during setup.

@@ -9,11 +9,12 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep, sleep_until};
 
+use roost_client::client::{Client, ReadOptions, jittered};
+
 use super::args::{LoadArgs, PausesArgs};
 use super::field::Field;
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, items};
-use crate::client::{Client, ReadOptions, jittered};
 
 /// The delay between requests of a client that only measures latency.
 const PROBE_INTERVAL: Duration = Duration::from_millis(2);

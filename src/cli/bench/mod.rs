@@ -26,6 +26,10 @@ mod storm;
 use hyper::header::HeaderValue;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
+use roost_client::client::{Client, Credentials, ReadOptions};
+use roost_net::process;
+use roost_net::tls::Connector;
+
 use self::args::{BenchArgs, BenchLoad};
 use self::connection::BenchHost;
 use self::field::Field;
@@ -33,9 +37,6 @@ use self::report::Report;
 use super::args::GlobalArgs;
 use super::output::{CliError, Output};
 use super::signal::interrupted;
-use crate::client::{Client, Credentials, ReadOptions};
-use crate::process;
-use crate::tls::Connector;
 
 pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), CliError> {
     // Each client needs its own connection. If the limit cannot be raised, the report shows the

@@ -28,16 +28,17 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use roost_client::zk_client::Connection;
+use roost_core::jute::{self, Auth, ConnectRequest, ConnectResponse, Create, WriteOp};
+use roost_core::types::{Code, Data};
+use roost_net::probe::{HttpConnection, whole};
+use roost_net::threads::spawn;
+use roost_net::tls::Duplex;
+
 use super::args::{Protocol, ReconnectArgs};
 use super::connection::{self, BenchHost};
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::{CliError, local};
-use crate::jute::{self, Auth, ConnectRequest, ConnectResponse, Create, WriteOp};
-use crate::probe::{HttpConnection, whole};
-use crate::threads::spawn;
-use crate::tls::Duplex;
-use crate::types::{Code, Data};
-use crate::zk_client::Connection;
 
 /// How long the clients stay connected before their connections are dropped.
 const REST: Duration = Duration::from_secs(2);

@@ -7,13 +7,14 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use roost_client::client::model::{Create, Mode};
+use roost_client::client::{Client, Error, jittered};
+use roost_net::threads::boxed;
+
 use super::args::StormArgs;
 use super::field::Field;
 use super::report::{Report, Tally, cpu_time};
 use crate::cli::output::CliError;
-use crate::client::model::{Create, Mode};
-use crate::client::{Client, Error, jittered};
-use crate::threads::boxed;
 
 /// The number of attempts for one request before its session is abandoned.
 const ATTEMPTS_MAX: u32 = 60;
@@ -171,11 +172,12 @@ mod tests {
     use parking_lot::Mutex;
     use serde_json::json;
 
+    use roost_client::client::Client;
+    use roost_client::client::model::Stat;
+
     use super::run;
     use crate::cli::bench::args::StormArgs;
     use crate::cli::bench::field::Field;
-    use crate::client::Client;
-    use crate::client::model::Stat;
 
     /// The number of requests received, and the requests that were executed.
     type Calls = Arc<Mutex<(u32, Vec<String>)>>;

@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use roost_protocols::config::INTERFACES;
+
 use super::{PEER_PORT_OFFSET, ports};
-use crate::config::INTERFACES;
 
 /// Returns the help text for `--base-port`.
 fn about_ports() -> String {

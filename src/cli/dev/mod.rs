@@ -25,15 +25,16 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use args::DevArgs;
 use secure::DevLogin;
 
+use roost_client::client::model::{Member, NewAddresses};
+use roost_client::client::{Client, jittered};
+use roost_cluster::file_access;
+use roost_net::threads::boxed;
+use roost_protocols::config::{Config, INTERFACES};
+use roost_protocols::interface::About;
+
 use super::args::GlobalArgs;
 use super::output::{CliError, at, local};
 use super::signal::interrupted;
-use crate::client::model::{Member, NewAddresses};
-use crate::client::{Client, jittered};
-use crate::config::{Config, INTERFACES};
-use crate::file_access;
-use crate::interface::About;
-use crate::threads::boxed;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -357,7 +358,7 @@ async fn initialize(nodes: &[DevNode]) -> Result<(), CliError> {
     // unreachable.
     for node in nodes {
         let probe = node.probe()?;
-        while matches!(probe.digest().await, Err(crate::client::Error::Unreachable(_))) {
+        while matches!(probe.digest().await, Err(roost_client::client::Error::Unreachable(_))) {
             sleep(POLL_INTERVAL).await;
         }
     }

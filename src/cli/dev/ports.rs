@@ -2,9 +2,10 @@
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 
+use roost_protocols::interface::Socket;
+
 use super::{DevNode, LOCAL, PEER_PORT_OFFSET};
 use crate::cli::output::{CliError, local};
-use crate::interface::Socket;
 
 /// The first port of a cluster, if it is free. This is also the clients' default port.
 pub(super) const BASE: u16 = 8_081;
@@ -66,9 +67,10 @@ fn is_free(socket: Socket, address: SocketAddr) -> bool {
 mod tests {
     use std::net::TcpListener;
 
+    use roost_protocols::config::{Config, INTERFACES};
+
     use super::super::{prepare, tests::args};
     use super::{BASE, check, free_base};
-    use crate::config::{Config, INTERFACES};
 
     #[test]
     fn only_the_http_and_peer_ports_are_required() {

@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use roost_client::client::{Client, Credentials, TlsFiles};
+use roost_cluster::node::Founder;
+use roost_net::clock::Clock;
+use roost_net::tls::{Authority, Subject};
+
 use crate::cli::cert;
 use crate::cli::output::{CliError, at, local};
-use crate::client::{Client, Credentials, TlsFiles};
-use crate::clock::Clock;
-use crate::node::Founder;
-use crate::tls::{Authority, Subject};
 
 /// The name of the administrator.
 const ADMINISTRATOR: &str = "admin";

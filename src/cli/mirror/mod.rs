@@ -11,14 +11,18 @@ use clap::{ArgGroup, Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
+use roost_client::client::{self, ConsulClient, EurekaClient, Servers};
+use roost_core::tree::Lifetime;
+use roost_core::types::{CreateMode, ZnodePath};
+use roost_net::clock::Clock;
+use roost_net::text;
+
 use super::args::GlobalArgs;
 use super::backup::{IdentityArgs, load};
 use super::output::{CliError, Output, local};
 use super::parse;
 use super::signal::interrupted;
 use super::warn_of_secret;
-use crate::client::{self, ConsulClient, EurekaClient, Servers};
-use crate::clock::Clock;
 use crate::mirror::etcd::Etcd;
 use crate::mirror::nacos::Nacos;
 use crate::mirror::registry::Registry;
@@ -26,9 +30,6 @@ use crate::mirror::{
     self, Existing, Lifetimes, Mirror, MirrorError, MirrorRoot, MirrorSource, Progress, Side,
     Summary, Task,
 };
-use crate::text;
-use crate::tree::Lifetime;
-use crate::types::{CreateMode, ZnodePath};
 
 /// How often the progress display is updated.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);

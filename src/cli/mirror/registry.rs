@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures::StreamExt;
 use serde_json::{Value, json};
 
+use roost_client::client::Error;
+use roost_net::clock::Clock;
+
 use crate::cli::output::{CliError, Output};
 use crate::cli::signal::interrupted;
-use crate::client::Error;
-use crate::clock::Clock;
 use crate::mirror::registry::{
     AT_ONCE, CopyChange, Doubt, Instances, LEASE_S, MirroredName, Plan, Registry,
 };

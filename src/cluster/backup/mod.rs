@@ -8,7 +8,7 @@
 //! | kind | content |
 //! |---|---|
 //! | 1 | [`Head`] as JSON; the first part |
-//! | 2 | the number of znodes written so far, as a little-endian u64, and the next chunk of a [snapshot](crate::tree::SnapshotWriter), compressed with LZ4 |
+//! | 2 | the number of znodes written so far, as a little-endian u64, and the next chunk of a [snapshot](roost_core::tree::SnapshotWriter), compressed with LZ4 |
 //! | 3 | empty; the last part |
 //!
 //! This module converts between a tree and these bytes. It does no I/O.
@@ -19,8 +19,8 @@ mod write;
 
 use serde::{Deserialize, Serialize};
 
-use crate::tree::Tree;
-use crate::types::Member;
+use roost_core::tree::Tree;
+use roost_core::types::Member;
 
 pub use read::{Part, Reader, Restorer};
 pub use write::Writer;

@@ -1,7 +1,8 @@
+use roost_core::limits::{BACKUP_PART_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
+use roost_core::tree::{Loader, Tree};
+use roost_core::types::ensure;
+
 use super::{DATA, END, FORMAT, HEAD, Head, MAGIC, age};
-use crate::limits::{BACKUP_PART_BYTES_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
-use crate::tree::{Loader, Tree};
-use crate::types::ensure;
 
 /// The size of a part's prefix, which holds its kind and length.
 const PREFIX_BYTES: usize = 5;

@@ -1,6 +1,7 @@
+use roost_core::tree::Tree;
+use roost_core::types::{CreateMode, Data, Op, SessionId, Txn, TxnTime, ZnodePath};
+
 use super::{Head, LogEnd, Part, Reader, Restorer, Writer};
-use crate::tree::Tree;
-use crate::types::{CreateMode, Data, Op, SessionId, Txn, TxnTime, ZnodePath};
 
 /// Builds a state with a session, and with more znodes than fit into one part.
 fn tree() -> Tree {

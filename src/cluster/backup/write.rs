@@ -1,5 +1,6 @@
+use roost_core::tree::{SnapshotWriter, Tree};
+
 use super::{DATA, END, FORMAT, HEAD, Head, MAGIC};
-use crate::tree::{SnapshotWriter, Tree};
 
 /// Produces a backup incrementally.
 pub struct Writer {

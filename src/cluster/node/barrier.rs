@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use roost_core::limits::READ_WAITERS_MAX;
+use roost_core::types::Error;
+
 use super::{Inner, Node};
-use crate::limits::READ_WAITERS_MAX;
 use crate::peer::CallKind;
-use crate::types::Error;
 
 /// The maximum number of concurrent rounds. A new round can start while earlier ones are waiting on
 /// the network.

@@ -14,16 +14,17 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use roost_core::limits::{CLOCK_UNWRITTEN_MS_MAX, REAPS_PER_TICK_MAX};
+use roost_core::session::{Decision, ExpiryGate, Observation};
+use roost_core::tree::Quota;
+use roost_core::types::{MemberStatus, Op, ZnodePath};
+
 use super::Node;
 use super::access::founder;
 use super::instances::overrides::drain;
 use super::sessions::{expiry, protection};
 use super::writing::propose::{leading_term, propose, propose_as_super};
-use crate::limits::{CLOCK_UNWRITTEN_MS_MAX, REAPS_PER_TICK_MAX};
 use crate::raft::Consensus;
-use crate::session::{Decision, ExpiryGate, Observation};
-use crate::tree::Quota;
-use crate::types::{MemberStatus, Op, ZnodePath};
 
 /// How often the leader checks suspect sessions, in milliseconds.
 const SUSPECTS_INTERVAL_MS: u64 = 500;
@@ -159,8 +160,9 @@ fn report_quotas(node: &Node, reported: &mut BTreeSet<ZnodePath>) {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Member, MemberStatus};
+
     use super::lines;
-    use crate::types::{Member, MemberStatus};
 
     fn member(node: u64, zk_addr: Option<&str>, voter: bool) -> MemberStatus {
         let member = Member {

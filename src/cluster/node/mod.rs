@@ -57,16 +57,14 @@ use peers::Peers;
 use sessions::SessionsState;
 use watching::subscription::SubscriptionBudget;
 
+use roost_core::limits::PARENT_PATH_BYTES_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Zxid};
+
 use crate::blocking;
-use crate::limits::PARENT_PATH_BYTES_MAX;
 use crate::raft::{Consensus, Leadership, Snapshots};
 use crate::storage::WalHandle;
-use crate::tree::Tree;
-use crate::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Zxid};
 
-pub use crate::tree::PRINT_MARK;
-/// A client request, from any protocol. The node fills in its origin.
-pub use crate::types::Txn as Request;
 pub use access::admit::reach_of;
 pub use access::anonymous_clients::{
     AccessChange, AllAnonymousClients, AnonymousClient, ClientStream,
@@ -92,6 +90,9 @@ pub use journal::totals::{MinuteTotals, TotalsByMinute};
 pub use monitoring::checkup::Surroundings;
 pub use monitoring::gauges::Measures;
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
+pub use roost_core::tree::PRINT_MARK;
+/// A client request, from any protocol. The node fills in its origin.
+pub use roost_core::types::Txn as Request;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
 pub use sessions::shares::AnswerMemory;

@@ -13,12 +13,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::types::{Error, NodeId, parse_address};
+
 use super::Node;
-use crate::codec;
-use crate::limits::PEER_PAYLOAD_BYTES_MAX;
 use crate::peer::{CallKind, IdentityCheck, Net, NodeIdentity, Peer, PeerError};
 use crate::raft::Consensus;
-use crate::types::{Error, NodeId, parse_address};
 
 /// How long to wait for a response from the leader.
 const ASK_PATIENCE: Duration = Duration::from_secs(1);

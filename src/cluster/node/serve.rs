@@ -7,6 +7,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::types::SessionId;
+
 use super::Node;
 use super::cluster::{BELONGS_NOWHERE, claim, level, members};
 use super::journal::deletions;
@@ -14,11 +18,8 @@ use super::monitoring::checkup;
 use super::sessions::{expiry, liveness, protection};
 use super::writing::batcher::Chunk;
 use super::writing::forward;
-use crate::codec;
-use crate::limits::PEER_PAYLOAD_BYTES_MAX;
 use crate::peer::{CallKind, Handler, Hello, StreamReceiver, StreamSender};
 use crate::raft;
-use crate::types::SessionId;
 
 /// Routes each call or stream from a peer to the part of the node that handles it.
 pub(super) struct Dispatch {

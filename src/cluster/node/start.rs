@@ -14,6 +14,16 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use roost_core::codec;
+use roost_core::identity::SuperDigest;
+use roost_core::limits::LANE_CHUNKS_MAX;
+use roost_core::session::ExpiryQueue;
+use roost_core::tree::Tree;
+use roost_core::types::{NodeId, Requirement};
+use roost_core::watch::{Bounds, Pacer};
+use roost_net::clock::Clock;
+use roost_net::probe::{NodeFinder, Prober};
+
 use super::access::AccessState;
 use super::access::founder::Founder;
 use super::apply::applier::Applier;
@@ -34,20 +44,11 @@ use super::writing::batcher;
 use super::writing::forward;
 use super::{Inner, Node, barrier, housekeeping};
 use crate::blocking;
-use crate::clock::Clock;
-use crate::codec;
-use crate::identity::SuperDigest;
-use crate::limits::LANE_CHUNKS_MAX;
 use crate::peer::{self, Acceptor, Net};
-use crate::probe::{NodeFinder, Prober};
 use crate::raft::{self, Consensus, Dial, LogStore, Snapshots, StateMachine};
-use crate::session::ExpiryQueue;
 use crate::storage::{
     self, Disk, Log, LogFiles, LogRecord, SnapshotStore, WalHandle, Write, spawn_writer,
 };
-use crate::tree::Tree;
-use crate::types::{NodeId, Requirement};
-use crate::watch::{Bounds, Pacer};
 
 /// The delay before a failed snapshot is retried, in milliseconds. Retrying is cheap while the disk
 /// is full.

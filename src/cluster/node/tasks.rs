@@ -4,8 +4,9 @@ use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
 
+use roost_net::threads::{BoxedTask, boxed};
+
 use super::Node;
-use crate::threads::{BoxedTask, boxed};
 
 impl Node {
     /// Wraps a task that the node cannot run without. If the task exits before the node stops,

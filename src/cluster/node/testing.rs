@@ -6,22 +6,23 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use roost_core::identity::{SuperDigest, superuser};
+use roost_core::limits::{CONTAINER_EMPTY_MS, SESSIONS_MAX};
+use roost_core::tree::Tree;
+use roost_core::types::{
+    CreateMode, Data, Member, NodeId, Op, Outcome, Reply, SessionId, Txn, TxnTime, ZnodePath,
+};
+use roost_core::watch::Bounds;
+use roost_net::clock::Clock;
+use roost_net::probe::Prober;
+
 use super::apply::outbox::Waiter;
 use super::{Node, NodeOptions, Request, Storage};
-use crate::clock::Clock;
-use crate::identity::{SuperDigest, superuser};
-use crate::limits::{CONTAINER_EMPTY_MS, SESSIONS_MAX};
 use crate::peer::{MemoryLinks, Net, Secret};
-use crate::probe::Prober;
 use crate::raft;
 use crate::storage::{
     self, Disk, Log, MemoryDisk, MemoryDisks, SnapshotStore, WalHandle, spawn_writer,
 };
-use crate::tree::Tree;
-use crate::types::{
-    CreateMode, Data, Member, NodeId, Op, Outcome, Reply, SessionId, Txn, TxnTime, ZnodePath,
-};
-use crate::watch::Bounds;
 
 impl Node {
     /// Starts node 1 in memory, without a cluster.

@@ -4,8 +4,9 @@
 //! rate of its own monotonic clock, so it never goes backwards and is unaffected by wall-clock
 //! jumps. The cluster clock determines when TTL znodes and empty containers are deleted.
 
+use roost_core::types::TxnTime;
+
 use super::Node;
-use crate::types::TxnTime;
 
 /// A pair of readings of the cluster clock and the local monotonic clock, from which the cluster
 /// time is extrapolated during `term`.

@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use crate::limits::{
+use roost_core::limits::{
     PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX,
 };
-use crate::threads::boxed;
-use crate::types::{NodeId, opaque};
+use roost_core::types::{NodeId, opaque};
+use roost_net::threads::boxed;
 
 use super::frame::FrameReader;
 use super::handshake::{NodeIdentity, Opened, call_out};

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 
-use crate::limits::PEER_SILENCE_MS_MAX;
+use roost_core::limits::PEER_SILENCE_MS_MAX;
 
 pub(super) const FRAME_HEADER_BYTES: usize = 8;
 /// The most memory that is reserved for bytes that have not arrived yet.

@@ -29,10 +29,10 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::timeout;
 
-use crate::codec;
-use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_HANDSHAKE_BYTES_MAX, PEER_HANDSHAKE_MS_MAX};
-use crate::tls::Duplex;
-use crate::types::NodeId;
+use roost_core::codec;
+use roost_core::limits::{PEER_FRAME_BYTES_MAX, PEER_HANDSHAKE_BYTES_MAX, PEER_HANDSHAKE_MS_MAX};
+use roost_core::types::NodeId;
+use roost_net::tls::Duplex;
 
 use super::frame::FrameReader;
 use super::message::{CallKind, PeerError, one_line};

@@ -5,8 +5,8 @@ use std::fmt;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::limits::{PEER_PAYLOAD_BYTES_MAX, PEER_REASON_CHARS_MAX};
-use crate::types::table;
+use roost_core::limits::{PEER_PAYLOAD_BYTES_MAX, PEER_REASON_CHARS_MAX};
+use roost_core::types::table;
 
 table! {
     /// The kind of a call or a stream.

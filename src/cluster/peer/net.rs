@@ -13,10 +13,11 @@ use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use roost_core::limits::{PEER_CONNECT_MS_MAX, PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS_MAX};
+use roost_net::process::Holder;
+use roost_net::tls::{Duplex, Port, Tls, TlsMode};
+
 use crate::fair_limit::{ClientNetwork, FairLimit};
-use crate::limits::{PEER_CONNECT_MS_MAX, PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS_MAX};
-use crate::process::Holder;
-use crate::tls::{Duplex, Port, Tls, TlsMode};
 
 /// How long to keep using plaintext with a node after a failed TLS handshake, before trying TLS
 /// again.
@@ -216,9 +217,10 @@ mod tests {
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+    use roost_net::clock::Clock;
+    use roost_net::tls::{Authority, Files, Subject};
+
     use super::*;
-    use crate::clock::Clock;
-    use crate::tls::{Authority, Files, Subject};
 
     /// Returns a TLS configuration with a certificate for `host`, issued by the CA in `dir`.
     /// Creates the CA if necessary.

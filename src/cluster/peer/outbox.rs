@@ -10,7 +10,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use crate::limits::{PEER_PING_MS, PEER_QUEUE_BYTES_MAX};
+use roost_core::limits::{PEER_PING_MS, PEER_QUEUE_BYTES_MAX};
 
 use super::frame::{FRAME_HEADER_BYTES, frame_header};
 use super::message::Message;

@@ -5,7 +5,7 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
 
-use crate::types::opaque;
+use roost_core::types::opaque;
 
 /// The placeholder secrets in the example configurations, which are public knowledge.
 const SECRETS_PUBLISHED: [&str; 1] = ["replace me by a random text"];

@@ -11,11 +11,12 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use roost_core::limits::{PEER_CONNECTIONS_MAX, PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX};
+use roost_net::panics::for_one_client;
+use roost_net::threads::boxed;
+use roost_net::tls::Duplex;
+
 use crate::fair_limit::{ClientNetwork, FairLimit};
-use crate::limits::{PEER_CONNECTIONS_MAX, PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX};
-use crate::panics::for_one_client;
-use crate::threads::boxed;
-use crate::tls::Duplex;
 
 use super::frame::FrameReader;
 use super::handshake::{Hello, NodeIdentity, Opened, take_in};

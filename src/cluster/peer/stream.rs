@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::limits::{PEER_PAYLOAD_BYTES_MAX, PEER_PING_MS};
-use crate::threads::boxed;
+use roost_core::limits::{PEER_PAYLOAD_BYTES_MAX, PEER_PING_MS};
+use roost_net::threads::boxed;
 
 use super::frame::FrameReader;
 use super::handshake::Opened;

@@ -15,8 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
-use crate::limits::PEER_CONNECT_MS_MAX;
-use crate::tls::Duplex;
+use roost_core::limits::PEER_CONNECT_MS_MAX;
+use roost_net::tls::Duplex;
 
 use super::net::{Acceptor, Net};
 

@@ -20,16 +20,17 @@ use openraft::impls::OneshotResponder;
 use openraft::{RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
 use parking_lot::Mutex;
 
+use roost_core::types::{ClusterStatus, Error, Member, MemberStatus, NodeId};
+use roost_net::clock::Clock;
+use roost_net::threads::spawn;
+
 use super::failover::{self, LeaderWatch};
 use super::log_store::LogStore;
 use super::network::{Dial, Network};
 use super::roster::unfinished;
 use super::state_machine::StateMachine;
 use super::typ::{EncodedBatch, LogId, Raft, TypeConfig};
-use crate::clock::Clock;
 use crate::ordered_watch;
-use crate::threads::spawn;
-use crate::types::{ClusterStatus, Error, Member, MemberStatus, NodeId};
 
 /// Raft timing and log retention settings.
 #[derive(Clone, Debug, PartialEq, Eq)]

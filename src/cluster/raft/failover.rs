@@ -38,13 +38,14 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
 use tokio::time::{sleep, timeout};
 
+use roost_core::types::NodeId;
+use roost_net::clock::Clock;
+
 use super::consensus::{Consensus, Leadership, Options};
 use super::network::Dial;
 use super::typ::{TypeConfig, Vote};
-use crate::clock::Clock;
 use crate::ordered_watch;
 use crate::peer::{CallKind, PeerError};
-use crate::types::NodeId;
 
 /// A follower's failure detector for the leader.
 pub(super) struct LeaderWatch {

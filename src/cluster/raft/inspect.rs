@@ -6,11 +6,12 @@ use bytes::Bytes;
 use openraft::Membership;
 use openraft::entry::EntryPayload;
 
+use roost_core::tree::Tree;
+use roost_core::types::{Member, NodeId};
+
 use super::log_store::{committed, decode_entry};
 use super::snapshot::{Meta, load};
 use crate::storage::{LogEntry, Recovered, SnapshotStore};
-use crate::tree::Tree;
-use crate::types::{Member, NodeId};
 
 /// The content of a log entry on a stopped node.
 #[derive(Clone, Debug)]
@@ -19,7 +20,7 @@ pub enum Content {
     Blank,
     /// A membership change: its description and its voters.
     Membership(String, Vec<Member>),
-    /// A [batch](crate::batch) of transactions.
+    /// A [batch](roost_core::batch) of transactions.
     Batch(Bytes),
 }
 

@@ -11,11 +11,12 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
 
+use roost_core::codec;
+use roost_core::limits::APPEND_BYTES_MAX;
+
 use super::typ::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
 use super::wire::{self, LogIdFormat, Wire, encode};
 use crate::blocking;
-use crate::codec;
-use crate::limits::APPEND_BYTES_MAX;
 use crate::storage::{self, LogEntry, LogRecord, Recovered, WalHandle, Write};
 
 /// The variant index of a batch in an encoded entry.

@@ -22,11 +22,12 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::VoteRequest;
 use openraft::{ChangeMembers, Membership, Precondition, RaftMetrics, ServerState};
 
+use roost_core::types::{Error, Member, NodeId};
+
 use super::consensus::{Consensus, refused};
 use super::roster::{MembershipChange, Roster, obstacle, unfinished};
 use super::snapshot::NOBODY;
 use super::typ::{LogId, TypeConfig, Vote};
-use crate::types::{Error, Member, NodeId};
 
 /// How long a node that is catching up may be unresponsive before it counts as down. It may be busy
 /// installing a large snapshot.

@@ -2,8 +2,9 @@
 //!
 //! It adapts the store (`log_store`) and the peer connections (`network`) to openraft, and exposes
 //! [`Consensus`], whose API deals in bytes, log indexes, terms and members. openraft also drives
-//! the replicated state (`state_machine`), which applies batches to the [`Tree`](crate::tree::Tree)
-//! and reports each one to an [`ApplySink`], synchronously and in log order.
+//! the replicated state (`state_machine`), which applies batches to the
+//! [`Tree`](roost_core::tree::Tree) and reports each one to an [`ApplySink`], synchronously and in
+//! log order.
 //!
 //! Notable settings:
 //!

@@ -17,13 +17,14 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 
+use roost_core::limits::APPENDS_IN_FLIGHT_MAX;
+use roost_core::types::{Member, NodeId};
+
 use super::consensus::{Consensus, quorum_ack_age_ms};
 use super::snapshot::{self, SnapshotData};
 use super::typ::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::wire::{self, Wire};
-use crate::limits::APPENDS_IN_FLIGHT_MAX;
 use crate::peer::{CallKind, Peer};
-use crate::types::{Member, NodeId};
 
 /// How long a follower may take to persist entries. With openraft's default of one heartbeat
 /// interval, a slow disk or link would never acknowledge anything.

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost_core::types::{Member, NodeId, ensure, map_of};
+
 use super::typ::StoredMembership;
-use crate::types::{Member, NodeId, ensure, map_of};
 
 /// A membership change. Retrying one is harmless.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,8 +133,9 @@ pub(super) fn unfinished(
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Member, NodeId};
+
     use super::{MembershipChange, Roster, obstacle};
-    use crate::types::{Member, NodeId};
 
     fn member(node: NodeId) -> Member {
         Member { node, peer_addr: format!("n{node}:1"), ..Member::default() }

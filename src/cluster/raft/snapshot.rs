@@ -9,20 +9,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::Membership;
 
+use roost_core::codec;
+use roost_core::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use roost_core::tree::{Loader, SnapshotWriter, Tree};
+use roost_core::types::{FeatureLevel, Member, NodeId, Requirement, Zxid};
+use roost_net::clock::Clock;
+
 use super::consensus::Consensus;
 use super::log_store::{on_disk, store};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, Vote};
 use super::wire;
 use crate::blocking;
-use crate::clock::Clock;
-use crate::codec;
-use crate::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::peer::{CallKind, Peer, StreamReceiver, StreamSender};
 use crate::storage::{
     GenerationWriter, LogRecord, SnapshotPointer, SnapshotStore, StoredSnapshot, WalHandle, Write,
 };
-use crate::tree::{Loader, SnapshotWriter, Tree};
-use crate::types::{FeatureLevel, Member, NodeId, Requirement, Zxid};
 
 /// The stream item that marks the end of a snapshot. Real chunks are never empty.
 const END: Bytes = Bytes::new();
@@ -378,7 +379,7 @@ pub(crate) async fn receive(
         if chunk.is_empty() {
             break;
         }
-        if chunk.len() > 2 * SNAPSHOT_CHUNK_BYTES_MAX.max(crate::limits::TXN_BYTES_MAX) {
+        if chunk.len() > 2 * SNAPSHOT_CHUNK_BYTES_MAX.max(roost_core::limits::TXN_BYTES_MAX) {
             return Err("a piece of the snapshot is too large".into());
         }
 

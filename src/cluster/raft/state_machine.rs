@@ -10,12 +10,13 @@ use openraft::OptionalSend;
 use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
+use roost_core::batch;
+use roost_core::tree::Tree;
+use roost_core::types::{KeyRequest, Op, Outcome, Txn, TxnTime};
+
 use super::snapshot::{SnapshotData, Snapshots};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::batch;
 use crate::blocking;
-use crate::tree::Tree;
-use crate::types::{KeyRequest, Op, Outcome, Txn, TxnTime};
 
 /// If a batch deletes more ephemeral znodes than this, the thread's other tasks, such as
 /// heartbeats, move to another thread while it is applied.

@@ -8,7 +8,7 @@ use openraft::impls::{InlineBatch, OneshotResponder, leader_id_std};
 use openraft::{OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::types::{Data, Member, NodeId};
+use roost_core::types::{Data, Member, NodeId};
 
 /// roost's openraft configuration: one leader per term (standard Raft), and entries that carry an
 /// encoded batch.
@@ -38,8 +38,8 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::AnyError;
 }
 
-/// The payload of a Raft entry: an encoded [batch](crate::batch). Every node stores the leader's
-/// bytes unchanged, and only decodes them to apply them.
+/// The payload of a Raft entry: an encoded [batch](roost_core::batch). Every node stores the
+/// leader's bytes unchanged, and only decodes them to apply them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct EncodedBatch(pub Bytes);
 

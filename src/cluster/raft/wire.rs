@@ -20,11 +20,12 @@ use openraft::raft::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use roost_core::codec::{self, DecodeError};
+use roost_core::limits::PEER_FRAME_BYTES_MAX;
+use roost_core::types::{Member, NodeId};
+
 use super::snapshot::Meta;
 use super::typ::{EncodedBatch, Entry, LogId, StoredMembership, TypeConfig, Vote};
-use crate::codec::{self, DecodeError};
-use crate::limits::PEER_FRAME_BYTES_MAX;
-use crate::types::{Member, NodeId};
 
 /// A value that is stored or sent in a format that roost defines.
 pub(super) trait Wire: Sized {

@@ -12,10 +12,11 @@ use bytes::Bytes;
 use nix::fcntl::{Flock, posix_fallocate};
 use parking_lot::Mutex;
 
+use roost_core::limits::LOG_FILE_BYTES;
+
 use super::error;
 use super::legacy;
 use super::sled_store::{is_missing, lock, numbered, sync_directory};
-use crate::limits::LOG_FILE_BYTES;
 
 /// The log's subdirectory in the store.
 pub(super) const LOG: &str = "log";

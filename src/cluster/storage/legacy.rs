@@ -24,12 +24,13 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 
+use roost_core::limits::WAL_COMMIT_BYTES_MAX;
+
 use super::error;
 use super::files::{Disk, LOG, LogFiles};
 use super::frame::FORMAT;
 use super::log::{Log, LogEntry, LogRecord, Write};
 use super::sled_store::{SledStore, detach, remove_directory, remove_indexes, sync_directory};
-use crate::limits::WAL_COMMIT_BYTES_MAX;
 
 const COMMITS: &[u8] = b"";
 const FORMAT_KEY: &[u8] = b"\0format";

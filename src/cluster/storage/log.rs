@@ -7,6 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use roost_core::limits::LOG_CACHE_BYTES_MAX;
+
 use super::entries::EntryPosition;
 use super::error;
 use super::files::Disk;
@@ -14,7 +16,6 @@ use super::frame;
 use super::reader::{LogReader, LogState};
 use super::recovery::{LogContent, recover};
 use super::snapshot::SnapshotPointer;
-use crate::limits::LOG_CACHE_BYTES_MAX;
 
 /// A Raft log entry, in the caller's encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -42,7 +42,7 @@
 //!
 //! 1. Its `flush` does not sync, so every flush is followed by an fdatasync of sled's file.
 //! 2. It writes large values to separate files that it never syncs, so no value may exceed
-//!    [`STORE_VALUE_BYTES_MAX`](crate::limits::STORE_VALUE_BYTES_MAX).
+//!    [`STORE_VALUE_BYTES_MAX`](roost_core::limits::STORE_VALUE_BYTES_MAX).
 //! 3. `flush_async` can deadlock, so it is never called.
 //! 4. It mistakes a partially written index for a valid one, so such files are deleted before sled
 //!    opens the store.

@@ -13,8 +13,9 @@ use bytes::{Buf, Bytes};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
+use roost_core::limits::STORE_VALUE_BYTES_MAX;
+
 use super::error;
-use crate::limits::STORE_VALUE_BYTES_MAX;
 
 /// sled's segment size, which is fixed when a store is created. A leaf holds up to 17 values, and
 /// must stay below a quarter of a segment or sled writes it to a blob file.

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
 
+use roost_core::limits::{LOG_ROOM_BYTES, STORE_VALUE_BYTES_MAX};
+use roost_net::process;
+
 use super::error;
 use super::sled_store::{
     SERIES, SledStore, detach, guard, is_missing, numbered, remove_directory, sync_parent,
 };
-use crate::limits::{LOG_ROOM_BYTES, STORE_VALUE_BYTES_MAX};
-use crate::process;
 
 /// An iterator over a snapshot's numbered values, in order.
 pub(super) type Stored = Box<dyn Iterator<Item = io::Result<(u64, Bytes)>> + Send>;

@@ -11,9 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 
+use roost_core::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX, WAL_QUEUE_JOBS_MAX};
+
 use super::log::{Log, LogRecord, Write};
 use super::reader::{LogReader, LogState};
-use crate::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX, WAL_QUEUE_JOBS_MAX};
 
 /// Each commit has a weight of one over this number in the moving average of commit durations.
 const RECENT_PART: u64 = 32;

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::jute::{AclStat, DataStat, DecodeError, ReadOp, Reader, Request, Response, opcodes};
+use roost_core::jute::{
+    AclStat, DataStat, DecodeError, ReadOp, Reader, Request, Response, opcodes,
+};
+use roost_core::types::{Acl, Code, Data, SessionId, Stat};
+
 use crate::mirror::side::ZkResult;
 use crate::mirror::znode::ZnodeKind;
-use crate::types::{Acl, Code, Data, SessionId, Stat};
 
 /// The type code of a failed transaction.
 const ERROR: i32 = -1;

@@ -5,9 +5,10 @@ use std::path::Path;
 
 use adler2::adler32_slice;
 
+use roost_core::jute::{DecodeError, Reader};
+
 use super::contents::Contents;
 use super::stream::{Stream, damaged};
-use crate::jute::{DecodeError, Reader};
 
 const MAGIC: &[u8; 4] = b"ZKLG";
 /// The byte that terminates each transaction.

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 pub(super) use contents::Contents;
 use stream::Stream;
 
-use crate::types::ensure;
+use roost_core::types::ensure;
 
 /// A snapshot or log file, whose name ends with a zxid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

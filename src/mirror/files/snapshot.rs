@@ -6,9 +6,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use roost_core::types::{Acl, AclId, Data, Perms};
+
 use super::contents::{Contents, Stored};
 use super::stream::{Stream, damaged};
-use crate::types::{Acl, AclId, Data, Perms};
 
 pub(super) const MAGIC: &[u8; 4] = b"ZKSN";
 /// The id of the ACL that is open to everyone, which snapshots never store.

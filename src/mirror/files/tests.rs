@@ -4,11 +4,12 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use roost_core::jute::{Jute, PathWatch, ReadOp, Request, Response, Writer, opcodes};
+use roost_core::types::{Acl, AclId, Data, Perms};
+
 use super::{Contents, read};
-use crate::jute::{Jute, PathWatch, ReadOp, Request, Response, Writer, opcodes};
 use crate::mirror::tree::head;
 use crate::mirror::znode::{Head, ZnodeKind, counter, open};
-use crate::types::{Acl, AclId, Data, Perms};
 
 impl Contents {
     fn head(&self, path: &str) -> Option<Head> {

@@ -54,8 +54,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_core::limits::ARRIVAL_MS_MAX;
+
 use crate::clock::Clock;
-use crate::limits::ARRIVAL_MS_MAX;
 use crate::log_throttle::LogThrottle;
 use crate::threads::spawn;
 

@@ -235,8 +235,9 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
+    use roost_core::identity::Network;
+
     use super::*;
-    use crate::identity::Network;
     use crate::probe::{NetProber, Probe, ProbeTarget, Prober};
 
     /// Probes a server that sends `responses`, one per connection. Returns the probe result and the

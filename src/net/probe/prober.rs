@@ -9,10 +9,11 @@ use nix::errno::Errno;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use roost_core::identity::Network;
+
 use super::http::HttpRequest;
 use super::secure::{Secure, Trust};
 use super::{Probe, ProbeFailure};
-use crate::identity::Network;
 use crate::process::Holder;
 
 /// The outcome of a probe.

@@ -89,9 +89,10 @@ mod tests {
     use hyper_util::rt::{TokioExecutor, TokioIo};
     use tokio::net::TcpListener;
 
+    use roost_core::identity::Network;
+
     use super::*;
     use crate::clock::Clock;
-    use crate::identity::Network;
     use crate::probe::{NetProber, ProbeOutcome, ProbeTarget, Prober};
     use crate::tls::{Authority, Files, Port, Subject, Tls, TlsMode};
 

@@ -8,11 +8,12 @@ use rustls::client::Resumption;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use roost_core::types::opaque;
+
 use super::anybody::Anybody;
 use super::port::server_name;
 use super::trust::all_authorities;
 use super::{Duplex, TlsFiles, why_client_failed};
-use crate::types::opaque;
 
 /// The client configuration for outbound TLS connections. Cheap to clone.
 #[derive(Clone)]

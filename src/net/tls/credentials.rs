@@ -13,12 +13,13 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+use roost_core::types::ensure;
+
 use super::flaws::{self, Offer};
 use super::reason::OF_AUTHORITY;
 use super::tickets::{RecordingVerifier, Tickets, Trust, trust};
 use super::{files, validity};
 use crate::clock::Clock;
-use crate::types::ensure;
 
 /// How often the files are checked for changes.
 const INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1_000 });

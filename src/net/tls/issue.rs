@@ -10,9 +10,10 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use roost_core::types::{ensure, opaque};
+
 use super::subject::subjects;
 use super::validity;
-use crate::types::{ensure, opaque};
 
 const DAY_S: u64 = 86_400;
 /// How far certificates are backdated, to allow for clock skew.

@@ -21,17 +21,18 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector};
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_core::limits::{TLS_HANDSHAKE_MS_MAX, TLS_HANDSHAKES_MAX};
+use roost_core::types::opaque;
+
 use super::credentials::{Files, NodeCredentials, follow};
 use super::flaws::{authority_of, has_name};
 use super::reason;
 use super::stream::Stream;
 use super::tickets::with_tickets;
-use crate::limits::{TLS_HANDSHAKE_MS_MAX, TLS_HANDSHAKES_MAX};
 use crate::log_throttle::LogThrottle;
 use crate::overload::Gate;
 use crate::panics::for_one_client;
 use crate::threads::{Threads, boxed};
-use crate::types::opaque;
 
 /// The first byte of a TLS connection: the content type of a handshake record. No HTTP request,
 /// ZooKeeper request or four-letter command starts with it.

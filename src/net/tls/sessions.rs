@@ -7,7 +7,7 @@ use rustls::NamedGroup;
 use rustls::client::{ClientSessionStore, Tls12ClientSessionValue, Tls13ClientSessionValue};
 use rustls::pki_types::ServerName;
 
-use crate::types::opaque;
+use roost_core::types::opaque;
 
 /// The maximum number of tickets that a client keeps. A node sends two per connection.
 const TICKETS_MAX: usize = 16;

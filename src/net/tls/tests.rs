@@ -16,12 +16,13 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use roost_core::limits::{ARRIVAL_MS_MAX, TLS_HANDSHAKES_MAX};
+
 use super::credentials::NodeCredentials;
 use super::{
     Authority, Files, Greeting, Issued, Port, Stream, Subject, Tls, TlsFiles, TlsMode, reason,
 };
 use crate::clock::Clock;
-use crate::limits::{ARRIVAL_MS_MAX, TLS_HANDSHAKES_MAX};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

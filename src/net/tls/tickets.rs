@@ -31,9 +31,10 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ClientHello, ProducesTickets};
 use rustls::{CipherSuite, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
+use roost_core::types::opaque;
+
 use super::certificate::authority_key;
 use crate::clock::Clock;
-use crate::types::opaque;
 
 /// How long one key is used to encrypt tickets, in seconds. Its tickets are still accepted during
 /// the next period.

@@ -10,17 +10,18 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Deserializer};
 
-use crate::http::WebOrigin;
-use crate::identity::{Network, SuperDigest};
-use crate::interface::{About, Common, Configured, section};
-use crate::limits::{
+use roost_cluster::node::Founder;
+use roost_cluster::raft::Options;
+use roost_core::identity::{Network, SuperDigest};
+use roost_core::limits::{
     CONTAINER_EMPTY_MS, SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, TTL_MS_MAX,
 };
-use crate::node::Founder;
-use crate::raft::Options;
-use crate::tls::TlsMode;
-use crate::types::{NodeId, ensure, opaque};
-use crate::values;
+use roost_core::types::{NodeId, ensure, opaque};
+use roost_core::values;
+use roost_net::tls::TlsMode;
+
+use crate::http::WebOrigin;
+use crate::interface::{About, Common, Configured, section};
 
 use mistake::one_line;
 

@@ -7,12 +7,13 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
+use roost_core::registry::CheckStatus;
+use roost_core::types::hash;
+
 use super::answer::{self, ConsulError};
 use super::model::{CatalogEntry, node_id};
 use super::request::ConsulRequest;
 use super::wait;
-use crate::registry::CheckStatus;
-use crate::types::hash;
 
 const CONTENT: HeaderName = HeaderName::from_static("x-consul-contenthash");
 

@@ -4,10 +4,11 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::Value;
 
+use roost_core::types::{Code, Error, hash, shortened};
+
 use crate::http_server::{CachedResponse, Packed};
 use crate::services::ServiceError;
 use crate::services::error::ErrorCause::{Failed, Rejected};
-use crate::types::{Code, Error, hash, shortened};
 
 /// The index that a client passes to its next blocking query.
 pub(super) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");

@@ -7,10 +7,11 @@ use std::net::IpAddr;
 use axum::http::{HeaderName, Method};
 use serde_json::{Map, Value, json};
 
+use roost_core::limits::{CONSUL_CHECKS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
+use roost_core::registry::{CheckRequest, CheckStatus, CheckedService, HealthCheck, addr};
+use roost_core::types::{bare_host, ensure, map_of};
+
 use super::duration;
-use crate::limits::{CONSUL_CHECKS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
-use crate::registry::{CheckRequest, CheckStatus, CheckedService, HealthCheck, addr};
-use crate::types::{bare_host, ensure, map_of};
 
 /// The roost weight that corresponds to a Consul weight of 1.
 pub(super) const WEIGHT: u32 = 100;

@@ -6,7 +6,7 @@
 use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 
-use crate::types::ensure;
+use roost_core::types::ensure;
 
 /// The maximum nesting depth of an expression, which bounds the parser's recursion.
 const DEPTH_MAX: usize = 64;

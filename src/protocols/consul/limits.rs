@@ -1,6 +1,6 @@
 //! Limits of the Consul API. The public ones are listed in the manual.
 
-crate::limits! { LIMITS
+roost_core::limits! { LIMITS
     /// Maximum number of Consul client connections per node, including blocking queries. Further
     /// connections are closed immediately.
     pub const CONSUL_CONNECTIONS_MAX: usize = 65_536;

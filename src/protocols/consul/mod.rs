@@ -17,7 +17,7 @@
 //! | `interface` | configuration section and startup |
 //!
 //! Consul-specific fields are stored in the instance's metadata
-//! ([`CheckedService`](crate::registry::CheckedService)). The leader runs the health checks
+//! ([`CheckedService`](roost_core::registry::CheckedService)). The leader runs the health checks
 //! (`src/cluster/node/instances/health/checks.rs`). See `docs/CONSUL.md` for the manual.
 
 mod agent;
@@ -53,13 +53,14 @@ use axum::routing::{get, put};
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
-use crate::fair_limit::FairLimit;
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::registry::CheckStatus;
+use roost_net::process::memory_part;
+use roost_net::tls::Listener;
+
 use crate::http_server::{self, ResponseCache, Served};
-use crate::node::{Gauge, Node};
-use crate::process::memory_part;
-use crate::registry::CheckStatus;
 use crate::services::Catalogue;
-use crate::tls::Listener;
 use answer::{ConsulError, IndexedBody};
 use limits::{
     CONSUL_BODIES_BYTES_MAX, CONSUL_CONNECTIONS_MAX, CONSUL_REPORTS_MAX, CONSUL_WRITES_MAX,

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 
-use super::definition::WEIGHT;
-use crate::registry::{
+use roost_core::registry::{
     CheckStatus, CheckedService, Health, HealthCheck, OUT_OF_SERVICE, STATUS_DEFAULT, StatusSource,
 };
+use roost_core::types::map_of;
+
+use super::definition::WEIGHT;
 use crate::services::Registered;
-use crate::types::map_of;
 
 /// A health check as Consul clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -262,8 +263,9 @@ fn checks_of(
 
 #[cfg(test)]
 mod tests {
+    use roost_core::registry::{Instance, effective};
+
     use super::*;
-    use crate::registry::{Instance, effective};
 
     #[test]
     fn checks_reflect_instance_status_and_health() {

@@ -2,9 +2,10 @@
 
 use serde_json::Value;
 
+use roost_core::limits::POLL_ANSWERED_MS_MAX;
+
 use super::duration;
 use super::filter::Filter;
-use crate::limits::POLL_ANSWERED_MS_MAX;
 
 /// Consul's consistency mode for a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,6 +7,9 @@ use std::sync::Arc;
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use roost_core::registry::CheckStatus;
+use roost_core::types::{hash, map_of};
+
 use super::answer::{ConsulError, json as answer_json};
 use super::definition::WEIGHT;
 use super::model::{CatalogEntry, Check, unit_of};
@@ -14,9 +17,7 @@ use super::query_options::QueryOptions;
 use super::request::ConsulRequest;
 use super::visible_instances::{self, Signs, VisibleInstances};
 use super::wait;
-use crate::registry::CheckStatus;
 use crate::services::ServiceIndex;
-use crate::types::{hash, map_of};
 
 /// Handles `GET /v1/status/leader`: the leader's address, or an empty string if there is no leader.
 pub(super) async fn leader(request: ConsulRequest) -> Response {

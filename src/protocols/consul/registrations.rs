@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use roost_cluster::node::Consistency;
+use roost_core::access::Right;
+use roost_core::identity::superuser;
+use roost_core::registry::CheckedService;
+use roost_core::tree::Tree;
+use roost_core::types::{ZnodePath, Zxid};
+
 use super::answer::ConsulError;
 use super::request::ConsulRequest;
-use crate::access::Right;
-use crate::identity::superuser;
-use crate::node::Consistency;
-use crate::registry::CheckedService;
 use crate::services::{Projection, Registered};
-use crate::tree::Tree;
-use crate::types::{ZnodePath, Zxid};
 
 /// An instance that was registered through the Consul API.
 #[derive(Clone, Debug)]

@@ -8,14 +8,15 @@ use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
 use axum::http::{HeaderName, StatusCode, header};
 
+use roost_core::identity::Credentials;
+use roost_core::tree::Tree;
+use roost_core::types::{bare_host, hash};
+
 use super::ConsulServer;
 use super::answer::ConsulError;
 use super::query_options::QueryOptions;
 use crate::http_server::{authorization, check_client, parameters, takes_gzip};
-use crate::identity::Credentials;
 use crate::services::Caller;
-use crate::tree::Tree;
-use crate::types::{bare_host, hash};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 

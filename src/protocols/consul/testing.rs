@@ -5,11 +5,12 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
 
+use roost_core::limits::{POLL_ANSWERED_MS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
+use roost_core::registry::{CheckedService, HealthCheck, Instance};
+
 use super::definition::{Definition, Means, added_check};
 use super::filter::Filter;
 use super::query_options::QueryOptions;
-use crate::limits::{POLL_ANSWERED_MS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
-use crate::registry::{CheckedService, HealthCheck, Instance};
 
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7));
 

@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use roost_core::registry::{CheckStatus, Protocol};
+use roost_core::types::{ZnodePath, Zxid, hash};
+
 use super::model::CatalogEntry;
-use crate::registry::{CheckStatus, Protocol};
 use crate::services::{Projection, Registered, ServiceIndex};
-use crate::types::{ZnodePath, Zxid, hash};
 
 /// An instance's service name and path.
 type Key = (Arc<str>, ZnodePath);

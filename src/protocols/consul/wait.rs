@@ -19,6 +19,11 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
+use roost_cluster::node::{ClientStream, Consistency, Node, View};
+use roost_core::access::Right;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Zxid, hash};
+
 use super::ConsulServer;
 use super::answer::{Age, ConsulError, IndexedBody};
 use super::limits::CONSUL_ANSWERS_KNOWN_MAX;
@@ -27,12 +32,8 @@ use super::query_options::Freshness;
 use super::read::{Shape, page};
 use super::request::ConsulRequest;
 use super::visible_instances::{Signs, VisibleInstances};
-use crate::access::Right;
 use crate::http_server;
-use crate::node::{ClientStream, Consistency, Node, View};
 use crate::services::{Follower, ServiceError, ServiceIndex};
-use crate::tree::Tree;
-use crate::types::{Code, Zxid, hash};
 
 /// How long a read in the default consistency mode waits for the leader before it falls back to
 /// local state.
@@ -334,8 +335,9 @@ fn confirmed_age(mode: Freshness) -> Age {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::limits::POLL_ANSWERED_MS_MAX;
+
     use super::*;
-    use crate::limits::POLL_ANSWERED_MS_MAX;
 
     fn found(index: u64, content: u64) -> IndexedBody {
         IndexedBody::new(index, Some(content), &Value::Null, false)

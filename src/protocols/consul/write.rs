@@ -10,6 +10,10 @@ use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use serde_json::Value;
 
+use roost_core::api::Registration;
+use roost_core::identity::Network;
+use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
+
 use super::ConsulServer;
 use super::answer::ConsulError;
 use super::definition::{Definition, Means, added_check, service_of_check};
@@ -17,10 +21,7 @@ use super::limits::CONSUL_BODY_BYTES_MAX;
 use super::query_options::is_on;
 use super::registrations::{IdKind, find, need};
 use super::request::ConsulRequest;
-use crate::api::Registration;
 use crate::http_server::{BODY_TIMED_OUT, BodyBudget, BodyError, try_read_body};
-use crate::identity::Network;
-use crate::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
 use crate::services;
 
 /// A JSON request body. It counts against the memory limit for bodies until it is dropped.

@@ -10,9 +10,10 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use rand::Rng;
 
+use roost_core::types::Zxid;
+
 use super::limits::{DNS_ANSWERS_MAX, DNS_QUERY_BYTES_MAX, DNS_UDP_BYTES_MAX};
 use super::name::{DnsQuestion, ServiceQuery, hex_of};
-use crate::types::Zxid;
 
 /// The maximum UDP response size for a client without EDNS (RFC 1035).
 const PLAIN_UDP_BYTES_MAX: u16 = 512;

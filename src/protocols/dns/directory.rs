@@ -3,12 +3,13 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use roost_core::registry::{CheckedService, Health, callable};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, bare_host};
+
 use super::answer::{DnsTarget, Host, Sought};
 use super::name::ServiceQuery;
-use crate::registry::{CheckedService, Health, callable};
 use crate::services::{Catalogue, Projection, Registered, Selection, ServiceView};
-use crate::tree::Tree;
-use crate::types::{AclId, bare_host};
 
 /// The projection of service instances to DNS targets.
 #[derive(Default)]

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 
 use serde::Deserializer;
 
+use roost_core::identity::Network;
+use roost_core::values;
+use roost_net::tls::TlsMode;
+
 use super::{DnsServer, check_domain, serve};
-use crate::identity::Network;
 use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
-use crate::tls::TlsMode;
-use crate::values;
 
 /// Static information about the DNS protocol.
 pub const ABOUT: About = About {

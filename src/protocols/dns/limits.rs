@@ -1,6 +1,6 @@
 //! Limits of the DNS server. The public ones are listed in the manual.
 
-crate::limits! { LIMITS
+roost_core::limits! { LIMITS
     /// Maximum number of instances in one DNS answer. For a larger service, each answer is a
     /// different random subset.
     pub const DNS_ANSWERS_MAX: usize = 500;

@@ -32,10 +32,11 @@ mod testing;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use crate::fair_limit::FairLimit;
-use crate::identity::Network;
-use crate::log_throttle::LogThrottle;
-use crate::node::{Gauge, Node};
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::identity::Network;
+use roost_net::log_throttle::LogThrottle;
+
 use crate::services::Catalogue;
 use answer::Zone;
 use directory::Targets;

@@ -14,17 +14,18 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use roost_cluster::fair_limit::ClientNetwork;
+use roost_cluster::node::{Consistency, View};
+use roost_core::identity::{guest, of_address};
+use roost_core::types::Zxid;
+use roost_net::panics::for_one_client;
+use roost_net::process::Holder;
+
 use super::DnsServer;
 use super::answer::{Transport, encode, is_query, malformed, refusal};
 use super::datagram::Datagrams;
 use super::directory;
 use super::limits::{DNS_IDLE_MS_MAX, DNS_QUERY_BYTES_MAX};
-use crate::fair_limit::ClientNetwork;
-use crate::identity::{guest, of_address};
-use crate::node::{Consistency, View};
-use crate::panics::for_one_client;
-use crate::process::Holder;
-use crate::types::Zxid;
 
 /// The delay after a socket error, for example when no file descriptors are left.
 const PAUSE: Duration = Duration::from_millis(50);

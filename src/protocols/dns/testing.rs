@@ -5,11 +5,12 @@ use std::net::IpAddr;
 
 use hickory_proto::op::Message;
 
+use roost_core::types::Zxid;
+
 use super::answer::{
     DnsTarget, Host, Sought, Transport, Zone, check_domain, encode, is_query, malformed,
 };
 use super::limits::DNS_UDP_BYTES_MAX;
-use crate::types::Zxid;
 
 /// Checks the invariants of the responses to `query`.
 pub(super) fn check(query: &[u8]) {

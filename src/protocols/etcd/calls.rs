@@ -19,19 +19,20 @@ use futures::stream::{self, BoxStream};
 use prost::Message;
 use serde_json::{Value, json};
 
+use roost_cluster::fair_limit::Permit;
+use roost_cluster::node::Node;
+use roost_core::identity::{Credentials, Peer};
+use roost_core::types::{self, AclId};
+
 use super::error::{Refusal, status};
 use super::gateway::Fields;
 use super::limits::ETCD_BODY_BYTES_MAX;
 use super::messages::{EtcdMessage, TxnRequest};
 use super::tokens::TokenUse;
 use super::{EtcdServer, gateway, size};
-use crate::fair_limit::Permit;
 use crate::http_server::grpc::{self, Code, Messages, Status};
 use crate::http_server::{self, Presence, check_client, make_answer, read_body};
-use crate::identity::{Credentials, Peer};
-use crate::node::Node;
 use crate::services::{Caller, Login};
-use crate::types::{self, AclId};
 
 /// The metadata with which a client requires a leader, in gRPC and in JSON requests.
 const REQUIRE_LEADER_HEADERS: [&str; 2] = ["hasleader", "grpc-metadata-hasleader"];

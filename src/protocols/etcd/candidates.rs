@@ -9,6 +9,13 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 
+use roost_cluster::node::{Consistency, Request};
+use roost_core::types::{
+    Data, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange, KeyReply, KeyRequest,
+    KeyTxn, KeyValue, Op, Relation, SessionId, Zxid,
+};
+use roost_core::watch::Watched;
+
 use super::calls::{CallRequests, EtcdClient, Methods, Open, StreamingCall};
 use super::error::{Refusal, failed, status};
 use super::events::{DELETE, KeyWatch, WatchNews};
@@ -20,12 +27,6 @@ use super::messages::{
 };
 use super::revision;
 use crate::http_server::grpc::{Code, Status};
-use crate::node::{Consistency, Request};
-use crate::types::{
-    Data, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange, KeyReply, KeyRequest,
-    KeyTxn, KeyValue, Op, Relation, SessionId, Zxid,
-};
-use crate::watch::Watched;
 
 /// The TTL of the lease that is granted to a candidate without one, in seconds.
 const TTL_S: i64 = 60;

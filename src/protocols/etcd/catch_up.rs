@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::tree::{Tree, permits};
-use crate::types::{AclId, Data, EventKind, KeyChange, KeyRange, Perms, Zxid};
-use crate::watch::Change;
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{AclId, Data, EventKind, KeyChange, KeyRange, Perms, Zxid};
+use roost_core::watch::Change;
 
 /// The revisions between the position of a watch and the retained transactions.
 pub(super) struct Gap<'a> {

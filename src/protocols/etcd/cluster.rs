@@ -5,6 +5,9 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 
+use roost_cluster::node::Consistency;
+use roost_core::types::{Member as ClusterMember, Zxid};
+
 use super::VERSION;
 use super::calls::{EtcdClient, Methods, Open, failure, refused, written};
 use super::error::failed;
@@ -14,8 +17,6 @@ use super::messages::{
     StatusResponse,
 };
 use crate::http_server::grpc::{Code, Status};
-use crate::node::Consistency;
-use crate::types::{Member as ClusterMember, Zxid};
 
 /// The etcd methods that roost does not implement: the prefix of the gRPC method, the prefix of the
 /// JSON path, and the alternative to suggest.

@@ -3,11 +3,12 @@
 //! Every transaction in the log gets a zxid, even if it changes nothing. In etcd such a transaction
 //! leaves the revision alone, and recipes such as the barrier rely on that.
 
+use roost_cluster::node::Consistency;
+use roost_core::types::{KeyRequest, KeyTxn, KeysDone, SessionId, Zxid};
+
 use super::calls::EtcdClient;
 use super::error::failed;
 use crate::http_server::grpc::Status;
-use crate::node::Consistency;
-use crate::types::{KeyRequest, KeyTxn, KeysDone, SessionId, Zxid};
 
 impl EtcdClient {
     /// Executes a transaction that contains writes. Returns the result and its revision.

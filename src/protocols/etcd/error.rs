@@ -1,10 +1,11 @@
 //! Errors returned to etcd clients. Clients compare the messages, so they must match etcd's
 //! exactly.
 
+use roost_core::types::{Code as TreeCode, Error, table};
+
 use crate::http_server::grpc::{Code, Status};
 use crate::services::ServiceError;
 use crate::services::error::ErrorCause::{Failed, Rejected};
-use crate::types::{Code as TreeCode, Error, table};
 
 table! {
     /// An error that fails a request or closes a stream.

@@ -6,6 +6,14 @@ use std::time::Duration;
 
 use prost::Message;
 
+use roost_cluster::blocking::work_on;
+use roost_cluster::node::{Delivery, Node, Subscription, may_follow, reach_of};
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{
+    AclId, Data, EventKind, Feature, KeyChange, KeyRange, Perms, SessionId, ZnodePath, Zxid,
+};
+use roost_core::watch::{Message as Delivered, Selection, WatchKind, Watched};
+
 use super::calls::EtcdClient;
 use super::catch_up::Gap;
 use super::error::{failed, status};
@@ -13,14 +21,7 @@ use super::kv::{bytes, key_value};
 use super::limits::ETCD_CATCH_UP_TXNS_MAX;
 use super::messages::{Event, KeyValue, WatchCreateRequest};
 use super::revision;
-use crate::blocking::work_on;
 use crate::http_server::grpc::Status;
-use crate::node::{Delivery, Node, Subscription, may_follow, reach_of};
-use crate::tree::{Tree, permits};
-use crate::types::{
-    AclId, Data, EventKind, Feature, KeyChange, KeyRange, Perms, SessionId, ZnodePath, Zxid,
-};
-use crate::watch::{Message as Delivered, Selection, WatchKind, Watched};
 
 /// `Event.EventType` and `WatchCreateRequest.FilterType`, which have the same order.
 pub(super) const PUT: i32 = 0;

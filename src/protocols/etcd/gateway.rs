@@ -14,7 +14,7 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use serde_json::{Map, Value};
 
-use crate::limits::JSON_OBJECTS_MAX;
+use roost_core::limits::JSON_OBJECTS_MAX;
 
 /// Accepts input with or without padding, because some clients omit it.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

@@ -6,11 +6,12 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
 
+use roost_cluster::node::Node;
+
 use super::calls::{EtcdClient, Methods, Open, written};
 use super::messages::{HealthCheckRequest, HealthCheckResponse};
 use crate::http_server::grpc::{Code, Status};
 use crate::http_server::parameters;
-use crate::node::Node;
 
 /// `grpc.health.v1.HealthCheckResponse.ServingStatus`
 const SERVING: i64 = 1;

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use roost_core::values;
+use roost_net::tls::TlsMode;
+
 use super::{EtcdServer, serve};
 use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
-use crate::tls::TlsMode;
-use crate::values;
 
 /// Static information about the etcd protocol.
 pub const ABOUT: About = About {

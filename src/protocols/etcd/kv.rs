@@ -5,6 +5,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use roost_cluster::blocking::work_on;
+use roost_cluster::node::{Consistency, Request};
+use roost_core::identity::address_of;
+use roost_core::tree::Tree;
+use roost_core::types::{
+    Code, Data, InvalidKeys, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange,
+    KeyReply, KeyRequest, KeyTxn, KeyValue as StoredKey, KeysDone, Op, Relation, Reply, SessionId,
+    Wanted, Zxid,
+};
+
 use super::calls::{EtcdClient, Methods, Open};
 use super::error::{Refusal, failed, status};
 use super::messages::{
@@ -12,17 +22,8 @@ use super::messages::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::{revision, services};
-use crate::blocking::work_on;
 use crate::http_server::grpc::{Code as GrpcCode, Status};
-use crate::identity::address_of;
-use crate::node::{Consistency, Request};
 use crate::services::ServiceError;
-use crate::tree::Tree;
-use crate::types::{
-    Code, Data, InvalidKeys, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange,
-    KeyReply, KeyRequest, KeyTxn, KeyValue as StoredKey, KeysDone, Op, Relation, Reply, SessionId,
-    Wanted, Zxid,
-};
 
 const TOO_LONG: &str =
     "etcdserver: the keys have more than 128 MiB: read them in pages, with a limit";

@@ -6,6 +6,10 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
+use roost_cluster::node::{Consistency, Node};
+use roost_core::access::Right;
+use roost_core::types::{Code, Error, Op, Reply, SessionId, ZnodePath, Zxid};
+
 use super::calls::{CallRequests, EtcdClient, Methods, Open, StreamingCall};
 use super::error::{Refusal, failed, status};
 use super::kv::bytes;
@@ -14,11 +18,8 @@ use super::messages::{
     Anything, Done, LeaseGrantRequest, LeaseLeasesResponse, LeaseRequest, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use crate::access::Right;
 use crate::http_server::grpc::{Code as GrpcCode, Status};
-use crate::node::{Consistency, Node};
 use crate::services::{ServiceError, check_endable};
-use crate::types::{Code, Error, Op, Reply, SessionId, ZnodePath, Zxid};
 
 /// The minimum TTL in seconds. Shorter TTLs are raised to it.
 const TTL_S_MIN: i64 = 2;

@@ -1,6 +1,6 @@
 //! Limits of the etcd API. The public ones are listed in the manual.
 
-crate::limits! { LIMITS
+roost_core::limits! { LIMITS
     /// Maximum number of etcd client connections per node. Further connections are closed
     /// immediately.
     pub const ETCD_CONNECTIONS_MAX: usize = 65_536;

@@ -1,13 +1,14 @@
 //! The Auth service. A client sends its name and password once, and then a token with every call.
 
+use roost_core::identity::Credentials;
+use roost_core::types::Code;
+
 use super::calls::{EtcdClient, Methods, Open};
 use super::error::{Refusal, status};
 use super::messages::{Anything, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse};
 use super::tokens;
 use crate::http_server::grpc::Status;
-use crate::identity::Credentials;
 use crate::services::Caller;
-use crate::types::Code;
 
 pub(super) fn add(methods: Methods) -> Methods {
     let policy = Open::ToAnyone;

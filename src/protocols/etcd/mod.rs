@@ -66,14 +66,15 @@ use axum::routing::get;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use crate::fair_limit::FairLimit;
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::types::Zxid;
+use roost_net::process::memory_part;
+use roost_net::tls::Listener;
+
 use crate::http_server::grpc::{self, Code, Status};
 use crate::http_server::{self, Http2, Served};
-use crate::node::{Gauge, Node};
-use crate::process::memory_part;
 use crate::services::Catalogue;
-use crate::tls::Listener;
-use crate::types::Zxid;
 use calls::{Methods, written};
 use limits::{
     ETCD_BODIES_BYTES_MAX, ETCD_CALLS_MAX, ETCD_CALLS_PER_CONNECTION_MAX, ETCD_CONNECTIONS_MAX,

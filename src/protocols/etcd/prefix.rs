@@ -6,9 +6,10 @@
 //! user may not read. Deletes and transactions are never narrowed, because their outcome would
 //! silently differ from what the client asked for.
 
+use roost_core::access::{Access, Grant, Right};
+use roost_core::types::{AclId, Data, KeyRange};
+
 use super::calls::EtcdClient;
-use crate::access::{Access, Grant, Right};
-use crate::types::{AclId, Data, KeyRange};
 
 impl EtcdClient {
     /// Returns the range to read or watch when the client asks for `range`.
@@ -74,9 +75,10 @@ fn matches_sibling(grant: &Grant, directory: &str, prefixes: &[String; 2]) -> bo
 mod tests {
     use serde_json::json;
 
+    use roost_core::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
+    use roost_core::types::Zxid;
+
     use super::*;
-    use crate::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
-    use crate::types::Zxid;
 
     /// Narrows the range from `key` to `end` for a user who may read `patterns`.
     fn narrowed(patterns: &[&str], key: &str, end: &str) -> Option<[String; 2]> {

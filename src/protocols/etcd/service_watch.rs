@@ -10,18 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use roost_core::access::Right;
+use roost_core::registry::Category;
+use roost_core::tree::Tree;
+use roost_core::types::{KeyRange, ZnodePath, Zxid};
+
 use super::calls::EtcdClient;
 use super::error::status;
 use super::events::{PUT, WatchNews, delete_event, event_zxid};
 use super::messages::{Event, KeyValue, WatchCreateRequest};
 use super::services::{Shown, key_of};
 use super::{EtcdServer, revision};
-use crate::access::Right;
 use crate::http_server::grpc::{Code, Status};
-use crate::registry::Category;
 use crate::services::{Caller, Selection, ServiceFollower, ServiceView};
-use crate::tree::Tree;
-use crate::types::{KeyRange, ZnodePath, Zxid};
 
 /// Changes within this time are sent in one response.
 const BATCH_INTERVAL: Duration = Duration::from_millis(100);

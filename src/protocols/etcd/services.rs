@@ -11,18 +11,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::json;
 
+use roost_cluster::node::Consistency;
+use roost_core::access::Right;
+use roost_core::registry::{Health, addr, callable};
+use roost_core::tree::{ServiceRemovals, Tree};
+use roost_core::types::{KeyRange, ZnodePath, Zxid};
+
 use super::calls::EtcdClient;
 use super::error::{Refusal, status};
 use super::kv::past;
 use super::messages::{KeyValue, RangeRequest, RangeResponse};
 use super::{EtcdServer, revision};
-use crate::access::Right;
 use crate::http_server::grpc::{Code, Status};
-use crate::node::Consistency;
-use crate::registry::{Health, addr, callable};
 use crate::services::{Caller, Projection, Registered, Selection};
-use crate::tree::{ServiceRemovals, Tree};
-use crate::types::{KeyRange, ZnodePath, Zxid};
 
 /// The prefix of all service keys.
 const ROOT: &[u8] = b"roost/";

@@ -5,7 +5,7 @@ use std::iter;
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use crate::limits::{KEY_REQUESTS_TOTAL_MAX, KEY_TXN_LEVELS_MAX};
+use roost_core::limits::{KEY_REQUESTS_TOTAL_MAX, KEY_TXN_LEVELS_MAX};
 
 /// Returns whether an encoded transaction is within the limits on comparisons, operations and
 /// nesting.

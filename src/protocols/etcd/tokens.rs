@@ -18,12 +18,13 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use roost_cluster::node::{Node, Request, on_behalf};
+use roost_core::access::TOKENS;
+use roost_core::tree::{Lifetime, Tree};
+use roost_core::types::{Code, Data, Failure, Op, Reply, SessionId, ZnodePath};
+
 use super::limits::ETCD_TOKENS_PER_WRITE_MAX;
-use crate::access::TOKENS;
-use crate::node::{Node, Request, on_behalf};
 use crate::services::{Caller, ServiceError};
-use crate::tree::{Lifetime, Tree};
-use crate::types::{Code, Data, Failure, Op, Reply, SessionId, ZnodePath};
 
 /// How long a token is valid after it was issued or extended.
 const TOKEN_TTL_MS: u64 = 10 * 60_000;

@@ -16,6 +16,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::Consistency;
+use roost_core::types::Zxid;
+
 use super::calls::{CallRequests, EtcdClient, StreamingCall};
 use super::error::{Refusal, failed};
 use super::events::{KeyWatch, WatchNews, event_zxid, split_events};
@@ -26,8 +29,6 @@ use super::revision;
 use super::service_watch::ServiceWatch;
 use super::services;
 use crate::http_server::grpc::{Code, Status};
-use crate::node::Consistency;
-use crate::types::Zxid;
 
 /// The watch ID of a response that applies to no watch, or to all of them.
 const NO_WATCH: i64 = -1;

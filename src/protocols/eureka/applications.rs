@@ -12,13 +12,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use roost_core::registry::{EUREKA, Health, LayoutKind, StatusSource};
+use roost_core::types::{ZnodePath, Zxid, map_of, normal_host};
+
 use super::instance::{InstanceFacts, Own, app_of};
 use super::limits::{EUREKA_CHANGES_MAX, EUREKA_DELTA_MS, EUREKA_NEW_MAX, EUREKA_NEW_MS};
 use super::page::{Action, EurekaInstance, ListedApplications};
 use super::request::Query;
-use crate::registry::{EUREKA, Health, LayoutKind, StatusSource};
 use crate::services::{Projection, Registered};
-use crate::types::{ZnodePath, Zxid, map_of, normal_host};
 
 /// A registration through any protocol, prepared for Eureka clients.
 #[derive(PartialEq)]
@@ -451,11 +452,12 @@ fn chosen_of(
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing::{apply, open, path, put};
+    use roost_core::tree::Tree;
+    use roost_core::types::{Acl, Op, Perms, SessionId};
+
     use super::*;
-    use crate::node::testing::{apply, open, path, put};
     use crate::services::follow::ServiceIndex;
-    use crate::tree::Tree;
-    use crate::types::{Acl, Op, Perms, SessionId};
 
     const SPRING: &str =
         r#"{\"hostName\":\"H1\",\"dataCenter\":\"MyOwn\",\"securePort\":[8443,true]}"#;

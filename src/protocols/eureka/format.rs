@@ -7,7 +7,7 @@ use std::fmt::Write;
 use roxmltree::{Document, Node};
 use serde_json::{Map, Value};
 
-use crate::types::ensure;
+use roost_core::types::ensure;
 
 /// The maximum nesting depth of XML elements in a request. An instance needs three levels.
 const DEPTH_MAX: usize = 8;

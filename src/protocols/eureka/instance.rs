@@ -21,10 +21,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use roost_core::api::{Registration, callable_host};
+use roost_core::registry::{EUREKA, Instance, is_of_one_protocol};
+use roost_core::types::{bare_host, ensure, map_of};
+
 use super::format::text_of;
-use crate::api::{Registration, callable_host};
-use crate::registry::{EUREKA, Instance, is_of_one_protocol};
-use crate::types::{bare_host, ensure, map_of};
 
 /// The lease duration for a client that specifies none, in seconds.
 const DURATION_S_DEFAULT: u64 = 90;

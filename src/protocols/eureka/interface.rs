@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use roost_core::values;
+use roost_net::tls::TlsMode;
+
 use super::{EurekaServer, serve};
 use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section, urls};
-use crate::tls::TlsMode;
-use crate::values;
 
 /// Static information about the Eureka protocol.
 pub const ABOUT: About = About {

@@ -1,6 +1,6 @@
 //! Limits of the Eureka API. The public ones are listed in the manual.
 
-crate::limits! { LIMITS
+roost_core::limits! { LIMITS
     /// Maximum number of Eureka client connections per node. Further connections are closed
     /// immediately.
     pub const EUREKA_CONNECTIONS_MAX: usize = 65_536;

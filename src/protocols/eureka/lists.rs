@@ -5,13 +5,14 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use axum::response::Response;
 
+use roost_core::types::{Code, Zxid, hash};
+
 use super::format::Format;
 use super::page::{self, ListedApplications};
 use super::request::Query;
 use super::{EurekaServer, count, format_of};
 use crate::http_server::{CachedResponse, Packed, check_readiness, takes_gzip};
 use crate::services::{Caller, ServiceError};
-use crate::types::{Code, Zxid, hash};
 
 /// A response that takes longer than this to render, in microseconds, is reused for `REUSE_FACTOR`
 /// times its rendering time. A large list that changes constantly then takes only a small share of

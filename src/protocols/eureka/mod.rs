@@ -53,16 +53,17 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use tokio_util::sync::CancellationToken;
 
-use crate::fair_limit::FairLimit;
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::types::{Code, Error};
+use roost_net::process::memory_part;
+use roost_net::tls::Listener;
+
 use crate::http_server::{
     self, ResponseCache, Served, authorization, check_client, in_time, parameters, site_of,
 };
-use crate::node::{Gauge, Node};
-use crate::process::memory_part;
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{Caller, Catalogue, ServiceError};
-use crate::tls::Listener;
-use crate::types::{Code, Error};
 use applications::Applications;
 use format::Format;
 use limits::{EUREKA_BODIES_BYTES_MAX, EUREKA_CONNECTIONS_MAX, EUREKA_REQUESTS_MAX};

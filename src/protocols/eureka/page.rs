@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use roost_core::types::Zxid;
+
 use super::format::{Format, escaped, write_xml};
 use super::instance::{InstanceFacts, shown};
-use crate::types::Zxid;
 
 /// An instance, pre-rendered for responses.
 #[derive(Debug, PartialEq, Eq)]
@@ -160,8 +161,9 @@ fn write_application(
 
 #[cfg(test)]
 mod tests {
+    use roost_core::registry::Instance;
+
     use super::*;
-    use crate::registry::Instance;
 
     fn web(id: &str) -> EurekaInstance {
         let instance = Instance {

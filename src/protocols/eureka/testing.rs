@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use roost_core::registry::Instance;
+
 use super::format::{Format, instance_in, text_of};
 use super::instance::{InstanceFacts, wanted};
 use super::page::{self, Action, EurekaInstance};
 use super::request::wish;
-use crate::registry::Instance;
 
 /// Checks one request, given as the URL, a newline, and the body.
 pub(super) fn check(request: &[u8]) {

@@ -11,12 +11,13 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::Node;
+use roost_core::tree::Tree;
+
 use super::{EurekaServer, testing};
 use crate::http;
 use crate::http_server::permissions_test::check_permissions;
 use crate::http_server::testing::{Got, send};
-use crate::node::Node;
-use crate::tree::Tree;
 
 const JSON: (&str, &str) = ("accept", "application/json, application/*+json");
 

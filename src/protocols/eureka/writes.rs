@@ -2,17 +2,18 @@
 
 use axum::extract::Request;
 
+use roost_cluster::node::Node;
+use roost_core::registry::own_path_of;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, SessionId, ZnodePath};
+
 use super::format::instance_in;
 use super::instance::{last_dirty_in, service_of, wanted};
 use super::limits::EUREKA_BODY_BYTES_MAX;
 use super::request::Wish;
 use super::{EurekaServer, count};
 use crate::http_server::{BodyBudget, read_body};
-use crate::node::Node;
-use crate::registry::own_path_of;
 use crate::services::{self, Caller, ServiceError};
-use crate::tree::Tree;
-use crate::types::{Code, SessionId, ZnodePath};
 
 /// Finds the path of the Eureka instance `id` in `app`. `dirty` is the client's
 /// `lastDirtyTimestamp`.
@@ -151,9 +152,10 @@ pub(super) async fn change(
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing;
+    use roost_core::tree::looked_up;
+
     use super::*;
-    use crate::node::testing;
-    use crate::tree::looked_up;
 
     #[test]
     fn fast_path_heartbeat_reads_only_its_own_instance() {

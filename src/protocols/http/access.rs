@@ -3,24 +3,29 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use utoipa::IntoParams;
 
-use super::{
-    Asked, Caller, HttpResult, HttpServer, Read, ReadParams, RemoveParams, Sent, ServiceError, Url,
-    answer, in_range, read,
-};
-use crate::access::{
+use roost_cluster::node::{AccessChange, AllAnonymousClients, new_secret, on_behalf, sasl_hash};
+use roost_core::access::{
     self, Grant, Right, StoredPassword, USER_SCHEME, Who, check_name, check_token_id,
 };
-use crate::api::{
+use roost_core::api::{
     Access, AccessClient, AccessClients, AccessGrant, AccessTested, AccessToken, AccessUser,
     CreateToken, Done, PermittedPattern, SetGrant, SetLogins, SetUser, TestAccess, TokenCreated,
     UserSet, WhoAmI,
 };
-use crate::identity::{called, is_super};
-use crate::limits::{FORMER_PASSWORDS_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, TTL_MS_MAX};
-use crate::node::{AccessChange, AllAnonymousClients, new_secret, on_behalf, sasl_hash};
+use roost_core::identity::{called, is_super};
+use roost_core::limits::{
+    FORMER_PASSWORDS_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, TTL_MS_MAX,
+};
+use roost_core::tree::Tree;
+use roost_core::types::{
+    AclId, Code, CreateMode, Data, Error, Failure, Feature, Op, ZnodePath, Zxid,
+};
+
+use super::{
+    Asked, Caller, HttpResult, HttpServer, Read, ReadParams, RemoveParams, Sent, ServiceError, Url,
+    answer, in_range, read,
+};
 use crate::services::write;
-use crate::tree::Tree;
-use crate::types::{AclId, Code, CreateMode, Data, Error, Failure, Feature, Op, ZnodePath, Zxid};
 
 /// The error for an idempotency key on a request that generates a secret.
 const ONCE: &str = "this request does not support Idempotency-Key, because its answer has a secret that is shown only once: repeat it without the key, which creates another secret";

@@ -2,9 +2,10 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
+use roost_core::api::Done;
+use roost_core::types::{Stat, Zxid};
+
 use super::HttpResult;
-use crate::api::Done;
-use crate::types::{Stat, Zxid};
 
 /// The response header with the zxid of the state that was read, or of the write that was applied.
 pub(crate) const ZXID: HeaderName = HeaderName::from_static("roost-zxid");

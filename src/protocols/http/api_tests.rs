@@ -16,14 +16,15 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use roost_client::client::encode_path;
+use roost_cluster::backup::{Head, Writer};
+use roost_cluster::node::Node;
+use roost_cluster::peer::MemoryLinks;
+use roost_core::tree::Tree;
+
 use super::hostile_tests::hostile;
 use super::serve;
 use super::tests::requests::{Request, lines, operations};
-use crate::backup::{Head, Writer};
-use crate::client::encode_path;
-use crate::node::Node;
-use crate::peer::MemoryLinks;
-use crate::tree::Tree;
 
 /// The default number of fuzzed requests per run. Set `ROOST_API_CASES` for more.
 const HOSTILE_CASES: u64 = 1_500;

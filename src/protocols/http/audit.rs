@@ -2,13 +2,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::node::AuditLine;
+use roost_core::access::{Right, TOKENS, is_own};
+use roost_core::identity::permits;
+use roost_core::traffic::is_note;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Perms, ZnodePath};
+
 use super::{Asked, HttpResult, ServiceError, answer, read};
-use crate::access::{Right, TOKENS, is_own};
-use crate::identity::permits;
-use crate::node::AuditLine;
-use crate::traffic::is_note;
-use crate::tree::Tree;
-use crate::types::{AclId, Perms, ZnodePath};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

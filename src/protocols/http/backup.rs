@@ -8,21 +8,22 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 use utoipa::IntoParams;
 
+use roost_cluster::backup::{Head, Restorer, Writer};
+use roost_cluster::node::on_behalf;
+use roost_core::api::{Done, RecordBackup};
+use roost_core::identity::{is_overseer, is_super};
+use roost_core::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
+use roost_core::traffic::{BACKUP, LastBackup};
+use roost_core::tree::Tree;
+use roost_core::types::{Acl, Code, Data, Error, Member, Op, Perms, ZnodePath, Zxid};
+
 use super::cluster::{ClusterInitialized, founders, initialized};
 use super::read::Freshness;
 use super::{
     Asked, Caller, HttpResult, HttpServer, ReadParams, Sent, ServiceError, answer, fields, read,
 };
-use crate::api::{Done, RecordBackup};
-use crate::backup::{Head, Restorer, Writer};
 use crate::http_server::OwnTimeLimit;
-use crate::identity::{is_overseer, is_super};
-use crate::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
-use crate::node::on_behalf;
 use crate::services::write;
-use crate::traffic::{BACKUP, LastBackup};
-use crate::tree::Tree;
-use crate::types::{Acl, Code, Data, Error, Member, Op, Perms, ZnodePath, Zxid};
 
 /// The pause after each chunk. Chunks are at most 64 KiB, so a backup reads at most 64 MiB of state
 /// per second and does not slow down clients.

@@ -3,13 +3,14 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::node::Addresses;
+use roost_core::api::{Checkup, Cluster, Member, MemberStatus, NewAddresses};
+use roost_core::identity::address_of;
+use roost_core::limits::NODE_ID_MAX;
+use roost_core::types::{ClusterId, NodeId, Zxid};
+
 use super::{Asked, Caller, HttpResult, HttpServer, Json, ServiceError, answer, in_range};
-use crate::api::{Checkup, Cluster, Member, MemberStatus, NewAddresses};
-use crate::identity::address_of;
-use crate::limits::NODE_ID_MAX;
-use crate::node::Addresses;
 use crate::services::operate::restart::{Voter, remaining};
-use crate::types::{ClusterId, NodeId, Zxid};
 
 fn check(member: &Member) -> Result<(), ServiceError> {
     check_node(member.node)?;

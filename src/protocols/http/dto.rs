@@ -1,4 +1,4 @@
-//! Conversions between the tree's values and the JSON types of the HTTP API ([`crate::api`]).
+//! Conversions between the tree's values and the JSON types of the HTTP API ([`roost_core::api`]).
 
 use std::borrow::Cow;
 
@@ -6,11 +6,14 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 
+use roost_core::api::{AclRule, Encoding, Mode};
+use roost_core::identity::check_subject;
+use roost_core::limits::{ACL_RULES_MAX, DATA_BYTES_MAX, TTL_MS_MAX};
+use roost_core::types::{
+    Acl, AclId, Code, CreateMode, Data, Error, Op, Perms, ZnodePath, parse_acl,
+};
+
 use super::{ServiceError, in_range};
-use crate::api::{AclRule, Encoding, Mode};
-use crate::identity::check_subject;
-use crate::limits::{ACL_RULES_MAX, DATA_BYTES_MAX, TTL_MS_MAX};
-use crate::types::{Acl, AclId, Code, CreateMode, Data, Error, Op, Perms, ZnodePath, parse_acl};
 
 /// Znode data as it appears in a JSON response: a plain string if it is valid UTF-8, otherwise
 /// base64. Null data has no encoding.

@@ -5,13 +5,14 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Error, Failure, ZnodePath};
+
 use super::answer::{self, ZXID};
 use crate::manual::ErrorCode;
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::error::ErrorDetails;
 use crate::services::write;
-use crate::tree::Tree;
-use crate::types::{Code, Error, Failure, ZnodePath};
 
 pub(crate) use crate::services::ServiceError;
 
@@ -259,8 +260,9 @@ impl ServiceError {
 mod tests {
     use axum::response::IntoResponse;
 
+    use roost_core::types::{Code, Error, Failure, Zxid};
+
     use super::ServiceError;
-    use crate::types::{Code, Error, Failure, Zxid};
 
     #[test]
     fn every_code_of_the_tree_has_the_documented_status() {

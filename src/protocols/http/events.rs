@@ -14,10 +14,11 @@ use serde::Serialize;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::ResetReason;
+use roost_core::limits::{BODY_BYTES_MAX, STREAM_SIGN_MS_MAX};
+use roost_core::types::Zxid;
+
 use super::answer;
-use crate::limits::{BODY_BYTES_MAX, STREAM_SIGN_MS_MAX};
-use crate::node::ResetReason;
-use crate::types::Zxid;
 
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
 /// An empty SSE comment, sent as a keep-alive while there are no events. Clients ignore it.
@@ -154,9 +155,10 @@ pub(crate) async fn postponed(response: Response) -> Response {
 mod tests {
     use axum::response::IntoResponse;
 
+    use roost_core::types::{Code, Error};
+
     use super::*;
     use crate::http::error::ServiceError;
-    use crate::types::{Code, Error};
 
     #[tokio::test(start_paused = true)]
     async fn idle_stream_sends_keep_alives_only_between_events() {

@@ -15,15 +15,16 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use utoipa::IntoParams;
 
+use roost_cluster::node::PRINT_MARK;
+use roost_core::limits::{BODY_BYTES_MAX, DATA_BYTES_MAX};
+use roost_core::types::{Data, SessionId, ZnodePath};
+use roost_net::text;
+
 use super::error::ServiceError;
 use super::fields::FieldError;
 use super::{HttpServer, fields, syntax};
 use crate::http_server::{BodyBudget, Presence, parameters, read_body};
-use crate::limits::{BODY_BYTES_MAX, DATA_BYTES_MAX};
-use crate::node::PRINT_MARK;
 use crate::services::who::{Identified, checked_key, prove};
-use crate::text;
-use crate::types::{Data, SessionId, ZnodePath};
 
 pub(crate) use crate::services::Caller;
 

@@ -450,9 +450,10 @@ mod tests {
     use serde::Deserialize;
     use serde_json::json;
 
+    use roost_core::limits::JSON_OBJECTS_MAX;
+
     use super::*;
     use crate::http::syntax::{of_form, of_json};
-    use crate::limits::JSON_OBJECTS_MAX;
 
     #[derive(Debug, Default, PartialEq, Deserialize)]
     #[serde(default)]

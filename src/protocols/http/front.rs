@@ -8,6 +8,12 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::time::{Instant, timeout};
 
+use roost_cluster::node::{Node, Purpose};
+use roost_core::access::{Access, Right};
+use roost_core::identity::{Credentials, Peer, overseer, superuser};
+use roost_core::types::{AclId, Code};
+use roost_net::process::Holder;
+
 use super::answer::{NODE, ZXID};
 use super::error::{self, Unpermitted};
 use super::extract::{SESSION, printed, query};
@@ -15,20 +21,15 @@ use super::fields::of_query;
 use super::metrics::RouteMeter;
 use super::read::NoParams;
 use super::{HttpServer, ServiceError, console, events, login_expiry, origin};
-use crate::access::{Access, Right};
 use crate::http_server::{BodyBudget, authorization};
-use crate::identity::{Credentials, Peer, overseer, superuser};
-use crate::node::{Node, Purpose};
-use crate::process::Holder;
 use crate::services::who::{Identified, check_login, identify, no_login};
-use crate::types::{AclId, Code};
 
 /// The state of the middleware that runs around the handlers of one route.
 #[derive(Clone)]
 pub(crate) struct Front {
     pub(crate) server: HttpServer,
     pub(crate) meter: Arc<RouteMeter>,
-    /// Whether requests count towards [`HTTP_REQUESTS_MAX`](crate::limits::HTTP_REQUESTS_MAX).
+    /// Whether requests count towards [`HTTP_REQUESTS_MAX`](roost_core::limits::HTTP_REQUESTS_MAX).
     /// Streams and long polls do not, because they only wait and have their own limit. Neither do
     /// operators' requests about the node, which must succeed even under load.
     pub(crate) bounded: bool,
@@ -228,7 +229,7 @@ async fn answer(front: &Front, request: Request, next: Next) -> Response {
 }
 
 /// The retry delay in ms for a request that exceeds
-/// [`HTTP_REQUESTS_MAX`](crate::limits::HTTP_REQUESTS_MAX).
+/// [`HTTP_REQUESTS_MAX`](roost_core::limits::HTTP_REQUESTS_MAX).
 const RETRY_AFTER_MS: u64 = 100;
 
 /// The middleware of every route: applies CORS, limits and authentication, records metrics, and

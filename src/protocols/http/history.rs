@@ -3,16 +3,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::blocking::work_on;
+use roost_cluster::node::{Departure, Happened, Happening, SAMPLE_INTERVAL_MS, SAMPLED};
+use roost_core::access::Right;
+use roost_core::identity::permits;
+use roost_core::registry::{self, List};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, Perms, ZnodePath, map_of};
+
 use super::search::{Words, text_of};
 use super::{Asked, HttpResult, HttpServer, answer, in_range, read};
-use crate::access::Right;
-use crate::blocking::work_on;
-use crate::identity::permits;
-use crate::node::{Departure, Happened, Happening, SAMPLE_INTERVAL_MS, SAMPLED};
-use crate::registry::{self, List};
 use crate::services::follow::view::is_admitted;
-use crate::tree::Tree;
-use crate::types::{AclId, Code, Perms, ZnodePath, map_of};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

@@ -5,16 +5,17 @@ use serde::Serialize;
 use serde_json::Value;
 use utoipa::ToSchema;
 
+use roost_cluster::node::{AuditLine, Node};
+use roost_core::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgency};
+use roost_core::policy::{self, Kind, Pattern};
+use roost_core::traffic::{Drain, Remark};
+use roost_core::types::{NodeId, ZnodePath, parse_address};
+
 use super::audit::{is_by_people, may_read};
 use super::long_reads::compute;
 use super::overview::ServiceTotals;
 use super::{Caller, HttpResult, HttpServer, Read, ReadParams, ServiceError, answer, long_read};
-use crate::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgency};
-use crate::node::{AuditLine, Node};
-use crate::policy::{self, Kind, Pattern};
 use crate::services::operate::fleet::{self, Fleet, Incident, Outages, ServiceCondition};
-use crate::traffic::{Drain, Remark};
-use crate::types::{NodeId, ZnodePath, parse_address};
 
 /// The maximum number of services, hosts or networks listed in an incident.
 const NAMED_MAX: usize = 500;

@@ -17,12 +17,13 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 
+use roost_cluster::node::{ClientStream, Node};
+use roost_core::types::{AclId, Code, Error};
+
 use super::ServiceError;
 use super::front::{Front, Gate};
 use crate::http_server::authorization;
-use crate::node::{ClientStream, Node};
 use crate::services::who::{Identified, Login};
-use crate::types::{AclId, Code, Error};
 
 /// Runs the handler, and cuts its response short if the node becomes isolated or the client's
 /// credentials become invalid.

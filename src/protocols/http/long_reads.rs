@@ -9,13 +9,14 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_cluster::fair_limit::ClientNetwork;
+use roost_cluster::node::{Node, View};
+use roost_core::limits::{PAGE_BYTES_MAX, SNAPSHOT_SENT_MS_MAX};
+use roost_core::tree::Tree;
+use roost_core::types::Error;
+
 use super::{HttpResult, ServiceError, read};
-use crate::fair_limit::ClientNetwork;
 use crate::http_server::answer_memory;
-use crate::limits::{PAGE_BYTES_MAX, SNAPSHOT_SENT_MS_MAX};
-use crate::node::{Node, View};
-use crate::tree::Tree;
-use crate::types::Error;
 
 /// Builds a response from `view` with `build`, for a client in the network `site`. `bytes` is the
 /// estimated response size: `Some(0)` if it is small enough to build inline, and `None` for a full

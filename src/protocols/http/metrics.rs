@@ -10,10 +10,11 @@ use std::time::Duration;
 use axum::http::{Method, StatusCode};
 use parking_lot::Mutex;
 
-use crate::fair_limit::FairLimit;
-use crate::limits::HTTP_REQUESTS_MAX;
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Losing};
+use roost_core::limits::HTTP_REQUESTS_MAX;
+
 use crate::metrics::meaning;
-use crate::node::{Gauge, Losing};
 use crate::services::operate::fleet::Outages;
 
 /// The upper bound of the first latency bucket, in µs. Each following bound is twice the previous

@@ -1,8 +1,8 @@
 //! roost's native JSON API over HTTP. `docs/HTTP.md` is its contract.
 //!
-//! Each request becomes either a validated [`Op`](crate::types::Op) or a read of an immutable tree,
-//! and the result is encoded as JSON. This module only translates: the registry's rules live in the
-//! tree, and the [`Node`] does all the waiting.
+//! Each request becomes either a validated [`Op`](roost_core::types::Op) or a read of an immutable
+//! tree, and the result is encoded as JSON. This module only translates: the registry's rules live
+//! in the tree, and the [`Node`] does all the waiting.
 //!
 //! `http_server` accepts connections. `front` counts and limits the requests on each route, and
 //! authenticates the caller. `extract` parses the path, query, headers, session and body for the
@@ -81,18 +81,19 @@ use axum::response::{IntoResponse, Response};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::fair_limit::FairLimit;
-use crate::http_server::{self, Http2, ResponseCache, Served};
-use crate::interface::{Commands, Gauges};
-use crate::limits::{
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::limits::{
     BACKUPS_AT_ONCE_MAX, HTTP_BODIES_BYTES_MAX, HTTP_CONNECTIONS_MAX, HTTP_REQUESTS_MAX,
     HTTP2_REQUESTS_MAX,
 };
+use roost_net::process::memory_part;
+use roost_net::tls::Listener;
+
+use crate::http_server::{self, Http2, ResponseCache, Served};
+use crate::interface::{Commands, Gauges};
 use crate::manual::Manual;
-use crate::node::{Gauge, Node};
-use crate::process::memory_part;
 use crate::services::operate::fleet::OverviewCache;
-use crate::tls::Listener;
 use error::ServiceError;
 use extract::{
     Accept, Asked, At, Caller, IfMatch, IfNoneMatch, Json, LastEventId, RawData, RemoveParams,

@@ -1,12 +1,13 @@
 use serde::Deserialize;
 use utoipa::ToSchema;
 
+use roost_core::api::{AclRule, Encoding, Mode, MultiDone, MultiResult};
+use roost_core::limits::MULTI_OPS_MAX;
+use roost_core::types::{Op, Reply, ZnodePath};
+
 use super::dto::{Creation, acl_in, data_in};
 use super::{HttpResult, Sent, ServiceError, answer, in_range};
-use crate::api::{AclRule, Encoding, Mode, MultiDone, MultiResult};
-use crate::limits::MULTI_OPS_MAX;
 use crate::services::write;
-use crate::types::{Op, Reply, ZnodePath};
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Multi)]
@@ -186,9 +187,10 @@ pub(crate) async fn multi(Sent { server, caller, body }: Sent<MultiBody>) -> Htt
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{CreateMode, Data};
+
     use super::*;
     use crate::http::extract::{json_of, read};
-    use crate::types::{CreateMode, Data};
 
     fn ops(json: &str) -> Result<Vec<Op>, ServiceError> {
         let body: MultiBody = read(json_of(json.as_bytes(), false)?)?;

@@ -3,12 +3,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
+use roost_core::access::Right;
+use roost_core::api::{DigestAnswer, NodeStatus};
+use roost_core::types::{AclId, Error, map_of};
+
 use super::cluster::cluster_id;
 use super::console::is_browser;
 use super::{Asked, Caller, HttpResult, HttpServer, ServiceError, Url, answer};
-use crate::access::Right;
-use crate::api::{DigestAnswer, NodeStatus};
-use crate::types::{AclId, Error, map_of};
 
 /// Returns the digest of this node's state.
 #[utoipa::path(get, path = "/v1/digest", tag = "cluster",

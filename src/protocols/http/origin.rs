@@ -11,8 +11,9 @@ use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 
+use roost_core::types::Code;
+
 use super::ServiceError;
-use crate::types::Code;
 
 /// The origin of a web page: scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,13 +3,14 @@
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use roost_cluster::node;
+use roost_core::identity::superuser;
+use roost_core::policy::{Kind, Policy};
+use roost_core::tree::Tree;
+use roost_core::types::{Data, Op, SessionId, Txn, ZnodePath};
+
 use super::ServiceError;
 use super::policy_trial::{CONCERNED_MAX, ReadableTree, with_policy};
-use crate::identity::superuser;
-use crate::node;
-use crate::policy::{Kind, Policy};
-use crate::tree::Tree;
-use crate::types::{Data, Op, SessionId, Txn, ZnodePath};
 
 /// A change that an override would make to a znode.
 #[derive(Debug, Serialize, ToSchema)]

@@ -4,13 +4,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::{IntoParams, ToSchema};
 
+use roost_core::api::EffectReason;
+use roost_core::registry::{self, Category, DubboRules, Instance};
+use roost_core::traffic::{EFFECTS, Effect, Patched};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, ZnodePath, map_of, normal_host};
+
 use super::{HttpResult, Read, ReadParams, read};
-use crate::api::EffectReason;
-use crate::registry::{self, Category, DubboRules, Instance};
 use crate::services::operate::fleet::reason_of;
-use crate::traffic::{EFFECTS, Effect, Patched};
-use crate::tree::Tree;
-use crate::types::{AclId, ZnodePath, map_of, normal_host};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -5,11 +5,12 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_core::api::{Condition, LabelShare, ServiceInstances};
+use roost_core::tree::Tree;
+use roost_core::types::hash;
+
 use super::{HttpResult, IfNoneMatch, Read, ReadParams, ServiceError, answer, long_read, read};
-use crate::api::{Condition, LabelShare, ServiceInstances};
 use crate::services::operate::fleet::{Fleet, LABELS, ServiceCondition};
-use crate::tree::Tree;
-use crate::types::hash;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -4,23 +4,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::blocking::work_on;
+use roost_core::access::Right;
+use roost_core::api::{Done, HarmedService, PolicySet};
+use roost_core::identity::{called, of_address, superuser};
+use roost_core::limits::{POLICY_TEST_ZNODES_MAX, TTL_MS_MAX};
+use roost_core::policy::{self, FieldError, Kind, Mode, Policy, Proposed, Terms};
+use roost_core::registry;
+use roost_core::tree::{Lifetime, Tree, Znode};
+use roost_core::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath};
+
 use super::policy_trial::{PolicyTested, ReadableTree};
 use super::service_override::{expand, find_additional_parts};
 use super::{
     Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Read, ReadParams, RemoveParams,
     Sent, ServiceError, Url, answer, error, fields, read,
 };
-use crate::access::Right;
-use crate::api::{Done, HarmedService, PolicySet};
-use crate::blocking::work_on;
-use crate::identity::{called, of_address, superuser};
-use crate::limits::{POLICY_TEST_ZNODES_MAX, TTL_MS_MAX};
-use crate::policy::{self, FieldError, Kind, Mode, Policy, Proposed, Terms};
-use crate::registry;
 use crate::services::operate::{no_traffic, shown_harm, unserved};
 use crate::services::write;
-use crate::tree::{Lifetime, Tree, Znode};
-use crate::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath};
 
 impl From<FieldError> for ServiceError {
     fn from(err: FieldError) -> ServiceError {

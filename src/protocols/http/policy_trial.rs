@@ -8,23 +8,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
+use roost_cluster::blocking::work_on;
+use roost_cluster::node;
+use roost_core::access::Right;
+use roost_core::api::HarmedService;
+use roost_core::identity::{of_address, superuser};
+use roost_core::limits::POLICY_TEST_ZNODES_MAX;
+use roost_core::policy::{
+    self, Denial, Kind, Mode, Notify, Pattern, Policies, Policy, Proposed, Reach, Removal, Terms,
+    Verdict, path_of,
+};
+use roost_core::registry::{self, CustomLayout, Instance, Layouts};
+use roost_core::tree::{ProtectionState, Tree};
+use roost_core::types::{AclId, CreateMode, Data, Feature, Op, SessionId, Txn, ZnodePath};
+
 use super::override_trial::{OverrideChange, changes};
 use super::policies::{PolicyDraft, examine, prepare_drafts};
 use super::protection::ProtectedService;
 use super::{HttpResult, HttpServer, Sent, ServiceError, answer, watch};
-use crate::access::Right;
-use crate::api::HarmedService;
-use crate::blocking::work_on;
-use crate::identity::{of_address, superuser};
-use crate::limits::POLICY_TEST_ZNODES_MAX;
-use crate::node;
-use crate::policy::{
-    self, Denial, Kind, Mode, Notify, Pattern, Policies, Policy, Proposed, Reach, Removal, Terms,
-    Verdict, path_of,
-};
-use crate::registry::{self, CustomLayout, Instance, Layouts};
-use crate::tree::{ProtectionState, Tree};
-use crate::types::{AclId, CreateMode, Data, Feature, Op, SessionId, Txn, ZnodePath};
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct PolicyTest {
@@ -472,8 +473,9 @@ fn spread(
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing::{put, with_session};
+
     use super::*;
-    use crate::node::testing::{put, with_session};
 
     #[test]
     fn preview_omits_pending_changes_of_other_overrides() {

@@ -4,14 +4,15 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use roost_core::access::Right;
+use roost_core::identity::name_of;
+use roost_core::limits::CONFIRMS_PER_REQUEST_MAX;
+use roost_core::traffic::{SUSPECTS, Suspect};
+use roost_core::tree::ProtectionState;
+use roost_core::types::{Code, SessionId, ZnodePath};
+
 use super::{HttpResult, PageParams, Read, ReadParams, Sent, ServiceError, answer, read};
-use crate::access::Right;
-use crate::identity::name_of;
-use crate::limits::CONFIRMS_PER_REQUEST_MAX;
 use crate::services::operate::{Which, end_others};
-use crate::traffic::{SUSPECTS, Suspect};
-use crate::tree::ProtectionState;
-use crate::types::{Code, SessionId, ZnodePath};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Protection {

@@ -10,15 +10,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::node::{Consistency, View};
+use roost_core::limits::{PAGE_BYTES_MAX, PAGE_CHILDREN_MAX};
+use roost_core::policy::Reach;
+use roost_core::tree::Znode;
+use roost_core::types::{Error, Zxid};
+
 use super::answer::{AGE_MS, json_at};
 use super::error::ServiceError;
 use super::extract::{Caller, query};
 use super::{HttpResult, HttpServer, fields};
-use crate::limits::{PAGE_BYTES_MAX, PAGE_CHILDREN_MAX};
-use crate::node::{Consistency, View};
-use crate::policy::Reach;
-use crate::tree::Znode;
-use crate::types::{Error, Zxid};
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]

@@ -3,16 +3,17 @@
 use serde::Deserialize;
 use utoipa::ToSchema;
 
+use roost_core::access::Right;
+use roost_core::api::Done;
+use roost_core::identity::called;
+use roost_core::traffic::Remark;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, CreateMode, Data, Op, ZnodePath};
+
 use super::long_reads::compute;
 use super::{Caller, HttpResult, HttpServer, Sent, ServiceError, answer};
-use crate::access::Right;
-use crate::api::Done;
-use crate::identity::called;
 use crate::services::operate::fleet::{Fleet, Incident, ServiceCondition};
 use crate::services::write;
-use crate::traffic::Remark;
-use crate::tree::Tree;
-use crate::types::{Code, CreateMode, Data, Op, ZnodePath};
 
 /// The TTL of a remark in ms. It is longer than lost instances are remembered.
 const REMARK_MS: u64 = 25 * 3_600_000;

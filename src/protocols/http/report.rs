@@ -13,16 +13,17 @@ use futures::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use roost_core::api::Cause;
+use roost_core::identity::superuser;
+use roost_core::limits::{INCIDENTS_NOTED_MAX, REPORT_ATTEMPTS_MAX};
+use roost_core::traffic::IncidentNote;
+use roost_core::tree::Tree;
+use roost_core::types::{Data, Op, Zxid};
+
 use super::HttpServer;
 use super::incidents::IncidentBody;
-use crate::api::Cause;
-use crate::identity::superuser;
-use crate::limits::{INCIDENTS_NOTED_MAX, REPORT_ATTEMPTS_MAX};
 use crate::services::operate::fleet::{PAUSE_MS_MAX, noted};
 use crate::services::{Caller, ServiceError, write};
-use crate::traffic::IncidentNote;
-use crate::tree::Tree;
-use crate::types::{Data, Op, Zxid};
 
 /// Sends a message to the webhook. Fails if the message was not accepted.
 pub type Messenger = Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;

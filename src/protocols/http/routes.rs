@@ -5,6 +5,8 @@ use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use utoipa_axum::routes;
 
+use roost_core::access::Right;
+
 use super::front::{Front, Gate, front, nowhere};
 use super::services::{
     discovery, drain, list, live, metadata, registrations, stream, subscribers, versions,
@@ -14,7 +16,6 @@ use super::{
     overrides, overview, policies, policy_trial, protection, remark, search, sessions, undo, watch,
     znodes,
 };
-use crate::access::Right;
 
 const READERS: Gate = Gate::Cluster(Right::Read);
 const OPERATORS: Gate = Gate::Cluster(Right::Operate);

@@ -3,14 +3,15 @@ use std::fmt::Write;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_core::api::{Provider, Stat};
+use roost_core::limits::{SEARCHED_BYTES_MAX, SEARCHED_ENTRIES_MAX};
+use roost_core::registry::{self, Instance, List};
+use roost_core::tree::{Lists, Tree, Znode};
+use roost_core::types::{AclId, SessionId, ZnodePath};
+
 use super::services::json::provider;
 use super::{HttpResult, Read, ReadParams, ServiceError, answer, long_read, read};
-use crate::api::{Provider, Stat};
-use crate::limits::{SEARCHED_BYTES_MAX, SEARCHED_ENTRIES_MAX};
-use crate::registry::{self, Instance, List};
 use crate::services::follow::view;
-use crate::tree::{Lists, Tree, Znode};
-use crate::types::{AclId, SessionId, ZnodePath};
 
 const LIMIT: usize = 100;
 
@@ -429,9 +430,10 @@ pub(crate) async fn search_znodes(
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing::{apply, path, put};
+    use roost_core::types::{Acl, Op, Perms, SessionId};
+
     use super::*;
-    use crate::node::testing::{apply, path, put};
-    use crate::types::{Acl, Op, Perms, SessionId};
 
     #[test]
     fn no_page_ends_with_a_service_that_the_caller_may_not_see() {

@@ -6,11 +6,12 @@
 
 use serde_json::{Map, Value};
 
+use roost_core::policy::{self, FieldError, Kind};
+use roost_core::tree::Tree;
+use roost_core::types::{KEYS, ZnodePath, parse_address};
+
 use super::{HttpServer, ServiceError};
-use crate::policy::{self, FieldError, Kind};
 use crate::services::operate::list_patterns;
-use crate::tree::Tree;
-use crate::types::{KEYS, ZnodePath, parse_address};
 
 /// Separates the name of an override from the number of an additional part.
 const PART_SEPARATOR: &str = "@list-";

@@ -4,19 +4,20 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_core::access::Right;
+use roost_core::api::{
+    ClosedSession, OpenedSession, RenewedSession, SessionDetail, SessionSummary, Sessions,
+};
+use roost_core::session::{MISSES_DEFAULT, MISSES_MAX, MISSES_MIN, next_renew_ms};
+use roost_core::types::{Code, Op, Reply, SessionId, ZnodePath};
+
 use super::{
     Asked, Caller, HttpResult, HttpServer, PageParams, Read, ReadParams, Sent, ServiceError, Url,
     answer, in_range, read,
 };
-use crate::access::Right;
-use crate::api::{
-    ClosedSession, OpenedSession, RenewedSession, SessionDetail, SessionSummary, Sessions,
-};
 use crate::services::offer::end;
 use crate::services::who::Token;
 use crate::services::write;
-use crate::session::{MISSES_DEFAULT, MISSES_MAX, MISSES_MIN, next_renew_ms};
-use crate::types::{Code, Op, Reply, SessionId, ZnodePath};
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = OpenSession)]

@@ -7,15 +7,16 @@ use std::time::Duration;
 use axum::body::Bytes;
 use serde::Serialize;
 
+use roost_cluster::node::{Delivery, Node, Subscription, may_follow, reach_of};
+use roost_core::api::Stat;
+use roost_core::limits::STREAM_SILENCE_MS_MAX;
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{AclId, Event, EventKind, Perms, ZnodePath, Zxid};
+use roost_core::watch::{Filter, Message, WatchKind};
+
 use super::dto::Text;
 use super::events::{EventSource, json, put, write_progress, write_reset};
 use super::long_reads::{TooSlow, UnreadAnswer};
-use crate::api::Stat;
-use crate::limits::STREAM_SILENCE_MS_MAX;
-use crate::node::{Delivery, Node, Subscription, may_follow, reach_of};
-use crate::tree::{Tree, permits};
-use crate::types::{AclId, Event, EventKind, Perms, ZnodePath, Zxid};
-use crate::watch::{Filter, Message, WatchKind};
 
 /// The watches and identities of a subscriber, which determine what its stream contains.
 #[derive(Clone)]

@@ -6,8 +6,9 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
+use roost_core::limits::JSON_OBJECTS_MAX;
+
 use super::fields::quoted;
-use crate::limits::JSON_OBJECTS_MAX;
 
 /// Parses JSON. Rejects duplicate fields, trailing input and too many objects.
 pub(crate) fn of_json(text: &[u8]) -> Result<Value, String> {

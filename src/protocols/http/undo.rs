@@ -6,18 +6,19 @@ use std::str::FromStr;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
+use roost_cluster::node::{self, DeletedZnode, Node};
+use roost_core::access::Right;
+use roost_core::api::{Deletion, Deletions, Emptied, FormerZnode, Mode, NotRestored, Undo, Undone};
+use roost_core::identity::permits;
+use roost_core::limits::RESTORED_AT_ONCE_MAX;
+use roost_core::registry::EntryRole;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, Op, Perms, SessionId, ZnodePath, Zxid};
+
 use super::dto::{Creation, acl_in, data_in};
 use super::{Asked, Caller, HttpResult, Sent, ServiceError, answer, long_read, read};
-use crate::access::Right;
-use crate::api::{Deletion, Deletions, Emptied, FormerZnode, Mode, NotRestored, Undo, Undone};
-use crate::identity::permits;
-use crate::limits::RESTORED_AT_ONCE_MAX;
-use crate::node::{self, DeletedZnode, Node};
-use crate::registry::EntryRole;
 use crate::services::follow::view::is_admitted;
 use crate::services::operate::{self, Harm, RestoreRequest};
-use crate::tree::Tree;
-use crate::types::{AclId, Code, Op, Perms, SessionId, ZnodePath, Zxid};
 
 const DELETIONS_DEFAULT: usize = 100;
 

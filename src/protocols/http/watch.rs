@@ -9,6 +9,15 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::node::{Delivery, Subscription, reach_of};
+use roost_core::api::{Change, Snapshot};
+use roost_core::limits::{
+    PAGE_BYTES_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, WATCHED_PATHS_MAX,
+};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Error, ZnodePath, Zxid};
+use roost_core::watch::{Filter, Message, WatchKind};
+
 use super::events::{events_of, put, retry};
 use super::extract::query;
 use super::long_reads::{TooSlow, UnreadAnswer};
@@ -18,12 +27,6 @@ use super::{
     Asked, Caller, HttpResult, HttpServer, LastEventId, ServiceError, Url, answer, fields,
     in_range, read,
 };
-use crate::api::{Change, Snapshot};
-use crate::limits::{PAGE_BYTES_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, WATCHED_PATHS_MAX};
-use crate::node::{Delivery, Subscription, reach_of};
-use crate::tree::Tree;
-use crate::types::{Code, Error, ZnodePath, Zxid};
-use crate::watch::{Filter, Message, WatchKind};
 
 /// The subject of a watch stream or long poll.
 #[derive(Debug, Deserialize, IntoParams)]

@@ -5,6 +5,13 @@ use axum::http::{StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::node::{Follower, Followers};
+use roost_core::access::Right;
+use roost_core::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, Stat, Znode};
+use roost_core::policy::Reach;
+use roost_core::tree::Tree;
+use roost_core::types::{self, Code, Op, Reply, ZnodePath};
+
 use super::answer::{self, OCTETS, etag, exact_etag, tagged};
 use super::dto::{Creation, Text, acl_from_text, acl_in, acl_out};
 use super::extract::rest_of;
@@ -12,13 +19,7 @@ use super::{
     Accept, Asked, At, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, RawData, Read,
     ReadParams, Sent, ServiceError, read,
 };
-use crate::access::Right;
-use crate::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, Stat, Znode};
-use crate::node::{Follower, Followers};
-use crate::policy::Reach;
 use crate::services::write;
-use crate::tree::Tree;
-use crate::types::{self, Code, Op, Reply, ZnodePath};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

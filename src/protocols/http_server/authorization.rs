@@ -6,10 +6,11 @@ use axum::http::{HeaderMap, Method};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-use crate::identity::{Credentials, credentials_text};
-use crate::process::Holder;
+use roost_core::identity::{Credentials, credentials_text};
+use roost_core::types::Code;
+use roost_net::process::Holder;
+
 use crate::services::ServiceError;
-use crate::types::Code;
 
 /// Rejects requests that only the native API accepts: those on connections reserved for operators,
 /// and writes from web pages.

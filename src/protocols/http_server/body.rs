@@ -9,11 +9,12 @@ use bytes::BytesMut;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 
-use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
-use crate::identity::Peer;
-use crate::limits::{BODY_BYTES_DRAINED_MAX, HTTP_BODY_MS_MAX};
+use roost_cluster::fair_limit::{ClientNetwork, FairLimit, Permit};
+use roost_core::identity::Peer;
+use roost_core::limits::{BODY_BYTES_DRAINED_MAX, HTTP_BODY_MS_MAX};
+use roost_core::types::Error;
+
 use crate::services::ServiceError;
-use crate::types::Error;
 
 /// The retry delay in ms for a request whose body does not fit in the memory budget.
 const RETRY_AFTER_MS: u64 = 100;

@@ -9,11 +9,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::Node;
+
 use super::grpc::{self, Messages};
 use super::http2::PREFACE;
 use super::{Http2, Served, refused, serve};
-use crate::fair_limit::FairLimit;
-use crate::node::Node;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

@@ -3,8 +3,9 @@
 
 use bytes::{Bytes, BytesMut};
 
+use roost_core::limits::GRPC_MESSAGE_BYTES_MAX;
+
 use super::{Parts, take_message};
-use crate::limits::GRPC_MESSAGE_BYTES_MAX;
 
 /// Decodes a stream that arrives in chunks, and checks that encoding the messages again reproduces
 /// it. The first byte of `stream` is the chunk size.

@@ -22,13 +22,14 @@ use hyper::body::Frame;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use tokio::time::{Instant, timeout_at};
 
+use roost_cluster::fair_limit::Permit;
+use roost_core::identity::Peer;
+use roost_core::limits::{GRPC_MESSAGE_BYTES_MAX, HTTP_BODY_MS_MAX};
+use roost_core::types::shortened;
+
 use super::frame::{FrameError, take_message};
 use super::http2::Connection;
 use super::read_ahead::ReadAheadError;
-use crate::fair_limit::Permit;
-use crate::identity::Peer;
-use crate::limits::{GRPC_MESSAGE_BYTES_MAX, HTTP_BODY_MS_MAX};
-use crate::types::shortened;
 
 pub(crate) use super::frame::Parts;
 
@@ -302,11 +303,12 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio_util::sync::CancellationToken;
 
+    use roost_cluster::fair_limit::FairLimit;
+    use roost_cluster::node::Node;
+
     use super::*;
-    use crate::fair_limit::FairLimit;
     use crate::http_server::packed::gzip;
     use crate::http_server::{Http2, Served, refused, serve};
-    use crate::node::Node;
 
     fn framed(message: &[u8]) -> Vec<u8> {
         Parts::from(Bytes::copy_from_slice(message)).framed().concat()

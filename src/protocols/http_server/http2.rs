@@ -26,14 +26,15 @@ use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::pacing::{FrameBatch, PacedSocket};
-use super::read_ahead::BodyReaders;
-use super::unread::{AnswerReader, has_lasted};
-use crate::fair_limit::FairLimit;
-use crate::limits::{
+use roost_cluster::fair_limit::FairLimit;
+use roost_core::limits::{
     HTTP_UNSENT_BYTES_MAX, HTTP2_FRAMES_PER_BATCH_MAX, HTTP2_HEADERS_BYTES_MAX, HTTP2_PING_MS,
     HTTP2_SILENCE_MS_MAX, HTTP2_UNREAD_BYTES_MAX,
 };
+
+use super::pacing::{FrameBatch, PacedSocket};
+use super::read_ahead::BodyReaders;
+use super::unread::{AnswerReader, has_lasted};
 
 /// Enables HTTP/2 alongside HTTP/1.1 for a protocol. Without TLS, clients must use prior knowledge.
 #[derive(Clone, Copy, Debug)]
@@ -310,8 +311,9 @@ mod tests {
     use tokio::io::{AsyncWriteExt, DuplexStream, WriteHalf};
     use tokio::time::timeout;
 
+    use roost_cluster::fair_limit::ClientNetwork;
+
     use super::*;
-    use crate::fair_limit::ClientNetwork;
     use crate::http_server::unread::UnreadAnswers;
 
     #[tokio::test(start_paused = true)]

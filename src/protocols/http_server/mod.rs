@@ -5,10 +5,10 @@
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
 //! (`unread`). It adds these extensions to each request:
 //!
-//! - the client ([`Peer`](crate::identity::Peer))
+//! - the client ([`Peer`](roost_core::identity::Peer))
 //! - the socket ([`SocketHandle`])
 //! - the session that uses the connection ([`Presence`])
-//! - [`Holder::Operator`](crate::process::Holder), if the connection is reserved for operators
+//! - [`Holder::Operator`](roost_net::process::Holder), if the connection is reserved for operators
 //!
 //! Handlers parse a request's credentials with [`authorization`], its query with [`parameters`],
 //! and its body, within limits, with [`read_body`]. [`check_client`] rejects requests that only the

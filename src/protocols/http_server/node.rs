@@ -7,12 +7,13 @@ use axum::http::Extensions;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::blocking::{SMALL_MAX, work_on};
-use crate::fair_limit::{ClientNetwork, FairLimit};
-use crate::identity::Peer;
-use crate::node::{AnswerMemory, Node};
+use roost_cluster::blocking::{SMALL_MAX, work_on};
+use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
+use roost_cluster::node::{AnswerMemory, Node};
+use roost_core::identity::Peer;
+use roost_core::types::Error;
+
 use crate::services::ServiceError;
-use crate::types::Error;
 
 /// The retry delay in ms for a request that is rejected for lack of capacity.
 const RETRY_AFTER_MS: u64 = 1_000;

@@ -15,8 +15,9 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use roost_core::limits::HTTP2_FRAMES_PER_BATCH_MAX;
+
 use super::http2::PREFACE;
-use crate::limits::HTTP2_FRAMES_PER_BATCH_MAX;
 
 // The frame format is defined in RFC 9113, sections 4.1 and 6.
 const FRAME_HEADER_BYTES: usize = 9;

@@ -7,12 +7,13 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::json;
 
+use roost_cluster::node::{Node, Request, testing};
+use roost_core::access::{GRANTS, LOGINS, Right, TOKENS, USERS};
+use roost_core::identity::superuser;
+use roost_core::types::{CreateMode, Data, Op, SessionId};
+
 use super::testing::{Got, send};
-use crate::access::{GRANTS, LOGINS, Right, TOKENS, USERS};
-use crate::identity::superuser;
-use crate::node::{Node, Request, testing};
 use crate::services::write;
-use crate::types::{CreateMode, Data, Op, SessionId};
 
 /// The name of a user whose grants cover only paths that none of the requests touches.
 pub(crate) const STRANGER: &str = "stranger";

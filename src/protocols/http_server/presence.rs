@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::limits::LEASES_TRACKED_PER_CONNECTION_MAX;
-use crate::node::Node;
-use crate::types::SessionId;
+use roost_cluster::node::Node;
+use roost_core::limits::LEASES_TRACKED_PER_CONNECTION_MAX;
+use roost_core::types::SessionId;
 
 /// The sessions and leases that a connection has been used for. Clones share the same state.
 #[derive(Clone, Debug, Default)]

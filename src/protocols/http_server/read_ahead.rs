@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use tokio::task::coop::unconstrained;
 use tokio::time::timeout;
 
-use crate::fair_limit::Permit;
-use crate::limits::{GRPC_DISCARD_MS_MAX, GRPC_READ_AHEAD_BYTES_MAX};
+use roost_cluster::fair_limit::Permit;
+use roost_core::limits::{GRPC_DISCARD_MS_MAX, GRPC_READ_AHEAD_BYTES_MAX};
 
 /// The reason why a call's body could not be read to the end.
 #[derive(Debug)]

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::blocking::{SMALL_MAX, work_on};
-use crate::limits::ANSWERS_BYTES_MAX;
-use crate::process::memory_part;
+use roost_cluster::blocking::{SMALL_MAX, work_on};
+use roost_core::limits::ANSWERS_BYTES_MAX;
+use roost_net::process::memory_part;
 
 /// An entry that has not been requested for this long is evicted.
 const IDLE_MAX: Duration = Duration::from_secs(60);

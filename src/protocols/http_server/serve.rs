@@ -20,6 +20,19 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
+use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
+use roost_cluster::node::Node;
+use roost_core::identity::Peer;
+use roost_core::limits::{
+    GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX, HTTP_UNSENT_BYTES_MAX,
+    HTTP2_REQUESTS_TOTAL_MAX,
+};
+use roost_core::types::Code;
+use roost_net::log_throttle::LogThrottle;
+use roost_net::panics::for_one_client;
+use roost_net::process::{Holder, descriptors_max, memory_part};
+use roost_net::tls::{Greeting, Listener, Port, Stream};
+
 use super::browser;
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, examine};
@@ -27,19 +40,7 @@ use super::presence::Presence;
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
 use super::unread::{AnswerReader, NoRoom, UnreadAnswers};
-use crate::fair_limit::{ClientNetwork, FairLimit};
-use crate::identity::Peer;
-use crate::limits::{
-    GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX, HTTP_UNSENT_BYTES_MAX,
-    HTTP2_REQUESTS_TOTAL_MAX,
-};
-use crate::log_throttle::LogThrottle;
-use crate::node::Node;
-use crate::panics::for_one_client;
-use crate::process::{Holder, descriptors_max, memory_part};
 use crate::services::ServiceError;
-use crate::tls::{Greeting, Listener, Port, Stream};
-use crate::types::Code;
 
 /// How long a request may take to arrive on a connection that is reserved for operators.
 const OPERATOR_PATIENCE: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Sleep, sleep};
 
-use crate::limits::HTTP_UNREAD_MS_MAX;
+use roost_core::limits::HTTP_UNREAD_MS_MAX;
 
 /// A connection's TCP socket. Writes time out if the client stops reading, and request handlers can
 /// configure the socket through its `SocketHandle`.

@@ -16,10 +16,11 @@ use hyper_util::service::TowerToHyperService;
 use prost::Message;
 use serde_json::Value;
 
+use roost_cluster::fair_limit::FairLimit;
+use roost_core::identity::Peer;
+
 use super::Connection;
 use super::grpc::{Messages, Parts};
-use crate::fair_limit::FairLimit;
-use crate::identity::Peer;
 
 /// The maximum size of a gRPC response message.
 const ANSWER_BYTES_MAX: usize = 64 << 20;

@@ -17,9 +17,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
+use roost_cluster::fair_limit::{ClientNetwork, FairLimit, Permit};
+use roost_core::limits::HTTP_UNREAD_MS_MAX;
+
 use super::grpc::{self, Status};
-use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
-use crate::limits::HTTP_UNREAD_MS_MAX;
 
 /// The maximum size of the chunks that are passed to the connection. More follow as the client
 /// reads.

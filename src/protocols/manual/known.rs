@@ -6,8 +6,9 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
+use roost_core::limits::{LISTED, Limit};
+
 use super::{ErrorCode, html};
-use crate::limits::{LISTED, Limit};
 
 /// The example configuration, which lists every key with its default and description.
 /// `tests/tidy.rs` checks it against the code.

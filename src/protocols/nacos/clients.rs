@@ -14,18 +14,19 @@ use axum::body::Bytes;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use roost_cluster::fair_limit::{ClientNetwork, Permit};
+use roost_cluster::node::OwningConnection;
+use roost_core::identity::Peer;
+use roost_core::limits::{HTTP2_PING_MS, HTTP2_SILENCE_MS_MAX};
+use roost_core::types::{AclId, Error, ZnodePath};
+
 use super::frame::written;
 use super::limits::{NACOS_ENTRIES_HEARD_MAX, NACOS_SERVICES_FOLLOWED_MAX};
 use super::list::{CACHE_MS, ListFilter, ServiceList};
 use super::name::ServiceName;
 use super::{LOOK, NacosServer, PAUSE, config};
-use crate::fair_limit::{ClientNetwork, Permit};
 use crate::http_server::grpc::Parts;
-use crate::identity::Peer;
-use crate::limits::{HTTP2_PING_MS, HTTP2_SILENCE_MS_MAX};
-use crate::node::OwningConnection;
 use crate::services::{Caller, Follower, ServiceError};
-use crate::types::{AclId, Error, ZnodePath};
 
 /// A client that has been silent for this long gets a `ClientDetectionRequest`. Most clients send
 /// something sooner.
@@ -364,9 +365,10 @@ fn message(kind: &str, mut fields: Vec<Bytes>) -> Parts {
 mod tests {
     use tokio_util::sync::CancellationToken;
 
+    use roost_cluster::node::Node;
+
     use super::*;
     use crate::nacos::NacosServer;
-    use crate::node::Node;
 
     /// Clients health-check an idle connection every 5 seconds, with three attempts of 3 seconds
     /// each.

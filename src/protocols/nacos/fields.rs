@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde_json::{Map, Value};
 
-use crate::types::PathError;
+use roost_core::types::PathError;
 
 pub(super) type Parameters = Map<String, Value>;
 

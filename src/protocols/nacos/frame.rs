@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 use axum::body::Bytes;
 use prost::Message;
 
+use roost_cluster::fair_limit::{ClientNetwork, FairLimit, Permit};
+
 use super::fields::{Parameters, memory_of};
-use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::http_server::grpc::Parts;
 
 /// The maximum size of a message's headers. It is also the size above which parsed fields count

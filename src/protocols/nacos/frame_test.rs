@@ -4,8 +4,9 @@
 use axum::body::Bytes;
 use serde_json::Value;
 
+use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
+
 use super::{Said, written};
-use crate::fair_limit::{ClientNetwork, FairLimit};
 
 /// The memory budget for the fields of messages, in bytes.
 const ROOM: usize = 32 << 20;

@@ -20,6 +20,10 @@ use serde_json::Value;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::fair_limit::ClientNetwork;
+use roost_core::identity::Peer;
+use roost_core::types::{self, ZnodePath};
+
 use super::clients::{NacosClient, Topic};
 use super::fields::{Parameters, either, text, value};
 use super::frame::{MessageError, Said, written};
@@ -30,13 +34,10 @@ use super::list::ListFilter;
 use super::name::{GROUP, ServiceName};
 use super::writes::{Life, path_of, register};
 use super::{NacosServer, PATIENCE, count};
-use crate::fair_limit::ClientNetwork;
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
 use crate::http_server::{Connection, in_time};
-use crate::identity::Peer;
 use crate::services::error::ErrorCause::Rejected;
 use crate::services::{self, Caller, ServiceError};
-use crate::types::{self, ZnodePath};
 
 /// How long a request waits for its connection's `ConnectionSetupRequest`.
 const INTRODUCTION: Duration = Duration::from_secs(1);
@@ -456,8 +457,9 @@ impl Drop for Conversation {
 mod tests {
     use futures::FutureExt;
 
+    use roost_cluster::node::Node;
+
     use super::*;
-    use crate::node::Node;
 
     #[tokio::test]
     async fn request_waits_only_for_a_setup_that_has_started() {

@@ -12,6 +12,9 @@ use axum::response::{IntoResponse, Response};
 use percent_encoding::percent_decode;
 use serde_json::{Value, json};
 
+use roost_core::identity::{Credentials, Peer};
+use roost_core::types::{Code, Error};
+
 use super::fields::{Parameters, VALUE_BYTES, either, memory_of, text};
 use super::instance::{SentInstance, beat_ms};
 use super::limits::NACOS_BODY_BYTES_MAX;
@@ -22,10 +25,8 @@ use super::{NacosServer, PATIENCE, count, namespaces};
 use crate::http_server::{
     BodyBudget, authorization, check_client, in_time, make_answer, read_body,
 };
-use crate::identity::{Credentials, Peer};
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{self, Caller, ServiceError};
-use crate::types::{Code, Error};
 
 const NO_URL: (StatusCode, &str) = (StatusCode::NOT_FOUND, "this server has no such URL");
 pub(super) const NO_REQUEST: (StatusCode, &str) = (
@@ -406,8 +407,9 @@ impl NacosRequest<'_> {
 mod tests {
     use tokio_util::sync::CancellationToken;
 
+    use roost_cluster::node::Node;
+
     use super::*;
-    use crate::node::Node;
 
     #[tokio::test]
     async fn parameters_reserve_memory_until_the_budget_is_dropped() {

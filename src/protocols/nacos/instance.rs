@@ -14,14 +14,15 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::fields::{ParameterError, Parameters, either, text, value};
-use super::name::{CLUSTER, GROUP, ServiceName, grouped};
-use crate::api::Registration;
-use crate::registry::{
+use roost_core::api::Registration;
+use roost_core::registry::{
     CheckStatus, CheckedService, Health, HealthCheck, Instance, PERSISTENT, WEIGHT_DEFAULT, addr,
     is_of_one_protocol,
 };
-use crate::types::{PathError, ZnodePath, bare_host, map_of};
+use roost_core::types::{PathError, ZnodePath, bare_host, map_of};
+
+use super::fields::{ParameterError, Parameters, either, text, value};
+use super::name::{CLUSTER, GROUP, ServiceName, grouped};
 
 /// The metadata key for an instance's cluster. Spring Cloud Alibaba uses the same key.
 const CLUSTER_KEY: &str = "nacos.cluster";

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use roost_core::values;
+use roost_net::tls::TlsMode;
+
 use super::{NacosServer, serve};
 use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
-use crate::tls::TlsMode;
-use crate::values;
 
 /// Clients add this offset to their configured port to get the gRPC port.
 const GRPC_ABOVE: u16 = 1_000;

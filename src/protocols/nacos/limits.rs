@@ -1,6 +1,6 @@
 //! Limits of the Nacos API. The public ones are listed in the manual.
 
-crate::limits! { LIMITS
+roost_core::limits! { LIMITS
     /// Maximum number of Nacos client connections per node. Further connections are closed
     /// immediately.
     pub const NACOS_CONNECTIONS_MAX: usize = 65_536;

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use serde_json::Value;
 
+use roost_core::registry::{Health, Protocol};
+use roost_core::types::{ZnodePath, Zxid, map_of};
+
 use super::instance::NacosInstance;
 use super::name::ServiceName;
-use crate::registry::{Health, Protocol};
 use crate::services::{Projection, Registered};
-use crate::types::{ZnodePath, Zxid, map_of};
 
 /// The `cacheMillis` for clients that receive pushes: how long they use a list before polling for
 /// it anyway.

@@ -55,15 +55,16 @@ use std::time::Duration;
 use tokio::task::coop::consume_budget;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::Right;
-use crate::fair_limit::FairLimit;
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::access::Right;
+use roost_core::limits::HTTP2_REQUESTS_MAX;
+use roost_core::types::AclId;
+use roost_net::process::memory_part;
+use roost_net::tls::Listener;
+
 use crate::http_server::{self, Http2, ResponseCache, Served};
-use crate::limits::HTTP2_REQUESTS_MAX;
-use crate::node::{Gauge, Node};
-use crate::process::memory_part;
 use crate::services::{Caller, Catalogue, ServiceError};
-use crate::tls::Listener;
-use crate::types::AclId;
 use clients::{Clients, Topic};
 use fields::{ParameterError, Parameters, either, text, value};
 use limits::{

@@ -1,8 +1,9 @@
 //! Nacos service names, and their mapping to the registry.
 
+use roost_core::registry::own_directory;
+use roost_core::types::ZnodePath;
+
 use super::fields::{ParameterError, Parameters, either, text};
-use crate::registry::own_directory;
-use crate::types::ZnodePath;
 
 /// The group of a service that specifies none.
 pub(super) const GROUP: &str = "DEFAULT_GROUP";

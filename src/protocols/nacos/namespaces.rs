@@ -4,12 +4,13 @@
 use axum::response::Response;
 use serde_json::{Value, json};
 
+use roost_core::access::Right;
+use roost_core::tree::Tree;
+use roost_core::types::{CreateMode, Data, ZnodePath};
+
 use super::fields::{either, text};
 use super::http::{ApiVersion, NacosRequest, json_answer};
-use crate::access::Right;
 use crate::services::{self, ServiceError};
-use crate::tree::Tree;
-use crate::types::{CreateMode, Data, ZnodePath};
 
 /// The parent znode of all namespaces except the default one.
 const NAMESPACES: &str = "/ns";

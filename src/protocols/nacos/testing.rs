@@ -3,11 +3,12 @@
 
 use serde_json::Value;
 
+use roost_core::api::callable_host;
+use roost_core::registry::{Health, Instance};
+
 use super::fields::Parameters;
 use super::instance::{NacosInstance, SentInstance};
 use super::name::ServiceName;
-use crate::api::callable_host;
-use crate::registry::{Health, Instance};
 
 /// Checks one registration, given as the service name, a newline, and the instance as JSON.
 pub(super) fn check(request: &[u8]) {

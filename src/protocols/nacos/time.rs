@@ -5,11 +5,12 @@
 //! cluster is down, and clients that come from another server hold lists with wall-clock
 //! timestamps. The registry therefore stores an offset between the two clocks, which only grows.
 
-use crate::identity::superuser;
-use crate::node::Node;
+use roost_cluster::node::Node;
+use roost_core::identity::superuser;
+use roost_core::tree::Tree;
+use roost_core::types::{Data, ZnodePath};
+
 use crate::services::{self, Caller};
-use crate::tree::Tree;
-use crate::types::{Data, ZnodePath};
 
 /// The system znode that holds the offset, in milliseconds.
 const OFFSET: &str = "/roost/nacos";
@@ -52,10 +53,11 @@ pub(super) async fn catch_up(node: &Node) {
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::Request;
+    use roost_cluster::node::testing::put;
+    use roost_core::types::{Op, SessionId, Zxid};
+
     use super::*;
-    use crate::node::Request;
-    use crate::node::testing::put;
-    use crate::types::{Op, SessionId, Zxid};
 
     #[test]
     fn timestamp_uses_the_stored_offset_instead_of_the_wall_clock() {

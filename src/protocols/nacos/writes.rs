@@ -1,14 +1,15 @@
 //! Registrations and updates of instances. Each instance has its own session, which the client is
 //! unaware of.
 
+use roost_cluster::node::{Consistency, Node};
+use roost_core::registry::{CheckedService, OUT_OF_SERVICE};
+use roost_core::tree::Tree;
+use roost_core::types::{Feature, ZnodePath, Zxid};
+
 use super::instance::SentInstance;
 use super::name::ServiceName;
 use super::{NacosServer, count};
-use crate::node::{Consistency, Node};
-use crate::registry::{CheckedService, OUT_OF_SERVICE};
 use crate::services::{self, Caller, ServiceError};
-use crate::tree::Tree;
-use crate::types::{Feature, ZnodePath, Zxid};
 
 /// How a client keeps its instance alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,11 +103,12 @@ mod tests {
     use serde_json::{Value, json};
     use tokio_util::sync::CancellationToken;
 
+    use roost_cluster::node::testing::put;
+    use roost_core::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
+    use roost_core::tree::Tree;
+    use roost_core::types::{AclId, Code, SessionId};
+
     use super::*;
-    use crate::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
-    use crate::node::testing::put;
-    use crate::tree::Tree;
-    use crate::types::{AclId, Code, SessionId};
 
     #[tokio::test]
     async fn client_that_may_not_remove_an_override_changes_nothing() {

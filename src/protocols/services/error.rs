@@ -3,9 +3,9 @@
 
 use std::borrow::Cow;
 
-use crate::access::Right;
-use crate::tree::Tree;
-use crate::types::{AclId, Code, Error, Failure, PathError, Zxid, shortened};
+use roost_core::access::Right;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, Error, Failure, PathError, Zxid, shortened};
 
 /// How long a client should wait before retrying when the session limit has been reached, in ms.
 const FULL_RETRY_MS: u64 = 1_000;

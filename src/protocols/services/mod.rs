@@ -23,8 +23,8 @@
 //! | `operate` | operator actions on instances, and the health of all services |
 //!
 //! The instance that clients see is computed in one place:
-//! [`effective`](crate::registry::effective()) applies operator overrides to the registered values,
-//! and takes check results into account.
+//! [`effective`](roost_core::registry::effective()) applies operator overrides to the registered
+//! values, and takes check results into account.
 //!
 //! All functions take and return plain values. Reads take a tree, so that an entire response
 //! reflects a single zxid. This module does not depend on any protocol.

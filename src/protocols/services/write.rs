@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::access::Right;
-use crate::node::Node;
+use roost_cluster::node::Node;
+use roost_core::access::Right;
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{Code, Failure, Op, Perms, Reply, ZnodePath, Zxid};
+
 use crate::services::{Caller, ServiceError};
-use crate::tree::{Tree, permits};
-use crate::types::{Code, Failure, Op, Perms, Reply, ZnodePath, Zxid};
 
 /// The maximum number of attempts when other clients concurrently create or delete the same znodes.
 const ATTEMPTS_MAX: usize = 6;
@@ -240,8 +241,9 @@ pub(crate) fn other_kind(zxid: Zxid) -> ServiceError {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::CreateMode;
+
     use super::*;
-    use crate::types::CreateMode;
 
     fn path(text: &str) -> ZnodePath {
         ZnodePath::parse(text).unwrap()

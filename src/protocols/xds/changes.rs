@@ -5,12 +5,13 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use roost_core::types::{ZnodePath, Zxid};
+
 use super::constants::Constants;
 use super::endpoints::{EndpointInstance, ListEncodings};
 use super::limits::{XDS_CHANGES_MAX, XDS_CLUSTER_NAMES_BYTES_MAX, XDS_CLUSTERS_MAX};
 use super::resources::ResourceKind;
 use crate::services::{Projection, Registered};
-use crate::types::{ZnodePath, Zxid};
 
 /// The projection of all services to xDS resources.
 pub(super) struct Endpoints {

@@ -12,14 +12,17 @@ use prost::Message;
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64;
 
+use roost_cluster::blocking::work_on;
+use roost_core::registry::{
+    Health, STATUS_DEFAULT, WEIGHT_DEFAULT, addr, callable, is_of_one_protocol,
+};
+use roost_core::types::{bare_host, map_of};
+
 use super::messages::{
     Address, ClusterLoadAssignment, DropOverload, Endpoint, EndpointMetadata, LbEndpoint, Locality,
     LocalityLbEndpoints, Percentage, Policy, SocketAddress, Struct, Value,
 };
 use super::resources::{ResourceKind, any};
-use crate::blocking::work_on;
-use crate::registry::{Health, STATUS_DEFAULT, WEIGHT_DEFAULT, addr, callable, is_of_one_protocol};
-use crate::types::{bare_host, map_of};
 
 /// The metadata key for an instance's zone.
 const ZONE: &str = "zone";

@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 
+use roost_core::identity::Network;
+use roost_core::values;
+use roost_net::tls::TlsMode;
+
 use super::bootstrap::{Channel, VARIABLE, bootstrap};
 use super::{XdsServer, serve};
-use crate::identity::Network;
 use crate::interface::{About, Interface, OpenInterface, Opening, Socket, section};
-use crate::tls::TlsMode;
-use crate::values;
 
 /// Static information about the xDS protocol.
 pub const ABOUT: About = About {

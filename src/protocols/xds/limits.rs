@@ -1,6 +1,6 @@
 //! Limits of the xDS server. The public ones are listed in the manual.
 
-crate::limits! { LIMITS
+roost_core::limits! { LIMITS
     /// Maximum number of xDS client connections per node. Further connections are closed
     /// immediately.
     pub const XDS_CONNECTIONS_MAX: usize = 65_536;

@@ -64,18 +64,19 @@ use axum::routing::post;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use crate::access::Right;
-use crate::fair_limit::FairLimit;
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Consistency, Gauge, Node};
+use roost_core::access::Right;
+use roost_core::identity::{Network, Peer, address_of, guest};
+use roost_core::limits::HTTP2_REQUESTS_MAX;
+use roost_core::types::{AclId, Code, Error, Zxid, shortened};
+use roost_net::log_throttle::LogThrottle;
+use roost_net::process::memory_part;
+use roost_net::tls::Listener;
+
 use crate::http_server::grpc::{self, Status};
 use crate::http_server::{self, Http2, Served};
-use crate::identity::{Network, Peer, address_of, guest};
-use crate::limits::HTTP2_REQUESTS_MAX;
-use crate::log_throttle::LogThrottle;
-use crate::node::{Consistency, Gauge, Node};
-use crate::process::memory_part;
 use crate::services::{Caller, Catalogue, ServiceError};
-use crate::tls::Listener;
-use crate::types::{AclId, Code, Error, Zxid, shortened};
 use changes::Endpoints;
 use endpoints::{EncodedList, ListEncodings, without_instances};
 use limits::{XDS_BODIES_BYTES_MAX, XDS_CONNECTIONS_MAX, XDS_NAMES_BYTES_MAX, XDS_STREAMS_MAX};

@@ -11,12 +11,13 @@ use serde::Deserialize;
 use serde_json::json;
 use xxhash_rust::xxh3::Xxh3;
 
+use roost_core::identity::Peer;
+
 use super::XdsServer;
 use super::limits::{XDS_BODY_BYTES_MAX, XDS_SERVICES_MAX};
 use super::messages::{Any, ClusterLoadAssignment};
 use super::resources::ResourceKind;
 use crate::http_server::{check_client, make_answer, read_body, refused};
-use crate::identity::Peer;
 use crate::services::ServiceError;
 
 /// Roughly how much larger an assignment is in JSON than in protobuf.

@@ -15,6 +15,11 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
+use roost_cluster::fair_limit::Permit;
+use roost_cluster::node::ClientStream;
+use roost_core::identity::Peer;
+use roost_core::types::{AclId, Code as Refusal, Zxid, hash};
+
 use super::XdsServer;
 use super::changes::{ChangeLog, Endpoints};
 use super::constants::{Constants, part};
@@ -24,13 +29,9 @@ use super::limits::{
 use super::messages::{ClientNode, DeltaDiscoveryRequest, DiscoveryRequest, RpcStatus};
 use super::resources::{ResourceKind, Variant, constant, field, head};
 use super::subscribed::Subscribed;
-use crate::fair_limit::Permit;
 use crate::http_server::Connection;
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
-use crate::identity::Peer;
-use crate::node::ClientStream;
 use crate::services::{Caller, Follower, ServiceError, ServiceIndex};
-use crate::types::{AclId, Code as Refusal, Zxid, hash};
 
 /// The minimum interval between updates to a client. Changes in quick succession are batched.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::types::hash;
+use roost_core::types::hash;
 
 /// A stream's subscription to one resource type.
 #[derive(Debug, Default)]

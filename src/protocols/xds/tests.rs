@@ -12,16 +12,17 @@ use prost::Message;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::{Node, testing};
+use roost_core::identity::{Network, guest};
+use roost_core::tree::Tree;
+use roost_core::types::{Data, Op, SessionId};
+use roost_core::values::private_networks;
+
 use super::messages::{ClientNode, ClusterLoadAssignment, DeltaDiscoveryRequest, DiscoveryRequest};
 use super::resources::{ResourceKind, constant};
 use super::testing::{self as properties, DeltaDiscoveryResponse, DiscoveryResponse};
 use super::{XdsServer, only_from, router};
 use crate::http_server::testing::{Call, Got, send};
-use crate::identity::{Network, guest};
-use crate::node::{Node, testing};
-use crate::tree::Tree;
-use crate::types::{Data, Op, SessionId};
-use crate::values::private_networks;
 
 const STREAM: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";

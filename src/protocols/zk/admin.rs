@@ -9,11 +9,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use roost_core::types::{AclId, MemberStatus, SessionId, map_of};
+
 use super::ZkServer;
 use super::measures;
 use super::meters::Tally;
 use super::report;
-use crate::types::{AclId, MemberStatus, SessionId, map_of};
 
 /// Produces a command's output for a client with the given identities.
 type CommandHandler<T> = fn(&ZkServer, &[AclId]) -> T;

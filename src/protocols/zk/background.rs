@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
+use roost_cluster::node::{Consistency, Node};
+use roost_core::jute::Reconfig;
+use roost_core::types::{AclId, Error, Zxid};
+
 use super::connection::NOT_SERVING;
 use super::conversation::Conversation;
 use super::pending::ClaimedIdentity;
 use super::reconfig;
-use crate::jute::Reconfig;
-use crate::node::{Consistency, Node};
-use crate::types::{AclId, Error, Zxid};
 
 /// The delay before a failed linearizable read is retried.
 const RETRY: Duration = Duration::from_millis(10);

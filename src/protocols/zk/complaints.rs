@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use roost_net::log_throttle::LogThrottle;
+use roost_net::process::descriptors_max;
+
 use super::ZkServer;
 use super::limits::ZK_CONNECTIONS_MAX;
-use crate::log_throttle::LogThrottle;
-use crate::process::descriptors_max;
 
 /// One log throttle per kind of warning.
 #[derive(Default)]

@@ -15,6 +15,13 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_cluster::node::Node;
+use roost_core::identity::{guest, of_address};
+use roost_core::jute::{ConnectRequest, Reader, split_frame};
+use roost_core::types::{AclId, SessionId};
+use roost_net::overload::Coming;
+use roost_net::tls::{Port, Stream};
+
 use super::ZkServer;
 use super::background::Errand;
 use super::conversation::Conversation;
@@ -25,12 +32,6 @@ use super::limits::{
 };
 use super::meters::ConnectionSlot;
 use super::words::{self, Word};
-use crate::identity::{guest, of_address};
-use crate::jute::{ConnectRequest, Reader, split_frame};
-use crate::node::Node;
-use crate::overload::Coming;
-use crate::tls::{Port, Stream};
-use crate::types::{AclId, SessionId};
 
 /// The bounds on how often the node renews a session while it is not reading the client's requests.
 const TOUCH_INTERVAL_MIN: Duration = Duration::from_millis(50);
@@ -507,12 +508,13 @@ impl ClientSocket {
 mod tests {
     use tokio::net::TcpListener;
 
-    use super::*;
-    use crate::jute::{
+    use roost_cluster::node::Node;
+    use roost_core::jute::{
         Jute, Request, RequestHeader, SetData, WriteOp, append_frame, append_message,
     };
-    use crate::node::Node;
-    use crate::types::Data;
+    use roost_core::types::Data;
+
+    use super::*;
     use crate::zk::limits::ZK_CONNECTIONS_MAX;
 
     #[tokio::test]

@@ -5,6 +5,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use roost_cluster::fair_limit::{ClientNetwork, Permit};
+use roost_cluster::node::{Channel, CloseReason, Inbox, TxnResult as WriteAnswer};
+use roost_core::access::USER_SCHEME;
+use roost_core::jute::{
+    EventType, Jute, KEEPER_STATE_CONNECTED, Reader, ReplyHeader, Request, RequestHeader, Response,
+    append_message, errors, xids,
+};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, Error, Failure, Zxid};
+
 use super::ZkServer;
 use super::background::{self, Errand};
 use super::connection::NOT_SERVING;
@@ -17,15 +27,6 @@ use super::reads::{self, Asker, ReadResult};
 use super::reconfig;
 use super::sasl::Exchange;
 use super::writes::{self, Shape};
-use crate::access::USER_SCHEME;
-use crate::fair_limit::{ClientNetwork, Permit};
-use crate::jute::{
-    EventType, Jute, KEEPER_STATE_CONNECTED, Reader, ReplyHeader, Request, RequestHeader, Response,
-    append_message, errors, xids,
-};
-use crate::node::{Channel, CloseReason, Inbox, TxnResult as WriteAnswer};
-use crate::tree::Tree;
-use crate::types::{AclId, Code, Error, Failure, Zxid};
 
 /// One connection's outstanding requests, and its buffered replies and events.
 pub(super) struct Conversation {

@@ -1,9 +1,12 @@
+use roost_cluster::node::Node;
+use roost_core::access::Right;
+use roost_core::jute::{
+    AddWatch, Auth, Create, Jute, Ops, PathWatch, ReadOp, SetAcl, SetData, WriteOp,
+};
+use roost_core::types::{Acl, Data, Perms};
+
 use super::*;
-use crate::access::Right;
 use crate::http_server::permissions_test::{STRANGER, User, with_users};
-use crate::jute::{AddWatch, Auth, Create, Jute, Ops, PathWatch, ReadOp, SetAcl, SetData, WriteOp};
-use crate::node::Node;
-use crate::types::{Acl, Data, Perms};
 use crate::zk::limits::ZK_CONNECTIONS_MAX;
 
 /// Returns a conversation with the leader of a single-node cluster.

@@ -7,12 +7,13 @@ use std::time::Duration;
 use subtle::ConstantTimeEq;
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_cluster::node::{Channel, Consistency, Inbox, Node, TxnResult};
+use roost_core::identity::of_address;
+use roost_core::jute::{ConnectRequest, ConnectResponse, Jute, append_frame};
+use roost_core::tree::Session;
+use roost_core::types::{Code, Data, Error, Op, Password, Reply, Zxid};
+
 use super::connection::NOT_SERVING;
-use crate::identity::of_address;
-use crate::jute::{ConnectRequest, ConnectResponse, Jute, append_frame};
-use crate::node::{Channel, Consistency, Inbox, Node, TxnResult};
-use crate::tree::Session;
-use crate::types::{Code, Data, Error, Op, Password, Reply, Zxid};
 
 /// The timeout for opening or attaching a session. Clients give up sooner.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -181,9 +182,10 @@ fn encode(response: &ConnectResponse) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::limits::SESSIONS_OPENING_MAX;
+    use roost_core::types::SessionId;
+
     use super::*;
-    use crate::limits::SESSIONS_OPENING_MAX;
-    use crate::types::SessionId;
 
     fn hello() -> ConnectRequest {
         ConnectRequest {

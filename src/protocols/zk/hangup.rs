@@ -5,8 +5,9 @@ use std::os::fd::AsRawFd;
 use nix::sys::socket::{MsgFlags, recv};
 use tokio::net::TcpStream;
 
+use roost_net::overload;
+
 use super::words::Word;
-use crate::overload;
 
 /// Returns whether the client disconnected while its connection was waiting to be accepted. A
 /// client that sends a four-letter word may half-close the connection and still wait for the

@@ -2,17 +2,18 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use roost_cluster::node::Channel;
+use roost_core::access::USER_SCHEME;
+use roost_core::identity::{credentials_text, is_super, prove};
+use roost_core::jute::{Auth, Ops, ReadOp, Request, Response, SetWatches2, WriteOp, errors};
+use roost_core::types::{AclId, Code, Op};
+
 use super::ZkServer;
 use super::limits::ZK_IDENTITIES_MAX;
 use super::pending::{ClaimedIdentity, PendingWork};
 use super::reads::watched;
 use super::rearm::Rearm;
 use super::writes::{self, Shape};
-use crate::access::USER_SCHEME;
-use crate::identity::{credentials_text, is_super, prove};
-use crate::jute::{Auth, Ops, ReadOp, Request, Response, SetWatches2, WriteOp, errors};
-use crate::node::Channel;
-use crate::types::{AclId, Code, Op};
 
 /// Converts `request` to the work that is needed before it can be answered.
 pub(super) fn task(server: &ZkServer, channel: &mut Channel, request: Request) -> PendingWork {

@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Deserializer};
 
+use roost_core::limits::{ZK_FRAME_BYTES_DEFAULT, ZK_FRAME_BYTES_MAX};
+use roost_core::values;
+use roost_net::tls::TlsMode;
+
 use super::limits::ZK_CONNECTIONS_PER_ADDRESS_DEFAULT;
 use super::{WORDS_DEFAULT, Word, ZkServer, parse_words, serve};
 use crate::interface::{About, Interface, OpenInterface, Opening, Socket, joined, section};
-use crate::limits::{ZK_FRAME_BYTES_DEFAULT, ZK_FRAME_BYTES_MAX};
-use crate::tls::TlsMode;
-use crate::values;
 
 /// Static information about the ZooKeeper protocol.
 pub const ABOUT: About = About {

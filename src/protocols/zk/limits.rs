@@ -1,6 +1,6 @@
 //! Limits of the ZooKeeper protocol. The public ones are listed in the manual.
 
-crate::limits! { LIMITS
+roost_core::limits! { LIMITS
     /// Maximum number of ZooKeeper connections per node. Further connections are closed
     /// immediately.
     pub const ZK_CONNECTIONS_MAX: usize = 131_072;

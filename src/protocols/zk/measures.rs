@@ -8,14 +8,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
 
+use roost_cluster::node::{Gauge, Tasks};
+use roost_core::limits::WATCHES_MAX;
+use roost_core::types::AclId;
+use roost_net::process;
+
 use super::ZkServer;
 use super::limits::ZK_CONNECTIONS_MAX;
 use super::meters::Latency;
 use super::report::{VERSION, mean, mode};
-use crate::limits::WATCHES_MAX;
-use crate::node::{Gauge, Tasks};
-use crate::process;
-use crate::types::AclId;
 
 /// A summary metric: the sum of many samples, and their count and bounds if known.
 struct MetricSummary {

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
-use crate::jute::EventType;
-use crate::types::SessionId;
+use roost_core::jute::EventType;
+use roost_core::types::SessionId;
 
 /// The server-wide counters, and the registry of open connections.
 #[derive(Default)]

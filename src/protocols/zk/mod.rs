@@ -68,11 +68,12 @@ mod writes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use crate::fair_limit::FairLimit;
+use roost_cluster::fair_limit::FairLimit;
+use roost_cluster::node::{Gauge, Node};
+use roost_core::types::AclId;
+use roost_net::process::memory_part;
+
 use crate::interface::{Commands, Common};
-use crate::node::{Gauge, Node};
-use crate::process::memory_part;
-use crate::types::AclId;
 use complaints::Complaints;
 use limits::ZK_MEMORY_BYTES_MAX;
 use meters::Meters;

@@ -1,7 +1,7 @@
 //! Outstanding requests, and the work that remains before each can be answered.
 
-use crate::jute::{Reconfig, Request, Response, WriteOp};
-use crate::types::{AclId, Op, Zxid};
+use roost_core::jute::{Reconfig, Request, Response, WriteOp};
+use roost_core::types::{AclId, Op, Zxid};
 
 use super::rearm::Rearm;
 use super::writes::Shape;
@@ -115,9 +115,10 @@ impl PendingWork {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::jute::{Create, Ops, PathVersion, Request, WriteOp};
+    use roost_core::types::{Acl, AclId, Perms};
+
     use super::{ITEM_BYTES, bytes_of};
-    use crate::jute::{Create, Ops, PathVersion, Request, WriteOp};
-    use crate::types::{Acl, AclId, Perms};
 
     #[test]
     fn small_list_items_count_with_their_decoded_size() {

@@ -3,12 +3,13 @@
 
 use std::collections::VecDeque;
 
+use roost_cluster::node::{Inbox, OwnWatches};
+use roost_core::jute::{EventType, Response, errors};
+use roost_core::tree::Tree;
+
 use super::limits::{ZK_BYTES_FREE, ZK_READS_AT_ONCE, ZK_REARMED_AT_ONCE};
 use super::pending::{Pending, PendingWork};
 use super::reads::{self, Asker};
-use crate::jute::{EventType, Response, errors};
-use crate::node::{Inbox, OwnWatches};
-use crate::tree::Tree;
 
 /// What a connection can do in one state.
 #[derive(Default)]

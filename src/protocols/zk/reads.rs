@@ -1,16 +1,17 @@
 //! Serves reads, as pure functions of the tree and the client's identities.
 
-use super::limits::ZK_MULTI_READ_BYTES_MAX;
-use crate::access::Right;
-use crate::jute::{
+use roost_cluster::node::{Channel, OwnWatches};
+use roost_core::access::Right;
+use roost_core::jute::{
     AclStat, ClientInfo, DataStat, Jute, OpResult, Ops, PathWatch, ReadOp, Request, Response,
     Writer, errors,
 };
-use crate::limits::MULTI_OPS_MAX;
-use crate::node::{Channel, OwnWatches};
-use crate::tree::{ClientView, Tree, permits};
-use crate::types::{Acl, AclId, Code, Perms, SessionId, ZnodePath};
-use crate::watch::WatchMode;
+use roost_core::limits::MULTI_OPS_MAX;
+use roost_core::tree::{ClientView, Tree, permits};
+use roost_core::types::{Acl, AclId, Code, Perms, SessionId, ZnodePath};
+use roost_core::watch::WatchMode;
+
+use super::limits::ZK_MULTI_READ_BYTES_MAX;
 
 /// The estimated size of a name in a list.
 const NAME_BYTES: usize = 64;
@@ -303,7 +304,7 @@ fn modes(kind: i32) -> Result<&'static [WatchMode], i32> {
     match kind {
         1 => Ok(&[WatchMode::Child]),
         2 => Ok(&[WatchMode::Data]),
-        3 => Ok(&crate::watch::WATCH_MODES),
+        3 => Ok(&roost_core::watch::WATCH_MODES),
         4 => Ok(&[WatchMode::Persistent]),
         5 => Ok(&[WatchMode::Recursive]),
         _ => Err(Code::MarshallingError.number()),

@@ -1,12 +1,13 @@
 //! Restores the watches of a client that has reconnected (`setWatches`). A watch whose event was
 //! missed fires immediately.
 
+use roost_cluster::node::OwnWatches;
+use roost_core::jute::{EventType, SetWatches, SetWatches2};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, ZnodePath, Zxid};
+use roost_core::watch::{WatchMode, WatchesFull};
+
 use super::reads::Asker;
-use crate::jute::{EventType, SetWatches, SetWatches2};
-use crate::node::OwnWatches;
-use crate::tree::Tree;
-use crate::types::{Code, ZnodePath, Zxid};
-use crate::watch::{WatchMode, WatchesFull};
 
 /// The kind of watch that a client had on a path before it reconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,11 +11,11 @@
 
 use std::time::Duration;
 
-use crate::access::Right;
-use crate::identity::permits;
-use crate::jute::{Reconfig, errors};
-use crate::node::Node;
-use crate::types::{AclId, Code, Error, Member, MemberStatus, NodeId, Perms};
+use roost_cluster::node::Node;
+use roost_core::access::Right;
+use roost_core::identity::permits;
+use roost_core::jute::{Reconfig, errors};
+use roost_core::types::{AclId, Code, Error, Member, MemberStatus, NodeId, Perms};
 
 /// How long the reply waits for the configuration znode to show the new members.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -6,12 +6,13 @@ use std::fmt::Write;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
+use roost_core::jute::opcodes;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, SessionId, ZnodePath};
+
 use super::ZkServer;
 use super::meters::Tally;
 use super::reconfig::CONFIG;
-use crate::jute::opcodes;
-use crate::tree::Tree;
-use crate::types::{AclId, SessionId, ZnodePath};
 
 /// The ZooKeeper release whose behaviour clients can expect, followed by roost's version. The date
 /// is fixed so that builds are reproducible.
@@ -317,8 +318,9 @@ pub(super) fn wchp(server: &ZkServer, authority: &[AclId]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::SessionId;
+
     use super::{hex, mean};
-    use crate::types::SessionId;
 
     #[test]
     fn numbers_look_as_java_prints_them() {

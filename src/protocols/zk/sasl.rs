@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 
 use subtle::ConstantTimeEq;
 
+use roost_cluster::node::{SASL_REALM, md5, new_secret};
+use roost_core::access::USER_SCHEME;
+use roost_core::jute::Response;
+use roost_core::types::{AclId, Data};
+
 use super::ZkServer;
 use super::intake::known;
 use super::pending::{ClaimedIdentity, PendingWork};
-use crate::access::USER_SCHEME;
-use crate::jute::Response;
-use crate::node::{SASL_REALM, md5, new_secret};
-use crate::types::{AclId, Data};
 
 /// The state of a connection's SASL exchange.
 #[derive(Debug, Default)]
@@ -122,8 +123,9 @@ fn directives(text: &str) -> Option<BTreeMap<String, String>> {
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::sasl_hash;
+
     use super::{directives, verified};
-    use crate::node::sasl_hash;
 
     /// Computes the response of a client with `password`, step by step as in RFC 2831.
     fn answer(name: &str, password: &str, nonce: &str) -> String {

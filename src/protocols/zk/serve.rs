@@ -10,13 +10,14 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
+use roost_net::panics::for_one_client;
+use roost_net::process::Holder;
+use roost_net::tls::Listener;
+
 use super::ZkServer;
 use super::connection::connection;
 use super::hangup::has_left;
 use super::limits::ZK_CONNECTIONS_MAX;
-use crate::panics::for_one_client;
-use crate::process::Holder;
-use crate::tls::Listener;
 
 /// The maximum interval between two reports of the accept backlog.
 const BACKLOG_INTERVAL: Duration = Duration::from_millis(500);
@@ -92,10 +93,11 @@ let future = Box::pin(connection(&server, &port, stream, &slot, pending).instrum
 mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
+    use roost_cluster::node::Node;
+    use roost_core::limits::SESSIONS_OPENING_MAX;
+    use roost_core::types::{Op, Reply, SessionId};
+
     use super::*;
-    use crate::limits::SESSIONS_OPENING_MAX;
-    use crate::node::Node;
-    use crate::types::{Op, Reply, SessionId};
 
     #[tokio::test]
     async fn sessions_are_extended_during_an_accept_backlog_but_not_forever() {

@@ -1,9 +1,10 @@
 //! Four-letter words: ZooKeeper's plain-text admin commands on the client port.
 
+use roost_core::access::Right;
+use roost_core::types::AclId;
+
 use super::ZkServer;
 use super::admin::COMMANDS;
-use crate::access::Right;
-use crate::types::AclId;
 
 /// A four-letter word that roost supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +100,7 @@ mod tests {
     fn no_word_is_a_valid_frame_length() {
         for word in super::all() {
             let bytes: [u8; 4] = word.0.as_bytes().try_into().unwrap();
-            assert!(u32::from_be_bytes(bytes) as usize > crate::limits::ZK_FRAME_BYTES_MAX);
+            assert!(u32::from_be_bytes(bytes) as usize > roost_core::limits::ZK_FRAME_BYTES_MAX);
         }
     }
 }

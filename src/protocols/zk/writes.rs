@@ -1,9 +1,9 @@
 //! Converts write requests to ops, and their results to replies.
 
-use crate::identity::received;
-use crate::jute::{Create, CreateTtl, OpResult, Ops, PathStat, Response, WriteOp};
-use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
-use crate::types::{Code, CreateMode, Data, Failure, Op, Reply, ZnodePath};
+use roost_core::identity::received;
+use roost_core::jute::{Create, CreateTtl, OpResult, Ops, PathStat, Response, WriteOp};
+use roost_core::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
+use roost_core::types::{Code, CreateMode, Data, Failure, Op, Reply, ZnodePath};
 
 /// The form of the reply that a write expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -107,7 +107,7 @@ pub(super) fn multi(requests: Vec<WriteOp>) -> Result<(Op, Shape), (usize, Code)
 }
 
 /// Converts a `setACL` request to an op.
-pub(super) fn set_acl(request: crate::jute::SetAcl) -> Result<Op, Code> {
+pub(super) fn set_acl(request: roost_core::jute::SetAcl) -> Result<Op, Code> {
     let (acl, aversion) = (received(request.acl), version(request.version));
     Ok(Op::SetAcl { path: path(&request.path)?, acl, aversion })
 }

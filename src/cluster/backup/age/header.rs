@@ -3,10 +3,11 @@ use base64::engine::general_purpose::STANDARD_NO_PAD as BASE64;
 use ring::aead::{Aad, Nonce};
 use ring::hmac as mac;
 
+use roost_core::types::ensure;
+
 use super::keys::{Identity, Recipient};
 use super::payload::{TAG_BYTES, cipher, derive};
 use super::{BACKUP_MAGIC, MAGIC};
-use crate::types::ensure;
 
 pub(super) type FileKey = [u8; 16];
 

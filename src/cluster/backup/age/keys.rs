@@ -4,8 +4,9 @@ use curve25519_dalek::constants::X25519_BASEPOINT;
 use curve25519_dalek::montgomery::MontgomeryPoint;
 use ring::rand::{SecureRandom, SystemRandom};
 
+use roost_core::types::opaque;
+
 use super::bech32;
-use crate::types::opaque;
 
 /// The Bech32 prefix of a recipient.
 const RECIPIENT: &str = "age";

@@ -6,17 +6,18 @@
 
 use std::sync::atomic::Ordering;
 
+use roost_core::access;
+use roost_core::identity::{address_of, is_super};
+use roost_core::policy::{self, Denial, Kind, Proposed, Reach};
+use roost_core::traffic::{DRAINS, LOSSES, SUSPECTS};
+use roost_core::tree::{Lifetime, Tree, is_health_note};
+use roost_core::types::{AclId, Error, Op, SessionId};
+use roost_core::watch::{WatchKind, WatchMode};
+
 use super::keys::Parts;
 use super::{Actor, Did};
-use crate::access;
-use crate::identity::{address_of, is_super};
 use crate::node::NodeAccess;
 use crate::node::journal::audit::names;
-use crate::policy::{self, Denial, Kind, Proposed, Reach};
-use crate::traffic::{DRAINS, LOSSES, SUSPECTS};
-use crate::tree::{Lifetime, Tree, is_health_note};
-use crate::types::{AclId, Error, Op, SessionId};
-use crate::watch::{WatchKind, WatchMode};
 
 /// Returns the scope of the changes that a subscription of the given `kind` receives.
 pub fn reach_of(kind: WatchKind) -> Reach {

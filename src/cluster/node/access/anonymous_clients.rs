@@ -14,13 +14,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::access::{Access, LOGINS, Right};
-use crate::identity::{address_of, called};
-use crate::limits::CLIENTS_NOTED_MAX;
+use roost_core::access::{Access, LOGINS, Right};
+use roost_core::identity::{address_of, called};
+use roost_core::limits::CLIENTS_NOTED_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, NodeId, SessionId, ZnodePath};
+
 use crate::node::{Node, NodeAccess};
 use crate::peer::CallKind;
-use crate::tree::Tree;
-use crate::types::{AclId, NodeId, SessionId, ZnodePath};
 
 /// How long to wait for each member's response.
 const ASK_PATIENCE: Duration = Duration::from_secs(2);

@@ -14,12 +14,13 @@ use std::time::Duration;
 use argon2::PasswordHash;
 use serde_json::{Value, json};
 
+use roost_core::access::{self, check_name};
+use roost_core::tree::Tree;
+use roost_core::types::{CreateMode, Data, Error, Feature, Op, ZnodePath, opaque};
+
 use super::login::hash_password;
-use crate::access::{self, check_name};
 use crate::node::writing::propose::propose_as_super;
 use crate::node::{Node, NodeAccess};
-use crate::tree::Tree;
-use crate::types::{CreateMode, Data, Error, Feature, Op, ZnodePath, opaque};
 
 /// How long to wait for the first election and the creation of the administrator.
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -1,6 +1,6 @@
-use crate::access::Right;
-use crate::tree::{Lifetime, Tree};
-use crate::types::{CreateMode, KEYS, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath};
+use roost_core::access::Right;
+use roost_core::tree::{Lifetime, Tree};
+use roost_core::types::{CreateMode, KEYS, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath};
 
 /// Everything that an etcd transaction may access, including both branches and any nested
 /// transactions.
@@ -87,9 +87,10 @@ fn top(range: &KeyRange) -> String {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Data, KeyQuery};
+
     use super::*;
     use crate::node::testing::{apply, put};
-    use crate::types::{Data, KeyQuery};
 
     #[test]
     fn transaction_maps_to_equivalent_znode_ops() {

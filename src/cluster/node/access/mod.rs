@@ -17,8 +17,8 @@ pub(crate) mod login;
 pub(crate) mod permit;
 pub(crate) mod refusals;
 
-use crate::identity::SuperDigest;
-use crate::types::{AclId, SessionId};
+use roost_core::identity::SuperDigest;
+use roost_core::types::{AclId, SessionId};
 
 /// A client's session and its authenticated identities.
 pub(super) type Actor<'a> = (SessionId, &'a [AclId]);

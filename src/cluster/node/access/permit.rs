@@ -3,17 +3,18 @@
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
+use roost_core::access::{self, Access, Right};
+use roost_core::identity::{address_of, is_super};
+use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
+use roost_core::registry::Category;
+use roost_core::traffic::{Drain, Effect, tombstone_scope};
+use roost_core::tree::{Lifetime, Tree};
+use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath};
+
 use super::admit::check_each;
 use super::keys::Parts;
 use super::{Actor, Did};
-use crate::access::{self, Access, Right};
-use crate::identity::{address_of, is_super};
 use crate::node::NodeAccess;
-use crate::policy::{self, Denial, Kind, Pattern, Policy, Reach};
-use crate::registry::Category;
-use crate::traffic::{Drain, Effect, tombstone_scope};
-use crate::tree::{Lifetime, Tree};
-use crate::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath};
 
 /// Metadata znodes that providers write alongside their registrations, in any namespace.
 static BESIDE_REGISTRATIONS: LazyLock<[Pattern; 3]> = LazyLock::new(|| {

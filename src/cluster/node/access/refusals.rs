@@ -3,8 +3,8 @@
 
 use parking_lot::Mutex;
 
-use crate::checkup::RefusedClient;
-use crate::limits::CLIENTS_NOTED_MAX;
+use roost_core::checkup::RefusedClient;
+use roost_core::limits::CLIENTS_NOTED_MAX;
 
 /// How long a rejection is reported, in milliseconds.
 const NEWS_MS: u64 = 3_600_000;

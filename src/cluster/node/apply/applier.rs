@@ -12,23 +12,24 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use roost_core::registry::{Finding, Health, is_health_note, noted_at};
+use roost_core::session::ExpiryQueue;
+use roost_core::traffic::{SUSPECTS, Suspect};
+use roost_core::tree::Tree;
+use roost_core::types::{Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid};
+use roost_core::watch::{Ahead, Bounds, Change, Hub, Pacer, Rate, Timing};
+use roost_net::clock::Clock;
+
 use super::channels::{ChannelTable, CloseReason};
 use super::drains::Drains;
 use super::outbox::Outbox;
 use super::spread;
 use super::subscribers::{AppliedTxn, Subscribers};
-use crate::clock::Clock;
 use crate::node::TxnResult;
 use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;
 use crate::ordered_watch;
 use crate::raft::ApplySink;
-use crate::registry::{Finding, Health, is_health_note, noted_at};
-use crate::session::ExpiryQueue;
-use crate::traffic::{SUSPECTS, Suspect};
-use crate::tree::Tree;
-use crate::types::{Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid};
-use crate::watch::{Ahead, Bounds, Change, Hub, Pacer, Rate, Timing};
 
 /// The count, duration and size of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,19 +15,20 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::withheld::Withheld;
-use crate::access::{Access, Right};
-use crate::identity::permits;
-use crate::limits::{NOTICES_KEPT_MIN, NOTICES_PER_LINE_MAX, NOTICES_TOTAL_MAX};
-use crate::node::TxnResult;
-use crate::tree::{ClientEvent, Tree};
-use crate::types::{
+use roost_core::access::{Access, Right};
+use roost_core::identity::permits;
+use roost_core::limits::{NOTICES_KEPT_MIN, NOTICES_PER_LINE_MAX, NOTICES_TOTAL_MAX};
+use roost_core::tree::{ClientEvent, Tree};
+use roost_core::types::{
     AclId, Error, Event, EventType, NodeId, Op, Owner, Perms, Reply, SessionId, ZnodePath, Zxid,
 };
-use crate::watch::{
+use roost_core::watch::{
     Bounds, Delay, DelayQueue, Moment, Notice, Recipients, Timing, WatchMode, WatcherId, Watches,
     Whose, turn_of,
 };
+
+use super::withheld::Withheld;
+use crate::node::TxnResult;
 
 /// Why a connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,11 @@
 
 use proptest::prelude::*;
 
+use roost_core::access::Access;
+use roost_core::types::{EventKind, Stat};
+use roost_core::watch::WatchMode;
+
 use super::*;
-use crate::access::Access;
-use crate::types::{EventKind, Stat};
-use crate::watch::WatchMode;
 
 const PATHS: [&str; 4] = ["/", "/a", "/a/b", "/c"];
 const WINDOWS_MS: [u64; 4] = [0, 0, 10, 40];
@@ -26,7 +27,7 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let mode = prop::sample::select(crate::watch::WATCH_MODES.to_vec());
+    let mode = prop::sample::select(roost_core::watch::WATCH_MODES.to_vec());
     let kind = prop::sample::select(vec![
         EventKind::Created,
         EventKind::Deleted,

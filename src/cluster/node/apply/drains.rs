@@ -2,12 +2,13 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use roost_core::limits::DRAINS_MAX;
+use roost_core::registry::{OwnPath, is_health_note};
+use roost_core::traffic::Drain;
+use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
+use roost_core::watch::{Change, Hub, SubscriberId, WatcherId};
+
 use super::channels::ChannelTable;
-use crate::limits::DRAINS_MAX;
-use crate::registry::{OwnPath, is_health_note};
-use crate::traffic::Drain;
-use crate::types::{Event, EventKind, ZnodePath, Zxid};
-use crate::watch::{Change, Hub, SubscriberId, WatcherId};
 
 /// The delivery progress of one drain.
 struct PendingConsumers {

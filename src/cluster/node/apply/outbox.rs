@@ -12,12 +12,13 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::batch;
-use crate::limits::{OUTBOX_BYTES_MAX, OUTBOX_TXNS_MAX};
+use roost_core::batch;
+use roost_core::limits::{OUTBOX_BYTES_MAX, OUTBOX_TXNS_MAX};
+use roost_core::types::{Error, Op, SessionId, Txn};
+use roost_core::watch::WatcherId;
+
 use crate::node::TxnResult;
 use crate::node::apply::channels::ChannelTable;
-use crate::types::{Error, Op, SessionId, Txn};
-use crate::watch::WatcherId;
 
 struct Slot {
     encoded: Bytes,
@@ -196,10 +197,10 @@ pub(crate) fn encode(txn: &Txn) -> Result<Vec<u8>, Error> {
     }
 
     let encoded = batch::encode_txn(txn);
-    if encoded.len() > crate::limits::TXN_BYTES_MAX {
+    if encoded.len() > roost_core::limits::TXN_BYTES_MAX {
         return Err(Error::TooLarge {
             what: "the write (bytes)",
-            limit: crate::limits::TXN_BYTES_MAX as u64,
+            limit: roost_core::limits::TXN_BYTES_MAX as u64,
         });
     }
     Ok(encoded)
@@ -207,9 +208,10 @@ pub(crate) fn encode(txn: &Txn) -> Result<Vec<u8>, Error> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Origin, Reply, ZnodePath, Zxid};
+    use roost_core::watch::Bounds;
+
     use super::*;
-    use crate::types::{Origin, Reply, ZnodePath, Zxid};
-    use crate::watch::Bounds;
 
     /// Queues a transaction and returns the receiver for its result.
     fn push(outbox: &mut Outbox) -> Result<oneshot::Receiver<TxnResult>, Error> {
@@ -241,7 +243,7 @@ mod tests {
         assert!(batch::decode_txn(&batch::encode_txn(&nested)).is_err());
         assert!(matches!(encode(&nested), Err(Error::Invalid { multi_index: Some(1), .. })));
 
-        let data = Some(crate::types::Data::new(&vec![0; crate::limits::TXN_BYTES_MAX]));
+        let data = Some(roost_core::types::Data::new(&vec![0; roost_core::limits::TXN_BYTES_MAX]));
         let large = Op::SetData { path: ZnodePath::root(), data, version: None };
         assert!(matches!(encode(&txn(large)), Err(Error::TooLarge { .. })));
     }

@@ -1,12 +1,13 @@
 //! Applies notification policies, which spread a transaction's events over time by delivering them
 //! to clients in waves.
 
+use roost_core::policy::{Kind, Mode, Notify, Policies, Terms, Urgency};
+use roost_core::traffic::{DRAINS, EFFECTS};
+use roost_core::tree::{Tree, noted_at};
+use roost_core::types::{Event, Op, ZnodePath};
+use roost_core::watch::{SubscriberId, Wait, WatchKind, Watched, Waves};
+
 use crate::node::apply::subscribers::Subscribers;
-use crate::policy::{Kind, Mode, Notify, Policies, Terms, Urgency};
-use crate::traffic::{DRAINS, EFFECTS};
-use crate::tree::{Tree, noted_at};
-use crate::types::{Event, Op, ZnodePath};
-use crate::watch::{SubscriberId, Wait, WatchKind, Watched, Waves};
 
 /// Returns whether `op` is a drain or an override, which policies can exempt from spreading. Both
 /// are recognized by the record that they write in the same transaction.
@@ -60,7 +61,7 @@ fn of(notify: &Notify) -> Waves {
 
 /// Returns the number of notification policies that are active at the given event rate.
 pub(crate) fn active(policies: &Policies, events_per_s: u64) -> usize {
-    let is_on = |policy: &crate::policy::Policy| match &policy.terms {
+    let is_on = |policy: &roost_core::policy::Policy| match &policy.terms {
         Terms::Notify(notify) => policy.mode == Mode::Enforce && notify.is_on(events_per_s),
         _ => false,
     };
@@ -147,9 +148,10 @@ fn znode_count(tree: &Tree, watched: &Watched) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::policy::Policy;
+    use roost_core::types::{CreateMode, EventKind, Stat};
+
     use super::*;
-    use crate::policy::Policy;
-    use crate::types::{CreateMode, EventKind, Stat};
 
     fn policies(terms: &str) -> Policies {
         let json = format!(

@@ -2,16 +2,19 @@
 
 use std::collections::HashSet;
 
+use roost_core::access;
+use roost_core::limits::PACING_MESSAGES_PER_NOTICE;
+use roost_core::policy::{self, Kind, Urgency};
+use roost_core::registry::{LayoutKind, Layouts, noted_at};
+use roost_core::tree::{ClientEvent, Tree};
+use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
+use roost_core::watch::{
+    Ahead, Change, Concerned, Hub, Pacer, Rate, ServiceName, SubscriberId, Timing,
+};
+
 use super::channels::ChannelTable;
 use super::drains::Drains;
 use super::spread;
-use crate::access;
-use crate::limits::PACING_MESSAGES_PER_NOTICE;
-use crate::policy::{self, Kind, Urgency};
-use crate::registry::{LayoutKind, Layouts, noted_at};
-use crate::tree::{ClientEvent, Tree};
-use crate::types::{Event, EventKind, ZnodePath, Zxid};
-use crate::watch::{Ahead, Change, Concerned, Hub, Pacer, Rate, ServiceName, SubscriberId, Timing};
 
 /// All clients that are notified of changes, and the state that paces the deliveries.
 pub(crate) struct Subscribers {

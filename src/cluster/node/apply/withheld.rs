@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use crate::limits::{NOTICES_KEPT_MIN, NOTICES_PER_LINE_MAX, WITHHELD_BYTES_MAX};
-use crate::types::{EventType, ZnodePath};
+use roost_core::limits::{NOTICES_KEPT_MIN, NOTICES_PER_LINE_MAX, WITHHELD_BYTES_MAX};
+use roost_core::types::{EventType, ZnodePath};
 
 #[derive(Default)]
 pub(crate) struct Withheld {

@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use roost_core::types::{ClusterId, Error, Member, NodeId, ensure, parse_address};
+use roost_net::probe::FoundNode;
+
 use super::own::invite;
 use crate::node::Node;
-use crate::probe::FoundNode;
-use crate::types::{ClusterId, Error, Member, NodeId, ensure, parse_address};
 
 /// An update to a member's addresses. A field that is `None` is left unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,11 +6,12 @@ use futures::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use roost_core::types::{Error, Member, NodeId, parse_address};
+
 use super::addresses::Addresses;
 use super::members::{ASK, LeaderRequest, check_members};
 use crate::node::{Node, NodeCluster};
 use crate::raft::Leadership;
-use crate::types::{Error, Member, NodeId, parse_address};
 
 /// The timeout for a membership change. It is generous because a new learner must first receive the
 /// whole state.

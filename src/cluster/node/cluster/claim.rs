@@ -36,14 +36,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use roost_core::checkup::RefusedClient;
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::types::NodeId;
+
 use super::identity::{Relation, Starts};
-use crate::checkup::RefusedClient;
-use crate::codec;
-use crate::limits::PEER_PAYLOAD_BYTES_MAX;
 use crate::node::Node;
 use crate::node::writing::propose::leading_term;
 use crate::peer::Hello;
-use crate::types::NodeId;
 
 /// How long a node's address must be silent before a process at another address may participate, in
 /// milliseconds. This is longer than most machines take to reboot. There is no wait in a
@@ -364,8 +365,9 @@ async fn look(node: &Node, caller: &Hello) -> Result<AtAddress, String> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::checkup::Facts;
+
     use super::*;
-    use crate::checkup::Facts;
     use crate::node::monitoring::checkup::serve as serve_facts;
 
     fn claim(was_member: bool, last_log: Option<u64>, incarnation: u64) -> Claim {

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
-use crate::types::{ClusterId, NodeId, ensure};
+use roost_core::codec;
+use roost_core::types::{ClusterId, NodeId, ensure};
 
 /// The maximum size of the record, in bytes. The record retains removed members too, and this
 /// leaves space for 100,000 of them.

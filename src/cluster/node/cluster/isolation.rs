@@ -8,9 +8,10 @@
 
 use std::time::Duration;
 
+use roost_core::types::NodeId;
+
 use crate::node::apply::channels::CloseReason;
 use crate::node::{Node, NodeCluster};
-use crate::types::NodeId;
 
 /// The minimum time without a leader before a node counts as isolated, in milliseconds.
 const PATIENCE_MS: u64 = 3_000;

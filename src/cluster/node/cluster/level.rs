@@ -17,14 +17,15 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{MutexGuard, oneshot};
 
+use roost_core::types::{
+    Error, FEATURE_LEVEL_MAX, Feature, FeatureLevel, Member, NodeId, Op, Program, Requirement,
+    SessionId,
+};
+
 use crate::node::apply::outbox::Waiter;
 use crate::node::writing::propose::leading_term;
 use crate::node::{Node, NodeCluster, Request};
 use crate::peer::{CallKind, Peer, PeerError};
-use crate::types::{
-    Error, FEATURE_LEVEL_MAX, Feature, FeatureLevel, Member, NodeId, Op, Program, Requirement,
-    SessionId,
-};
 
 /// The interval between polls of the members, in milliseconds.
 const ASK_INTERVAL_MS: u64 = 1_000;

@@ -8,22 +8,23 @@ use bytes::Bytes;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use roost_core::batch;
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{
+    ClusterId, ClusterStatus, Error, FEATURE_LEVEL_MAX, Member, MemberStatus, NodeId, Op, Origin,
+    SessionId, Txn,
+};
+
 use super::addresses::{self, Addresses};
 use super::level;
 use super::own::invite;
-use crate::batch;
 use crate::blocking;
-use crate::codec;
-use crate::limits::PEER_PAYLOAD_BYTES_MAX;
 use crate::node::cluster::BELONGS_NOWHERE;
 use crate::node::{Node, NodeCluster};
 use crate::peer::{CallKind, PeerError};
 use crate::raft::MembershipChange;
-use crate::tree::Tree;
-use crate::types::{
-    ClusterId, ClusterStatus, Error, FEATURE_LEVEL_MAX, Member, MemberStatus, NodeId, Op, Origin,
-    SessionId, Txn,
-};
 
 /// The timeout for an invitation, or for a request that the leader can serve immediately.
 pub(super) const ASK: Duration = Duration::from_secs(2);
@@ -457,8 +458,8 @@ mod tests {
             vec![member(1), member(2)]
         };
         let filter = || {
-            let path = crate::types::ZnodePath::root();
-            vec![crate::watch::Filter { path, kind: crate::watch::WatchKind::Subtree }]
+            let path = roost_core::types::ZnodePath::root();
+            vec![roost_core::watch::Filter { path, kind: roost_core::watch::WatchKind::Subtree }]
         };
         assert!(nodes[1].subscribe(filter(), None, 0).is_err(), "it has nothing to show");
 

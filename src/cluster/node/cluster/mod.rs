@@ -29,12 +29,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use roost_core::checkup::RefusedClient;
+use roost_core::limits::CLUSTER_CHANGES_MAX;
+use roost_core::types::NodeId;
+use roost_net::probe::NodeFinder;
+
 use super::NodeCluster;
-use crate::checkup::RefusedClient;
-use crate::limits::CLUSTER_CHANGES_MAX;
 use crate::ordered_watch;
-use crate::probe::NodeFinder;
-use crate::types::NodeId;
 
 /// The prefix of the error that a node without a cluster returns. It is the same in all versions.
 pub(super) const BELONGS_NOWHERE: &str = "this node belongs to no cluster";

@@ -7,17 +7,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::types::{ClusterId, Error, Member, NodeId, ensure};
+use roost_net::clock::Clock;
+
 use super::identity::{Identity, Relation, Start, Starts};
 use super::members::{ASK, ID_END};
-use crate::clock::Clock;
-use crate::codec;
-use crate::limits::PEER_PAYLOAD_BYTES_MAX;
 use crate::node::Node;
 use crate::node::peers::Peers;
 use crate::peer::{self, CallKind, Hello, PeerError, Secret};
 use crate::raft;
 use crate::storage::{LogRecord, WalHandle, Write};
-use crate::types::{ClusterId, Error, Member, NodeId, ensure};
 
 /// How long a member counts as running after its last call, in milliseconds. Members call each
 /// other every second.

@@ -29,14 +29,15 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::types::{MemberStatus, NodeId};
+
 use super::claim::{self, AtAddress, Claim, ClaimVerdict, MOVED_MS, NodeRecord, Step};
 use crate::blocking;
-use crate::codec;
-use crate::limits::PEER_PAYLOAD_BYTES_MAX;
 use crate::node::{Node, NodeCluster};
 use crate::ordered_watch;
 use crate::peer::{CallKind, PeerError};
-use crate::types::{MemberStatus, NodeId};
 
 const ASK: Duration = Duration::from_secs(1);
 /// The interval between rounds of claims.

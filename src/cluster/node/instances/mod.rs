@@ -12,8 +12,9 @@ pub(super) mod owners;
 
 use std::sync::Arc;
 
+use roost_net::probe::Prober;
+
 use super::NodeInstances;
-use crate::probe::Prober;
 use health::liveness_checks::LivenessChecks;
 use owners::Owners;
 

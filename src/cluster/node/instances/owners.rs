@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use roost_core::types::{Feature, ZnodePath};
+
 use crate::node::NodeInstances;
 use crate::peer::CallKind;
-use crate::types::{Feature, ZnodePath};
 
 /// How long to wait for other nodes to respond. Clients time out after 3 s.
 const PATIENCE: Duration = Duration::from_secs(1);

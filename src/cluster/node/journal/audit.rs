@@ -18,19 +18,20 @@ use std::sync::atomic::Ordering;
 
 use serde::{Serialize, Serializer};
 
+use roost_core::access;
+use roost_core::identity::{called, reason_of};
+use roost_core::limits::{
+    AUDIT_DENIALS_PER_S_MAX, AUDIT_INTERVENTIONS_MAX, AUDIT_WHO_MAX, POLICY_BYTES_MAX,
+};
+use roost_core::policy::{self, Denial};
+use roost_core::traffic::is_note;
+use roost_core::types::{AclId, ClusterId, Data, Event, EventKind, NodeId, Op, Zxid};
+
 use super::Journal;
 use super::audit_file::Writer;
 use super::change::{AppliedChange, Author, is_own, noted_by, on_behalf};
-use crate::access;
-use crate::identity::{called, reason_of};
-use crate::limits::{
-    AUDIT_DENIALS_PER_S_MAX, AUDIT_INTERVENTIONS_MAX, AUDIT_WHO_MAX, POLICY_BYTES_MAX,
-};
 use crate::node::NodeAccess;
 use crate::node::access::{Actor, Did};
-use crate::policy::{self, Denial};
-use crate::traffic::is_note;
-use crate::types::{AclId, ClusterId, Data, Event, EventKind, NodeId, Op, Zxid};
 
 /// The `op` of the line that marks a snapshot install.
 pub(super) const RESTORE: &str = "restore";

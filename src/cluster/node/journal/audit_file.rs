@@ -16,9 +16,10 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
+use roost_core::limits::AUDIT_QUEUE_MAX;
+use roost_core::types::ClusterId;
+
 use super::audit::{AuditLine, RESTORE};
-use crate::limits::AUDIT_QUEUE_MAX;
-use crate::types::ClusterId;
 
 /// How many bytes at the end of a file are searched for its last transaction.
 const TAIL_BYTES: u64 = 256 << 10;

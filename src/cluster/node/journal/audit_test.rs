@@ -1,14 +1,15 @@
 use std::path::{Path, PathBuf};
 
+use roost_core::limits::{AUDIT_DELETIONS_PER_S_MAX, AUDIT_DENIALS_PER_S_MAX, AUDIT_LINES_MAX};
+use roost_core::policy::Denial;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, ClusterId, Op, Origin, Outcome, SessionId, Txn, TxnTime, Zxid};
+
 use super::super::Journal;
 use super::super::audit_file::{AuditFile, Writer};
 use super::super::change::AppliedChange;
-use crate::limits::{AUDIT_DELETIONS_PER_S_MAX, AUDIT_DENIALS_PER_S_MAX, AUDIT_LINES_MAX};
 use crate::node::testing::{create, path, put, with_session};
 use crate::peer;
-use crate::policy::Denial;
-use crate::tree::Tree;
-use crate::types::{AclId, ClusterId, Op, Origin, Outcome, SessionId, Txn, TxnTime, Zxid};
 
 /// A tree that reports its transactions to journals.
 struct Bed {

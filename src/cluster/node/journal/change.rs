@@ -7,13 +7,14 @@
 
 use std::collections::HashSet;
 
+use roost_core::identity::{address_of, called, reason_of};
+use roost_core::limits::{POLICY_BYTES_MAX, REASON_BYTES_MAX};
+use roost_core::policy;
+use roost_core::registry::{is_health_note, sequence_number};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn};
+
 use super::Moment;
-use crate::identity::{address_of, called, reason_of};
-use crate::limits::{POLICY_BYTES_MAX, REASON_BYTES_MAX};
-use crate::policy;
-use crate::registry::{is_health_note, sequence_number};
-use crate::tree::Tree;
-use crate::types::{AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn};
 
 /// The scheme and id of the identity that [`on_behalf`] returns.
 const ON_BEHALF: (&str, &str) = ("super", "lent");

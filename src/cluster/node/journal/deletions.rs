@@ -13,16 +13,17 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::change::AppliedChange;
-use super::{Journal, Moment, Ring};
-use crate::identity::{called, reason_of};
-use crate::node::{Node, NodeMonitoring};
-use crate::peer::CallKind;
-use crate::registry::CheckedService;
-use crate::tree::{Lifetime, Tree, Znode};
-use crate::types::{
+use roost_core::identity::{called, reason_of};
+use roost_core::registry::CheckedService;
+use roost_core::tree::{Lifetime, Tree, Znode};
+use roost_core::types::{
     AclId, AclList, CreateMode, Data, Event, EventKind, Feature, NodeId, Op, SessionId, ZnodePath,
 };
+
+use super::change::AppliedChange;
+use super::{Journal, Moment, Ring};
+use crate::node::{Node, NodeMonitoring};
+use crate::peer::CallKind;
 
 /// How long deletions are remembered, in milliseconds.
 pub(super) const KEPT_MS: u64 = 12 * 3_600_000;
@@ -389,10 +390,11 @@ impl NodeMonitoring<'_> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::limits::{AUDIT_LINES_MAX, DELETED_BYTES_MAX};
+    use roost_core::types::{Outcome, Txn, TxnTime};
+
     use super::*;
-    use crate::limits::{AUDIT_LINES_MAX, DELETED_BYTES_MAX};
     use crate::node::testing::{create, path, put, with_session};
-    use crate::types::{Outcome, Txn, TxnTime};
 
     /// A tree with a journal that records its transactions.
     struct Bed {

@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use roost_core::checkup::{Lost, service_at};
+use roost_core::registry::{Absence, Finding, noted_at};
+use roost_core::traffic::{RETIRED, Remark};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath};
+
 use super::Moment;
 use super::change::Author;
 use super::history::{Happened, What, cause};
-use crate::checkup::{Lost, service_at};
 use crate::node::{Node, NodeMonitoring};
-use crate::registry::{Absence, Finding, noted_at};
-use crate::traffic::{RETIRED, Remark};
-use crate::tree::Tree;
-use crate::types::{AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath};
 
 /// How long a missing instance is reported, in milliseconds.
 const LATELY_MS: u64 = 3_600_000;
@@ -272,9 +273,10 @@ fn by_list(departures: &[Arc<Departure>]) -> BTreeMap<String, Lost> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::Stat;
+
     use super::*;
     use crate::node::testing::{path, put, with_session};
-    use crate::types::Stat;
 
     const DAY_MS: u64 = 86_400_000;
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use roost_core::registry::{Absence, Finding, Health, is_health_note, noted_at};
+use roost_core::types::{Event, EventKind, Op, ZnodePath, table};
+
 use super::change::{AppliedChange, Author};
 use super::departures::{self, Departure};
 use crate::node::NodeMonitoring;
-use crate::registry::{Absence, Finding, Health, is_health_note, noted_at};
-use crate::types::{Event, EventKind, Op, ZnodePath, table};
 
 /// How long changes are remembered, in milliseconds.
 pub(super) const KEPT_MS: u64 = 3_600_000;

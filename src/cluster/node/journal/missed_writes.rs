@@ -10,9 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use roost_core::types::{Code, EventKind, Op, SessionId, ZnodePath};
+
 use super::change::AppliedChange;
 use crate::node::NodeMonitoring;
-use crate::types::{Code, EventKind, Op, SessionId, ZnodePath};
 
 /// The memory that a record needs besides its path, in bytes.
 const RECORD_BYTES: usize = 100;

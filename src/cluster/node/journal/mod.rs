@@ -30,14 +30,15 @@ use std::sync::{Arc, Once};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{
+use roost_core::limits::{
     AUDIT_BYTES_MAX, AUDIT_DELETIONS_PER_S_MAX, AUDIT_LINES_MAX, AUDIT_PROGRAMS_PER_S_MAX,
     DELETED_BYTES_MAX, DEPARTURES_BYTES_MAX, DEPARTURES_KEPT_MAX, HISTORY_KEPT_MAX,
     MISSED_WRITES_BYTES_MAX,
 };
+use roost_core::tree::Tree;
+use roost_core::types::Zxid;
+
 use crate::peer::NodeIdentity;
-use crate::tree::Tree;
-use crate::types::Zxid;
 use audit::{AuditLine, LINE_KINDS, LineKind, Second};
 use audit_file::Writer;
 use change::AppliedChange;

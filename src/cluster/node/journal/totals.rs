@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
+use roost_core::limits::TOTALS_KEPT_MAX;
+use roost_core::types::ZnodePath;
+
 use super::history::{Happened, Happening};
-use crate::limits::TOTALS_KEPT_MAX;
 use crate::node::NodeMonitoring;
-use crate::types::ZnodePath;
 
 const KEPT_MS: u64 = 7 * 86_400_000;
 const MINUTE_MS: u64 = 60_000;

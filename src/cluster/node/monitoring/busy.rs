@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::checkup::Busy;
+use roost_core::checkup::Busy;
+
 use crate::node::NodeMonitoring;
 
 /// On average, one in this many requests is counted.

@@ -7,16 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use crate::blocking;
-use crate::checkup::{
+use roost_core::checkup::{
     COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsAnswer, Urgency, examine,
 };
-use crate::identity::superuser;
+use roost_core::identity::superuser;
+use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
+
+use crate::blocking;
 use crate::node::access::refusals::is_news;
 use crate::node::cluster::level::compare_clocks;
 use crate::node::{Gauge, Node, NodeMonitoring};
 use crate::peer::{CallKind, PeerError};
-use crate::types::{AclId, Error, MemberStatus, NodeId, map_of};
 
 const ASK_PATIENCE: Duration = Duration::from_secs(2);
 /// The suffix of the error that a node returns for a request it does not understand. It is the same

@@ -2,12 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::limits::{FILTERS_MAX, OUTBOX_TXNS_MAX, RENEWALS_MAX, SESSIONS_MAX, SUBSCRIPTIONS_MAX};
+use roost_core::limits::{
+    FILTERS_MAX, OUTBOX_TXNS_MAX, RENEWALS_MAX, SESSIONS_MAX, SUBSCRIPTIONS_MAX,
+};
+use roost_core::types::{Silence, Zxid};
+
 use crate::node::apply::applier::{Applier, Tasks};
 use crate::node::apply::spread;
 use crate::node::{Gauge, Inner, NodeMonitoring};
 use crate::storage::StorageStats;
-use crate::types::{Silence, Zxid};
 
 /// A node's statistics since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -19,9 +19,10 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
+use roost_core::types::ZnodePath;
+
 use super::NodeMonitoring;
 use super::journal::departures::look_for_missed;
-use crate::types::ZnodePath;
 
 #[derive(Default)]
 pub(super) struct MonitoringState {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use roost_core::limits::SAMPLES_KEPT_MAX;
+
 use crate::blocking;
-use crate::limits::SAMPLES_KEPT_MAX;
 use crate::node::{Node, NodeMonitoring};
 
 /// The interval between samples, in milliseconds.

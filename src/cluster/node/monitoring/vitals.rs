@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use roost_net::overload::LastMinute;
+use roost_net::process;
+
 use super::gauges::flag;
 use crate::blocking;
 use crate::node::{Gauge, Node, NodeMonitoring};
-use crate::overload::LastMinute;
-use crate::process;
 
 /// How often the node checks that its files still exist.
 const FILES_INTERVAL: Duration = Duration::from_secs(1);

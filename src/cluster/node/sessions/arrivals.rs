@@ -3,11 +3,12 @@
 
 use tokio::net::TcpListener;
 
-use crate::identity::address_of;
-use crate::limits::BACKLOG_MAX;
+use roost_core::identity::address_of;
+use roost_core::limits::BACKLOG_MAX;
+use roost_core::types::Error;
+use roost_net::overload::{Acceptor, Gate, Load, NewestFirst, Turn};
+
 use crate::node::{Gauge, NodeSessions, Request};
-use crate::overload::{Acceptor, Gate, Load, NewestFirst, Turn};
-use crate::types::Error;
 
 /// How long a client should wait before retrying if its address has too many sessions, in
 /// milliseconds.
@@ -82,12 +83,13 @@ impl NodeSessions<'_> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::identity::of_address;
+    use roost_core::limits::SESSIONS_OPENING_MAX;
+    use roost_core::types::{Op, SessionId};
+
     use super::*;
-    use crate::identity::of_address;
-    use crate::limits::SESSIONS_OPENING_MAX;
     use crate::node::Node;
     use crate::node::testing::create;
-    use crate::types::{Op, SessionId};
 
     #[tokio::test]
     async fn overloaded_node_rejects_new_sessions_but_serves_other_requests() {

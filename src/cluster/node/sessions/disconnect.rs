@@ -3,12 +3,13 @@
 
 use std::net::IpAddr;
 
+use roost_core::limits::EPHEMERALS_SEEN_MAX;
+use roost_core::policy::{Kind, Mode, Terms};
+use roost_core::tree::Tree;
+use roost_core::types::{Owner, SessionId, ZnodePath};
+
 use super::liveness::NO_OWNER;
-use crate::limits::EPHEMERALS_SEEN_MAX;
 use crate::node::NodeSessions;
-use crate::policy::{Kind, Mode, Terms};
-use crate::tree::Tree;
-use crate::types::{Owner, SessionId, ZnodePath};
 
 impl NodeSessions<'_> {
     /// Records that a connection from `host` has closed, with the `session` that it carried, if

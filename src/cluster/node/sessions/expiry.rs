@@ -1,18 +1,19 @@
 //! Expires sessions that have timed out. The leader gathers what it knows about each client and
 //! proposes `Expire`, and the tree makes the decision (see
-//! [`judge`](crate::policy::verdict::judge)).
+//! [`judge`](roost_core::policy::verdict::judge)).
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use roost_core::limits::CLOSES_PER_TICK_MAX;
+use roost_core::tree::{Fate, Tree};
+use roost_core::types::{Error, Feature, Op, SessionId, Silence};
+
 use super::protection;
-use crate::limits::CLOSES_PER_TICK_MAX;
 use crate::node::instances::health::is_governed;
 use crate::node::instances::health::liveness_checks::LivenessCheck;
 use crate::node::writing::propose::propose;
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
-use crate::tree::{Fate, Tree};
-use crate::types::{Error, Feature, Op, SessionId, Silence};
 
 /// How long a session's expiry is postponed to await a probe that a policy requires, in
 /// milliseconds.
@@ -143,9 +144,10 @@ pub(crate) fn left_here_ms(node: &Node, session: SessionId) -> Option<u64> {
 mod tests {
     use std::time::Duration;
 
+    use roost_core::types::{CreateMode, Data, Reply};
+
     use super::*;
     use crate::node::testing::path;
-    use crate::types::{CreateMode, Data, Reply};
 
     const WEB: &str = "/services/web/providers";
     const TIMEOUT_MS: u32 = 5_000;

@@ -23,17 +23,18 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::{Notify, oneshot};
 
-use crate::codec;
-use crate::limits::{
+use roost_core::codec;
+use roost_core::limits::{
     EPHEMERALS_SEEN_MAX, LOST_CONNECTIONS_MAX, PEER_PAYLOAD_BYTES_MAX, RENEWALS_MAX,
     TOUCHES_PER_REPORT_MAX,
 };
+use roost_core::session::Steadiness;
+use roost_core::tree::Tree;
+use roost_core::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
+
 use crate::node::instances::health::liveness_checks::LivenessCheck;
 use crate::node::{Inner, Node};
 use crate::peer::CallKind;
-use crate::session::Steadiness;
-use crate::tree::Tree;
-use crate::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
 
 /// The timeout for one report to the leader.
 const ATTEMPT: Duration = Duration::from_millis(500);

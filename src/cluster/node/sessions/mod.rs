@@ -18,12 +18,13 @@ pub(crate) mod shares;
 
 use std::time::Duration;
 
-use crate::clock::Clock;
-use crate::identity::superuser;
-use crate::limits::SESSIONS_OPENING_MAX;
+use roost_core::identity::superuser;
+use roost_core::limits::SESSIONS_OPENING_MAX;
+use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Zxid};
+use roost_net::clock::Clock;
+use roost_net::overload::Gate;
+
 use crate::node::{Consistency, NodeSessions, REQUEST_PATIENCE, Request};
-use crate::overload::Gate;
-use crate::types::{AclId, Code, Error, Op, Password, SessionId, Zxid};
 
 /// From this many sessions on, sending one report per renewal would use a noticeable share of the
 /// CPU.

@@ -4,14 +4,15 @@
 
 use serde::{Deserialize, Serialize};
 
+use roost_core::limits::{SUSPECT_EPHEMERALS_PER_LOOK_MAX, SUSPECTS_PER_LOOK_MAX};
+use roost_core::traffic::Suspect;
+use roost_core::tree::{Fate, Tree};
+use roost_core::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
+
 use super::expiry::silence_of;
-use crate::limits::{SUSPECT_EPHEMERALS_PER_LOOK_MAX, SUSPECTS_PER_LOOK_MAX};
 use crate::node::writing::propose::{leading_term, propose_as_super};
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
-use crate::traffic::Suspect;
-use crate::tree::{Fate, Tree};
-use crate::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
 
 /// The maximum number of sessions to log per tick. `GET /v1/protection` lists all held sessions.
 const REPORTED_PER_TICK_MAX: usize = 100;

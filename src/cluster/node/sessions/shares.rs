@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use roost_core::limits::{ADDRESS_SHARE, LARGE_ANSWERS_MAX, UNREAD_BYTES_MAX};
+use roost_core::watch::turn_of;
+use roost_net::process::{Holder, descriptors_for, memory_part};
+
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
-use crate::limits::{ADDRESS_SHARE, LARGE_ANSWERS_MAX, UNREAD_BYTES_MAX};
 use crate::node::{Gauge, NodeSessions};
-use crate::process::{Holder, descriptors_for, memory_part};
-use crate::watch::turn_of;
 
 /// The number of queues that client addresses are hashed onto.
 const QUEUES: usize = 64;

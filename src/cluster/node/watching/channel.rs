@@ -9,18 +9,19 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use roost_core::identity::address_of;
+use roost_core::limits::WATCHES_REMOVED_AT_ONCE;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Error, EventType, Op, Owner, SessionId, ZnodePath};
+use roost_core::watch::{WatchMode, WatcherId, Watches, WatchesFull};
+
 use crate::fair_limit::{ClientNetwork, Permit};
-use crate::identity::address_of;
-use crate::limits::WATCHES_REMOVED_AT_ONCE;
 use crate::node::access::admit::reach_of_watch;
 use crate::node::access::permit::may_follow;
 use crate::node::apply::channels::{self, Inbox};
 use crate::node::apply::outbox::Waiter;
 use crate::node::apply::subscribers::Subscribers;
 use crate::node::{Node, Request};
-use crate::tree::Tree;
-use crate::types::{AclId, Error, EventType, Op, Owner, SessionId, ZnodePath};
-use crate::watch::{WatchMode, WatcherId, Watches, WatchesFull};
 
 /// The channel of one client connection. Dropping it removes its watches, but leaves the session
 /// alive.

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::FOLLOWERS_MAX;
+use roost_core::limits::FOLLOWERS_MAX;
+use roost_core::policy::Pattern;
+use roost_core::types::{Event, EventKind, Feature, NodeId, SessionId, Stat, ZnodePath, Zxid};
+use roost_core::watch::{Change, Filter, Hub, ServiceName, WatchMode, Watched};
+
 use crate::node::NodeWatching;
 use crate::node::apply::subscribers::concerned_at;
 use crate::peer::CallKind;
-use crate::policy::Pattern;
-use crate::types::{Event, EventKind, Feature, NodeId, SessionId, Stat, ZnodePath, Zxid};
-use crate::watch::{Change, Filter, Hub, ServiceName, WatchMode, Watched};
 
 const ASK_PATIENCE: Duration = Duration::from_secs(1);
 

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use crate::limits::DELTA_CHANGES_MAX;
+use roost_core::limits::DELTA_CHANGES_MAX;
+use roost_core::types::{AclId, Code, Event, KeyTxn, KeysDone, ZnodePath, Zxid};
+use roost_core::watch::Change;
+
 use crate::node::NodeWatching;
 use crate::node::apply::applier::Progress;
 use crate::ordered_watch;
-use crate::types::{AclId, Code, Event, KeyTxn, KeysDone, ZnodePath, Zxid};
-use crate::watch::Change;
 
 /// A recently changed znode.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,18 +7,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
-use crate::identity::address_of;
-use crate::limits::{
+use roost_core::identity::address_of;
+use roost_core::limits::{
     FILTER_BYTES, FILTERS_MAX, MESSAGES_PER_DELIVERY_MAX, SUBSCRIPTIONS_MAX, WATCHED_BYTES_MAX,
 };
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Error, ZnodePath, Zxid};
+use roost_core::watch::{Message, Start, SubscriberId, Watched};
+use roost_net::process::memory_part;
+
+use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::node::apply::applier::Applier;
 use crate::node::apply::spread::paths_of;
 use crate::node::{Consistency, Node};
-use crate::process::memory_part;
-use crate::tree::Tree;
-use crate::types::{AclId, Error, ZnodePath, Zxid};
-use crate::watch::{Message, Start, SubscriberId, Watched};
 
 /// How long a client should wait before retrying if its address has too many subscriptions, in
 /// milliseconds.
@@ -119,8 +120,8 @@ impl Default for SubscriptionBudget {
 
 impl Node {
     /// Subscribes to `watched`, starting after the zxid `since`, or with a snapshot if that is
-    /// `None`. `turn` (see [`turn_of`](crate::watch::turn_of)) selects the subscriber's wave if a
-    /// policy spreads the changes.
+    /// `None`. `turn` (see [`turn_of`](roost_core::watch::turn_of)) selects the subscriber's wave
+    /// if a policy spreads the changes.
     ///
     /// Fails with `Busy` or `Refused` at the hub's limits, and with `NotInitialized` or `NoLeader`
     /// if this node has no state yet.

@@ -17,8 +17,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::batch;
-use crate::limits::{BATCH_BYTES_MAX, BATCH_TXNS_MAX, BATCHES_IN_FLIGHT_MAX};
+use roost_core::batch;
+use roost_core::limits::{BATCH_BYTES_MAX, BATCH_TXNS_MAX, BATCHES_IN_FLIGHT_MAX};
+
 use crate::node::{Inner, Node};
 
 /// Consecutive transactions from one lane. The `lane` token is cancelled if any of its transactions

@@ -11,9 +11,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use roost_core::batch;
+use roost_core::limits::{CHUNK_BYTES_MAX, CHUNK_TXNS_MAX};
+
 use super::batcher::Chunk;
-use crate::batch;
-use crate::limits::{CHUNK_BYTES_MAX, CHUNK_TXNS_MAX};
 use crate::node::apply::applier::Applier;
 use crate::node::{Inner, Node};
 use crate::peer::{CallKind, StreamReceiver, StreamSender};
@@ -167,7 +168,7 @@ fn decode_chunk(mut payload: Bytes) -> Option<Vec<Bytes>> {
             return None;
         }
         let length = payload.get_u32_le() as usize;
-        if length > payload.len() || length > crate::limits::TXN_BYTES_MAX {
+        if length > payload.len() || length > roost_core::limits::TXN_BYTES_MAX {
             return None;
         }
         txns.push(payload.split_to(length));
@@ -177,8 +178,9 @@ fn decode_chunk(mut payload: Bytes) -> Option<Vec<Bytes>> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Op, SessionId, Txn};
+
     use super::*;
-    use crate::types::{Op, SessionId, Txn};
 
     #[test]
     fn chunk_is_cut_at_the_first_unknown_transaction() {

@@ -7,10 +7,11 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use roost_core::limits::IDEMPOTENCY_KEY_BYTES_MAX;
+use roost_core::tree::PRINT_MARK;
+use roost_core::types::{Error, Feature};
+
 use crate::node::{Node, Request};
-use crate::tree::PRINT_MARK;
-use crate::types::{Error, Feature};
 
 /// The length of a fingerprint. It may be followed by an attempt number.
 const PRINT_BYTES: usize = 16;
@@ -54,9 +55,10 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::SessionId;
+
     use super::*;
     use crate::node::testing::create;
-    use crate::types::SessionId;
 
     #[tokio::test]
     async fn key_of_any_length_is_bound_to_one_request() {

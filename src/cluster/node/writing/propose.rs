@@ -1,10 +1,11 @@
 //! Writes that the leader initiates itself, such as session expiries.
 
-use crate::identity::superuser;
+use roost_core::identity::superuser;
+use roost_core::types::{AclId, Op, SessionId};
+
 use crate::node::apply::outbox::Waiter;
 use crate::node::{Node, Request};
 use crate::raft::Leadership;
-use crate::types::{AclId, Op, SessionId};
 
 /// Returns the current term if this node is the leader and has applied all entries from earlier
 /// terms. Until then, it does not know all sessions.

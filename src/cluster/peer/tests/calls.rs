@@ -1,6 +1,6 @@
 use futures::future::join_all;
 
-use crate::limits::{PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX};
+use roost_core::limits::{PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX};
 
 use super::*;
 

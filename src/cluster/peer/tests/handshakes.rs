@@ -1,6 +1,7 @@
 use tokio::io::AsyncWriteExt;
 
-use crate::limits::PEER_HANDSHAKE_BYTES_MAX;
+use roost_core::limits::PEER_HANDSHAKE_BYTES_MAX;
+
 use crate::peer::frame::{FrameReader, frame_header};
 use crate::peer::handshake::{HelloFrame, hello_body};
 

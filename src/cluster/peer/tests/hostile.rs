@@ -6,7 +6,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
-use crate::limits::PEER_FRAME_BYTES_MAX;
+use roost_core::limits::PEER_FRAME_BYTES_MAX;
+
 use crate::peer::frame::{FrameReader, frame_header};
 use crate::peer::handshake::{HelloFrame, Opened, call_out, hello_body, take_in};
 use crate::peer::message::Message;

@@ -17,8 +17,8 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::tls::Duplex;
-use crate::types::NodeId;
+use roost_core::types::NodeId;
+use roost_net::tls::Duplex;
 
 use super::*;
 

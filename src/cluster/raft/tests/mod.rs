@@ -16,15 +16,16 @@ use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::OneshotReceiverOf;
 use parking_lot::Mutex;
 
+use roost_core::batch;
+use roost_core::tree::Tree;
+use roost_core::types::{CreateMode, Data, Op, Outcome, SessionId, Txn, TxnTime, ZnodePath};
+use roost_net::clock::Clock;
+
 use super::typ::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
 use super::{ApplySink, LogStore, Snapshots, StateMachine};
-use crate::batch;
-use crate::clock::Clock;
 use crate::storage::{
     Disk, Log, MemoryDisk, MemoryDisks, Recovered, SnapshotStore, WalHandle, spawn_writer,
 };
-use crate::tree::Tree;
-use crate::types::{CreateMode, Data, Op, Outcome, SessionId, Txn, TxnTime, ZnodePath};
 
 /// A sink that remembers the latest state.
 #[derive(Default)]

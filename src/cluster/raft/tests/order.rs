@@ -8,8 +8,9 @@ use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 use proptest::prelude::*;
 
+use roost_core::limits::{APPEND_BYTES_MAX, WAL_COMMIT_BYTES_MAX};
+
 use super::{Store, append, entry, log_id, vote};
-use crate::limits::{APPEND_BYTES_MAX, WAL_COMMIT_BYTES_MAX};
 use crate::storage::{Log, MemoryDisk, MemoryDisks, SnapshotStore, WalWriter, wal};
 
 /// Returns a store whose writer only runs when the test steps it.

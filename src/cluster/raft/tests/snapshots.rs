@@ -10,9 +10,11 @@ use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use roost_core::limits::LOG_ROOM_BYTES;
+use roost_core::tree::{SnapshotWriter, Tree};
+use roost_net::clock::Clock;
+
 use super::{Store, creation, log_id, vote};
-use crate::clock::Clock;
-use crate::limits::LOG_ROOM_BYTES;
 use crate::peer::{
     CallKind, Handler, Hello, MemoryLinks, Net, NodeIdentity, Peer, Secret, StreamReceiver,
     StreamSender, serve,
@@ -22,7 +24,6 @@ use crate::raft::typ::{Snapshot, SnapshotMeta, StoredMembership};
 use crate::raft::wire;
 use crate::raft::{Consensus, Dial, Options, Snapshots, receive_snapshot};
 use crate::storage::{LogFiles, MemoryDisk, MemoryDisks, SnapshotStore};
-use crate::tree::{SnapshotWriter, Tree};
 
 const ENTRIES: u64 = 40;
 

@@ -10,16 +10,17 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, V
 use openraft::{RaftMetrics, ServerState};
 use tokio_util::sync::CancellationToken;
 
+use roost_core::batch;
+use roost_core::codec;
+use roost_core::types::{Error, Member};
+use roost_net::clock::Clock;
+
 use super::{Store, creation, entry, log_id, vote};
-use crate::batch;
-use crate::clock::Clock;
-use crate::codec;
 use crate::peer::{CallKind, MemoryLinks, NodeIdentity, Peer, Secret};
 use crate::raft::consensus::leads_with_all;
 use crate::raft::typ::{Entry, TypeConfig, Vote};
 use crate::raft::{Consensus, Dial, EncodedBatch, Options};
 use crate::storage::{MemoryDisk, MemoryDisks};
-use crate::types::{Error, Member};
 
 async fn start(store: Store) -> Consensus {
     try_start(store).await.unwrap()

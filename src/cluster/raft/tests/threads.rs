@@ -8,10 +8,11 @@ use futures::stream;
 use openraft::storage::RaftStateMachine;
 use parking_lot::Mutex;
 
+use roost_core::tree::Tree;
+use roost_core::types::{CreateMode, Op, Outcome, SessionId, Txn, ZnodePath};
+
 use super::{ApplySink, StateMachine, Store, batch_of};
 use crate::storage::{MemoryDisk, MemoryDisks};
-use crate::tree::Tree;
-use crate::types::{CreateMode, Op, Outcome, SessionId, Txn, ZnodePath};
 
 /// A sink that, when a session closes, spawns a task and blocks until that task has run.
 #[derive(Default)]

@@ -2,10 +2,11 @@ use std::io;
 
 use bytes::Bytes;
 
+use roost_core::limits::LOG_ROOM_BYTES;
+
 use super::super::snapshot::SnapshotDisk;
 use super::super::{MemoryDisks, SnapshotPointer, SnapshotStore, StoredSnapshot};
 use super::is_damaged;
-use crate::limits::LOG_ROOM_BYTES;
 
 /// Returns chunks of awkward sizes, some compressible and some not.
 fn pieces(seed: u64) -> Vec<Vec<u8>> {

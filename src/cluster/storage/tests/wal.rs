@@ -6,9 +6,10 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use roost_core::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX};
+
 use super::super::{Clock, Disk, Log, LogRecord, MemoryDisk, Write, spawn_writer, wal};
 use super::{Stubborn, append, entry, open_files, read_all};
-use crate::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX};
 
 /// An entry size at which each entry needs its own disk read.
 const LARGE: usize = 40_000;

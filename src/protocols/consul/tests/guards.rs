@@ -4,10 +4,11 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
+use roost_core::limits::HTTP_BODY_MS_MAX;
+
 use super::super::testing::check as check_request;
 use super::*;
 use crate::consul::limits::CONSUL_WRITES_MAX;
-use crate::limits::HTTP_BODY_MS_MAX;
 
 #[tokio::test]
 async fn unsupported_features_fail_instead_of_returning_empty_results() {

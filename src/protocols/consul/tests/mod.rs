@@ -18,19 +18,20 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::{NewToken, Node, Request as Wish, on_behalf, testing};
+use roost_core::access::{GRANTS, LOGINS, TOKENS, USERS};
+use roost_core::api::Registration;
+use roost_core::limits::SESSIONS_OPENING_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{Acl, Op, Perms, SessionId, ZnodePath};
+use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
+
 use super::{ConsulServer, DATACENTER, router};
-use crate::access::{GRANTS, LOGINS, TOKENS, USERS};
-use crate::api::Registration;
 use crate::http_server::permissions_test::check_permissions;
 use crate::http_server::testing::{Got, send};
-use crate::limits::SESSIONS_OPENING_MAX;
-use crate::node::{NewToken, Node, Request as Wish, on_behalf, testing};
-use crate::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 use crate::services::follow::{Selection, ServiceView};
 use crate::services::offer::NewRegistration;
 use crate::services::{Caller, offer};
-use crate::tree::Tree;
-use crate::types::{Acl, Op, Perms, SessionId, ZnodePath};
 
 /// A generous timeout that no test is expected to reach.
 const PATIENCE: Duration = Duration::from_secs(30);

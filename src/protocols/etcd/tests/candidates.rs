@@ -4,10 +4,11 @@ use axum::Router;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use roost_cluster::node::Node;
+
 use super::super::messages::{LeaderRequest, LeaderResponse};
 use super::{CLIENT, base64, done, served};
 use crate::http_server::testing::Call;
-use crate::node::Node;
 
 /// Campaigns with `lease` and wins. Returns the leader key.
 async fn campaign(router: &Router, lease: i64, value: &str) -> Value {

@@ -3,9 +3,10 @@
 use axum::Extension;
 use serde_json::json;
 
+use roost_cluster::node::Node;
+
 use super::{CLIENT, base64, done, served};
 use crate::http_server::Presence;
-use crate::node::Node;
 
 /// Stops the heartbeats of a service's two instances, one after the other. Returns whether removal
 /// protection holds the second one.

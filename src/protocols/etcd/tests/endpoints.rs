@@ -5,11 +5,12 @@ use futures::StreamExt;
 use prost::Message;
 use serde_json::{Value, json};
 
+use roost_cluster::node::Node;
+
 use super::super::messages::{HealthCheckRequest, HealthCheckResponse};
 use super::{CLIENT, base64, done, served, tree, with_login};
 use crate::http_server::grpc::Parts;
 use crate::http_server::testing::{Got, send};
-use crate::node::Node;
 
 async fn get(router: &Router, path: &str) -> (u16, String) {
     let response = Got::whole(send(router, CLIENT, &format!("GET {path}"), &[], "").await).await;

@@ -10,15 +10,16 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
+use roost_cluster::node::{Leaving, Node, Request, drain_of, on_behalf};
+use roost_core::limits::{DELETED_KEYS_BYTES_MAX, WATCH_HISTORY_BYTES_MAX};
+use roost_core::types::{Data, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath};
+
 use super::super::events::{DELETE, PUT};
 use super::super::messages::{Event, KeyValue, RangeRequest, RangeResponse};
 use super::resume::overflow_history;
 use super::{CLIENT, Watcher, base64, done, put, served};
 use crate::http_server::grpc::Parts;
 use crate::http_server::testing::{Got, send};
-use crate::limits::{DELETED_KEYS_BYTES_MAX, WATCH_HISTORY_BYTES_MAX};
-use crate::node::{Leaving, Node, Request, drain_of, on_behalf};
-use crate::types::{Data, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath};
 
 const KEYS: [&str; 2] = ["service/shop/", "service/shop0"];
 const SERVICE: [&str; 2] = ["roost/shop/", "roost/shop0"];

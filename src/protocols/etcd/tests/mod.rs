@@ -16,18 +16,19 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::{NewToken, Node, Request, on_behalf, testing};
+use roost_core::access::{GRANTS, LOGINS, TOKENS, USERS};
+use roost_core::tree::Tree;
+use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId};
+
 use super::messages::{
     Anything, Event, LeaseRequest, LeaseResponse, WatchCancelRequest, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
 use super::{EtcdServer, router};
-use crate::access::{GRANTS, LOGINS, TOKENS, USERS};
 use crate::http_server::permissions_test::check_permissions;
 use crate::http_server::testing::{Call, Got, send};
-use crate::node::{NewToken, Node, Request, on_behalf, testing};
 use crate::services::{Caller, operate};
-use crate::tree::Tree;
-use crate::types::{Data, KeyRequest, KeyTxn, Op, SessionId};
 
 const CLIENT: &str = "10.0.0.7";
 
@@ -333,9 +334,10 @@ fn tree(changes: &[(&str, Option<&str>)]) -> Tree {
                 lease: Some(SessionId::NONE),
                 wants_former: false,
             },
-            None => {
-                KeyRequest::Delete { range: crate::types::KeyRange::one(key), wants_former: false }
-            }
+            None => KeyRequest::Delete {
+                range: roost_core::types::KeyRange::one(key),
+                wants_former: false,
+            },
         };
         testing::apply(&mut tree, SessionId::NONE, Op::Keys(KeyTxn::of(request)));
     }

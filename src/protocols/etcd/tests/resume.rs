@@ -2,11 +2,12 @@
 
 use serde_json::json;
 
+use roost_cluster::node::{Node, Request, testing};
+use roost_core::limits::{MAILBOX_MESSAGES_MAX, RING_BYTES_MAX};
+use roost_core::tree::Tree;
+use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId};
+
 use super::{Watcher, base64, done, pair, put, served, tree};
-use crate::limits::{MAILBOX_MESSAGES_MAX, RING_BYTES_MAX};
-use crate::node::{Node, Request, testing};
-use crate::tree::Tree;
-use crate::types::{Data, KeyRequest, KeyTxn, Op, SessionId};
 
 const SHOP: [&str; 2] = ["roost/shop/", "roost/shop0"];
 const INSTANCE: &str = r#"{"host":"10.0.0.7","port":80}"#;

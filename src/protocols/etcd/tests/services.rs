@@ -4,10 +4,11 @@ use ::base64::Engine;
 use ::base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
+use roost_cluster::node::{Leaving, Node, Request, drain_of, on_behalf, testing};
+use roost_core::types::{Data, Op, SessionId, ZnodePath};
+
 use super::{Watcher, ask, base64, done, pair, served};
-use crate::node::{Leaving, Node, Request, drain_of, on_behalf, testing};
 use crate::services::follow::{Selection, ServiceView};
-use crate::types::{Data, Op, SessionId, ZnodePath};
 
 /// Returns the addresses of a service as clients of every protocol see them.
 fn addresses(node: &Node, service: &str) -> Vec<String> {

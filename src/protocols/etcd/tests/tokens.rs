@@ -6,12 +6,13 @@ use axum::Router;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::{Node, Request, on_behalf, testing};
+use roost_core::access::{TOKENS, USERS};
+use roost_core::types::{CreateMode, Data, Op, SessionId};
+
 use super::super::{EtcdServer, router};
 use super::{CLIENT, base64, done, tree, with_login};
-use crate::access::{TOKENS, USERS};
 use crate::http_server::testing::send;
-use crate::node::{Node, Request, on_behalf, testing};
-use crate::types::{CreateMode, Data, Op, SessionId};
 
 /// Simulating the real TTL would take too long.
 const SHORT_TTL_MS: u64 = 10_000;

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use futures::StreamExt;
 use serde_json::{Value, json};
 
+use roost_cluster::node::{Node, Request, on_behalf, testing};
+use roost_core::access::LOGINS;
+use roost_core::types::{Data, Op, SessionId};
+
 use super::super::messages::{Anything, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::{CLIENT, Watcher, base64, done, pair, put, served};
-use crate::access::LOGINS;
 use crate::http_server::testing::send;
-use crate::node::{Node, Request, on_behalf, testing};
-use crate::types::{Data, Op, SessionId};
 
 const GO_CLIENT: (&str, &str) = ("user-agent", "grpc-go/1.64.0");
 const ENDPOINT: &str = r#"{"Op":0,"Addr":"10.0.0.7:80","Metadata":null}"#;

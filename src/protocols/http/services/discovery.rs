@@ -13,19 +13,20 @@ use axum::http::HeaderValue;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::access::Right;
-use crate::api::callable_host;
+use roost_cluster::node::View;
+use roost_core::access::Right;
+use roost_core::api::callable_host;
+use roost_core::limits::DISCOVERY_SERVICES_MAX;
+use roost_core::registry::{Health, Instance, addr, namespaced};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, ZnodePath, map_of};
+
 use crate::http::events::json;
 use crate::http::read::Freshness;
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, ReadParams, ServiceError, answer, long_read, read,
 };
-use crate::limits::DISCOVERY_SERVICES_MAX;
-use crate::node::View;
-use crate::registry::{Health, Instance, addr, namespaced};
 use crate::services::follow::{Selection, ServiceView, view};
-use crate::tree::Tree;
-use crate::types::{Code, ZnodePath, map_of};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -248,8 +249,9 @@ fn is_name(c: char) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::registry::{Layouts, instance};
+
     use super::{Health, Instance, NamedInstance, group, upstream};
-    use crate::registry::{Layouts, instance};
 
     fn provider(host: &str, weight: u32, status: &str) -> Instance {
         let json = serde_json::json!({

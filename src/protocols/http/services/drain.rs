@@ -4,16 +4,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::node::{DrainProgress, Draining};
+use roost_core::api::{Done, Drain, DrainMany, Drained, DrainedMany};
+use roost_core::limits::POLL_WAIT_MS_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, ZnodePath, Zxid};
+
 use super::{ServiceUrl, split_namespace};
-use crate::api::{Done, Drain, DrainMany, Drained, DrainedMany};
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, Json, Sent, ServiceError, Url, answer, extract, read,
 };
-use crate::limits::POLL_WAIT_MS_MAX;
-use crate::node::{DrainProgress, Draining};
 use crate::services::operate;
-use crate::tree::Tree;
-use crate::types::{Code, ZnodePath, Zxid};
 
 /// A request to drain one registration, in any layout.
 // This type only feeds the OpenAPI document. The handler parses its two parts separately.

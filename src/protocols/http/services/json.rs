@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use crate::api::{Consumer, Gone, Opaque, Origin, Provider};
-use crate::move_optional_fields;
-use crate::node::Recent;
-use crate::registry::{Category, Health, Instance};
+use roost_cluster::node::Recent;
+use roost_core::api::{Consumer, Gone, Opaque, Origin, Provider};
+use roost_core::move_optional_fields;
+use roost_core::registry::{Category, Health, Instance};
+use roost_core::types::{Stat, ZnodePath, Zxid, map_of};
+
 use crate::services::Registered;
 use crate::services::follow::delta::{Delta, Past};
 use crate::services::follow::view::ListEntry;
 use crate::services::follow::{Selection, ServiceView};
-use crate::types::{Stat, ZnodePath, Zxid, map_of};
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Service)]

@@ -7,24 +7,25 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_cluster::node::Happened;
+use roost_core::access::Right;
+use roost_core::api::{Condition, ServiceSummary};
+use roost_core::limits::ENTRIES_EXAMINED_MAX;
+use roost_core::registry::List;
+use roost_core::tree::Lists;
+use roost_core::types::{Zxid, map_of};
+
 use super::json::{Conflict, ServiceBody, ServiceDelta, service_body, sign_text};
 use super::list_stream;
 use super::{ServiceUrl, one_namespace};
-use crate::access::Right;
-use crate::api::{Condition, ServiceSummary};
 use crate::http::{
     Accept, HttpResult, IfNoneMatch, LastEventId, Read, ReadParams, ServiceError, Url, answer,
     long_read, read,
 };
-use crate::limits::ENTRIES_EXAMINED_MAX;
-use crate::node::Happened;
-use crate::registry::List;
 use crate::services::follow::delta::Past;
 use crate::services::follow::list::Summary;
 use crate::services::follow::{Selection, ServiceView, label, list, view};
 use crate::services::operate::fleet::Fleet;
-use crate::tree::Lists;
-use crate::types::{Zxid, map_of};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

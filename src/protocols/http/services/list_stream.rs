@@ -7,15 +7,16 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::time::timeout;
 
+use roost_cluster::node::Consistency;
+use roost_core::limits::STREAM_SILENCE_MS_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{Zxid, hash};
+
 use super::json::{ServiceBody, service_body};
 use crate::http::events::{EventSource, events_of, json, put, retry, write_event, write_progress};
 use crate::http::read::Freshness;
 use crate::http::{Accept, Caller, HttpResult, HttpServer, ReadParams, ServiceError};
-use crate::limits::STREAM_SILENCE_MS_MAX;
-use crate::node::Consistency;
 use crate::services::follow::{Selection, ServiceFollower, view};
-use crate::tree::Tree;
-use crate::types::{Zxid, hash};
 
 /// Returns whether the `Accept` header asks for an event stream.
 pub(super) fn wants_events(Accept(accepted): &Accept) -> bool {

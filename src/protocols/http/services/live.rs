@@ -17,20 +17,21 @@ use subtle::ConstantTimeEq;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::{Consistency, Delivery, Subscription};
+use roost_core::api::Registration;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Data, Error, Event, EventKind, Password, SessionId, Zxid};
+use roost_core::watch::{Filter, WatchKind};
+
 use super::{ServiceUrl, check_fields};
-use crate::api::Registration;
 use crate::http::events::{EventSource, events_of, write_event};
 use crate::http::extract::json_of;
 use crate::http::extract::query;
 use crate::http::fields::{self, FieldError};
 use crate::http::{Caller, HttpResult, HttpServer, RawData, ServiceError, Url};
 use crate::http_server::{Presence, Wire};
-use crate::node::{Consistency, Delivery, Subscription};
 use crate::services::offer::{NewRegistration, incarnation_of, owner_of, register_in_session};
 use crate::services::who::Token;
-use crate::tree::Tree;
-use crate::types::{Code, Data, Error, Event, EventKind, Password, SessionId, Zxid};
-use crate::watch::{Filter, WatchKind};
 
 /// The default session timeout, in ms.
 const TIMEOUT_MS_DEFAULT: u32 = 15_000;

@@ -7,18 +7,19 @@ use axum::http::StatusCode;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use roost_core::api::Encoding;
+use roost_core::policy::Reach;
+use roost_core::registry::{namespaced, own_directory};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, CreateMode, Op, Reply, ZnodePath};
+
 use super::NamespaceParams;
-use crate::api::Encoding;
 use crate::http::dto::Text;
 use crate::http::{
     Asked, HttpResult, IfNoneMatch, RawData, Read, ReadParams, ServiceError, Url, answer, error,
     read,
 };
-use crate::policy::Reach;
-use crate::registry::{namespaced, own_directory};
 use crate::services::write;
-use crate::tree::Tree;
-use crate::types::{Code, CreateMode, Op, Reply, ZnodePath};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct MetadataKept<'a> {

@@ -18,12 +18,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use utoipa::IntoParams;
 
+use roost_core::api::Registration;
+use roost_core::registry::own_directory;
+use roost_core::types::{PathError, ZnodePath};
+
 use super::error::ServiceError;
 use super::{Caller, HttpServer, extract, fields};
-use crate::api::Registration;
-use crate::registry::own_directory;
 use crate::services::operate::find_instance;
-use crate::types::{PathError, ZnodePath};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

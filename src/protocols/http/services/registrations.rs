@@ -8,15 +8,16 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_core::api::{Deregistered, Deregistration, Done, Registered, Registration};
+use roost_core::registry::Consumer;
+use roost_core::types::{ZnodePath, Zxid};
+
 use super::{ServiceUrl, check_fields, split_namespace};
-use crate::api::{Deregistered, Deregistration, Done, Registered, Registration};
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Sent, ServiceError, Url, answer,
 };
-use crate::registry::Consumer;
 use crate::services::offer::{AllRegistered, NewRegistration, register_all};
 use crate::services::{offer, operate, write};
-use crate::types::{ZnodePath, Zxid};
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct Register {

@@ -8,19 +8,20 @@ use serde::Deserialize;
 use serde_json::json;
 use utoipa::ToSchema;
 
+use roost_cluster::node::{Consistency, Delivery, Recent, ResetReason, Subscription};
+use roost_core::access::Right;
+use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
+use roost_core::registry::{Layouts, List, noted_at};
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{AclId, Code, EventKind, Perms, Zxid, hash};
+use roost_core::watch::Message;
+
 use super::json::ServiceDelta;
-use crate::access::Right;
 use crate::http::events::{EventSource, events_of, put, write_event, write_progress, write_reset};
 use crate::http::long_reads::UnreadAnswer;
 use crate::http::{Caller, HttpResult, HttpServer, Json, LastEventId, ServiceError, in_range};
-use crate::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
-use crate::node::{Consistency, Delivery, Recent, ResetReason, Subscription};
-use crate::registry::{Layouts, List, noted_at};
 use crate::services::follow::delta::{Past, describes_layout, tells_whose};
 use crate::services::follow::{Selection, ServiceView, layouts, view};
-use crate::tree::{Tree, permits};
-use crate::types::{AclId, Code, EventKind, Perms, Zxid, hash};
-use crate::watch::Message;
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct WatchServices {

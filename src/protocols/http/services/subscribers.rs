@@ -7,16 +7,17 @@ use futures::future::join_all;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use roost_cluster::node::{Happened, Happening};
+use roost_core::access::Right;
+use roost_core::limits::SUBSCRIBED_LISTS_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, ZnodePath};
+
 use super::NamespaceParams;
-use crate::access::Right;
 use crate::http::history::is_shown;
 use crate::http::{HttpResult, Read, ReadParams, ServiceError, Url, read};
-use crate::limits::SUBSCRIBED_LISTS_MAX;
-use crate::node::{Happened, Happening};
 use crate::services::follow::{Selection, ServiceView, view};
 use crate::services::operate::fleet::Callers;
-use crate::tree::Tree;
-use crate::types::{Code, ZnodePath};
 
 /// The maximum number of IDs in `still_has`.
 const GONE_MAX: usize = 5;

@@ -9,19 +9,20 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
+use roost_cluster::node::Zxids;
+use roost_core::access::Right;
+use roost_core::api::{ServiceVersion, Versions};
+use roost_core::limits::{SERVICES_PER_REQUEST_MAX, STREAM_SILENCE_MS_MAX};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Zxid};
+
 use super::json::sign_text;
-use crate::access::Right;
-use crate::api::{ServiceVersion, Versions};
 use crate::http::events::{EventSource, events_of, put, write_event};
 use crate::http::extract::query;
 use crate::http::{
     Caller, HttpResult, HttpServer, Json, Read, ReadParams, ServiceError, fields, in_range, read,
 };
-use crate::limits::{SERVICES_PER_REQUEST_MAX, STREAM_SILENCE_MS_MAX};
-use crate::node::Zxids;
 use crate::services::follow::{Selection, ServiceView, view};
-use crate::tree::Tree;
-use crate::types::{Code, Zxid};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Version {

@@ -100,7 +100,7 @@ async fn clients_that_depend_on_a_user_group_or_grant_are_listed() {
         ("g", Some(json!({"may": "read", "pattern": "/**", "to": ["user:ann"]})), true),
         ("g", Some(json!({"may": "write", "pattern": "/**", "to": ["user:ann"]})), false),
     ] {
-        let instead = instead.map(|value| crate::client::encode_path(&value.to_string()));
+        let instead = instead.map(|value| roost_client::client::encode_path(&value.to_string()));
         let instead = instead.map_or_else(String::new, |value| format!("&instead={value}"));
         let uri = format!("GET /v1/access/clients?without={change}{instead}");
         let response = api.send(&uri, &ROOT, "").await.json();

@@ -2,9 +2,10 @@ use std::time::Duration;
 
 use axum::body::to_bytes;
 
+use roost_cluster::backup::Restorer;
+use roost_core::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
+
 use super::Bed;
-use crate::backup::Restorer;
-use crate::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
 
 const GET: &str = "GET /v1/cluster/backup";
 /// The superuser's credentials, `super:test`.

@@ -2,10 +2,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use roost_cluster::node::{Delivery, Subscription};
+use roost_core::types::ZnodePath;
+use roost_core::watch::{Filter, WatchKind};
+
 use super::{Bed, pass};
-use crate::node::{Delivery, Subscription};
-use crate::types::ZnodePath;
-use crate::watch::{Filter, WatchKind};
 
 const PATH: &str = "/services/web/providers/a";
 const DRAIN: &str = "POST /v1/services/web/providers/a/drain";

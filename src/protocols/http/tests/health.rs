@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 
+use roost_core::types::{Op, SessionId, ZnodePath};
+
 use super::increments::{Copy, deregister, open, register, sign_of};
 use super::{Bed, event, pass_until, settled};
-use crate::types::{Op, SessionId, ZnodePath};
 
 const WEB: &str = "/services/web/providers";
 

@@ -7,13 +7,14 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::Barrier;
 
+use roost_core::identity::superuser;
+use roost_core::types::NodeId;
+
 use super::{Bed, pass_until};
 use crate::http::Messenger;
 use crate::http::report::Reporter;
-use crate::identity::superuser;
 use crate::services::Caller;
 use crate::services::operate::fleet::{Fleet, noted};
-use crate::types::NodeId;
 
 /// Registers `instances`, given as service and host, in a new session. A host's zone is the third
 /// number of its address.

@@ -6,9 +6,10 @@ use axum::body::BodyDataStream;
 use futures::StreamExt;
 use serde_json::{Value, json};
 
+use roost_core::limits::{DATA_BYTES_MAX, LAYOUTS_MAX, MAILBOX_MESSAGES_MAX, STREAM_SERVICES_MAX};
+use roost_core::registry;
+
 use super::{Bed, event};
-use crate::limits::{DATA_BYTES_MAX, LAYOUTS_MAX, MAILBOX_MESSAGES_MAX, STREAM_SERVICES_MAX};
-use crate::registry;
 
 /// A client's copy of an instance list, maintained as `docs/SERVICES.md` describes. Maps each path
 /// to the instance's ID, `incarnation` and `modified`.

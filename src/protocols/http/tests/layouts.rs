@@ -4,10 +4,11 @@ use axum::body::BodyDataStream;
 use futures::StreamExt;
 use serde_json::{Value, json};
 
+use roost_core::tree::{Loader, SnapshotWriter};
+
 use super::health::found_at;
 use super::increments::{Copy, open, sign_of};
 use super::{Bed, event};
-use crate::tree::{Loader, SnapshotWriter};
 
 const SPRING: &str = r#"{"name":"shop","id":"5c8a","address":"192.168.2.9","port":8080,"sslPort":null,"payload":{"@class":
     "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance","id":"shop","name":"shop","metadata":{

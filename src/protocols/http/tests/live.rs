@@ -2,8 +2,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use roost_core::types::{Op, SessionId, ZnodePath, Zxid};
+
 use super::{Bed, event, pass, pass_until};
-use crate::types::{Op, SessionId, ZnodePath, Zxid};
 
 /// The open response of a live registration.
 struct Live {
@@ -263,7 +264,7 @@ async fn a_rejected_request_leaves_no_session_behind() {
         assert_eq!(session_count(), 1, "{body}");
     }
 
-    let full = Bed::over(crate::node::Node::with_room_for(0).await);
+    let full = Bed::over(roost_cluster::node::Node::with_room_for(0).await);
     let rejected = full.post("/v1/services/web/live", "port=1").await;
     assert_eq!(rejected.error(), (429, "quota_exceeded".to_owned()));
 }

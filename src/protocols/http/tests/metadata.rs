@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use roost_cluster::node::Node;
+use roost_core::tree::Tree;
+use roost_core::types::{Data, SessionId};
+
 use super::Bed;
 use super::scale::{create, open};
-use crate::node::Node;
-use crate::tree::Tree;
-use crate::types::{Data, SessionId};
 
 const INSTANCES: usize = 1_000;
 const INTERFACES: usize = 100;

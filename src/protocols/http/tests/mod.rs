@@ -40,10 +40,11 @@ use futures::StreamExt;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::Node;
+use roost_core::types::{Op, SessionId};
+
 use super::{HttpServer, router};
 use crate::http_server::testing::{Got, send};
-use crate::node::Node;
-use crate::types::{Op, SessionId};
 
 /// An HTTP API and the node behind it.
 struct Bed {

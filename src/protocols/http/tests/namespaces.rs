@@ -5,11 +5,12 @@
 use axum::body::to_bytes;
 use serde_json::{Value, json};
 
+use roost_core::identity::superuser;
+
 use super::health::found_at;
 use super::protection::{silent, suspects};
 use super::requests::{Request, lines, operations};
 use super::{Bed, event, pass_until};
-use crate::identity::superuser;
 
 /// The credentials of the owners of namespaces `a` and `b`, and of the registry's operator: `a:a`,
 /// `b:b` and `ops:ops`.

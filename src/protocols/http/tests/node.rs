@@ -4,11 +4,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::Node;
+use roost_core::types::AclId;
+
 use super::{Bed, HttpServer, router};
 use crate::http::HttpExtras;
 use crate::interface::Commands;
-use crate::node::Node;
-use crate::types::AclId;
 
 #[tokio::test]
 async fn an_overloaded_node_still_serves_monitoring_requests() {

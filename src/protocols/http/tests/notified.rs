@@ -7,16 +7,17 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
+use roost_client::sdk::{self, Registry, SubscriptionOptions};
+use roost_client::zk_client::Connection;
+use roost_cluster::node::Node;
+use roost_core::jute::{ConnectRequest, PathWatch, ReadOp, Request};
+use roost_core::policy::Pattern;
+use roost_core::types::SessionId;
+
 use super::subscribing::{Ports, ask, get, open, session};
 use crate::http_server::testing::send;
-use crate::jute::{ConnectRequest, PathWatch, ReadOp, Request};
 use crate::nacos::tests as nacos;
-use crate::node::Node;
-use crate::policy::Pattern;
-use crate::sdk::{self, Registry, SubscriptionOptions};
-use crate::types::SessionId;
 use crate::xds::tests as xds;
-use crate::zk_client::Connection;
 
 const LIST: &str = "/services/shop/providers";
 const INSTANCE: &str = "/services/shop/providers/a";

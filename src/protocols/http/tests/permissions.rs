@@ -4,9 +4,10 @@
 use axum::body::HttpBody;
 use serde_json::{Value, json};
 
+use roost_core::access::Right;
+
 use super::requests::{Request, lines, operations};
 use super::{Bed, Got};
-use crate::access::Right;
 use crate::http_server::permissions_test::{advice, words};
 
 /// Returns a request for every operation, with the lowest permission that it needs, or `None` if it

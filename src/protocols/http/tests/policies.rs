@@ -1,7 +1,8 @@
 use serde_json::{Value, json};
 
+use roost_core::policy::Kind;
+
 use super::{Bed, pass, pass_until};
-use crate::policy::Kind;
 use std::time::Duration;
 
 async fn put(api: &Bed, kind: &str, name: &str, policy: Value) -> super::Got {
@@ -211,7 +212,7 @@ async fn subscription_rules_apply_to_every_way_of_reading_a_service() {
     };
     let audited = |result: &str| {
         let lines = api.node.access().audit_after(0, usize::MAX);
-        let is_match = |line: &&std::sync::Arc<crate::node::AuditLine>| {
+        let is_match = |line: &&std::sync::Arc<roost_cluster::node::AuditLine>| {
             (line.op, line.result) == ("subscribe", result)
         };
         lines.iter().filter(is_match).count()
@@ -299,7 +300,8 @@ async fn an_observing_override_is_logged_once_per_instance() {
 
     let audited = || {
         let lines = api.node.access().audit_after(0, usize::MAX);
-        let is_override = |line: &&std::sync::Arc<crate::node::AuditLine>| line.op == "override";
+        let is_override =
+            |line: &&std::sync::Arc<roost_cluster::node::AuditLine>| line.op == "override";
         let texts = lines
             .iter()
             .filter(is_override)

@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
+use roost_cluster::node::{Node, Purpose};
+
 use super::{Bed, pass, settled};
-use crate::node::{Node, Purpose};
 
 const SUPERUSER: [(&str, &str); 1] = [("authorization", "Basic c3VwZXI6dGVzdA==")];
 

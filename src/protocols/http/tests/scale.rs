@@ -8,18 +8,19 @@ use std::ops::Range;
 
 use serde_json::{Value, json};
 
+use roost_cluster::node::Node;
+use roost_core::limits::ENTRIES_EXAMINED_MAX;
+use roost_core::registry;
+use roost_core::tree::{Tree, looked_up};
+use roost_core::types::{
+    CreateMode, Data, Op, Outcome, Reply, SessionId, Txn, TxnTime, ZnodePath, Zxid,
+};
+
 use super::super::services::json::{ServiceDelta, service_body};
 use super::Bed;
-use crate::limits::ENTRIES_EXAMINED_MAX;
-use crate::node::Node;
-use crate::registry;
 use crate::services::follow::delta::Past;
 use crate::services::follow::view::counts;
 use crate::services::follow::{Selection, ServiceView};
-use crate::tree::{Tree, looked_up};
-use crate::types::{
-    CreateMode, Data, Op, Outcome, Reply, SessionId, Txn, TxnTime, ZnodePath, Zxid,
-};
 
 const SERVICES: usize = 500;
 /// The number of providers per service.

@@ -1,7 +1,8 @@
 use serde_json::json;
 
+use roost_core::types::{CreateMode, Data, Op, SessionId, ZnodePath};
+
 use super::Bed;
-use crate::types::{CreateMode, Data, Op, SessionId, ZnodePath};
 
 #[tokio::test]
 async fn a_restarted_provider_takes_over_its_registration_with_its_previous_session_token() {

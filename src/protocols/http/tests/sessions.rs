@@ -2,8 +2,9 @@ use std::time::Duration;
 
 use serde_json::json;
 
+use roost_cluster::node::Node;
+
 use super::{Bed, pass};
-use crate::node::Node;
 
 #[tokio::test]
 async fn only_requests_with_a_valid_token_keep_a_session_alive() {

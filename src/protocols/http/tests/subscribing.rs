@@ -16,18 +16,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
+use roost_client::zk_client::Connection;
+use roost_cluster::node::Node;
+use roost_core::jute::{
+    AddWatch, ConnectRequest, DecodeError, PathWatch, ReadOp, Request, SetWatches, SetWatches2,
+    opcodes,
+};
+use roost_core::traffic::EFFECTS;
+use roost_core::types::SessionId;
+
 use super::permissions::rows;
 use super::{Bed, pass_until};
 use crate::http::{HttpExtras, HttpServer, router};
 use crate::interface::Common;
-use crate::jute::{
-    AddWatch, ConnectRequest, DecodeError, PathWatch, ReadOp, Request, SetWatches, SetWatches2,
-    opcodes,
-};
-use crate::node::Node;
-use crate::traffic::EFFECTS;
-use crate::types::SessionId;
-use crate::zk_client::Connection;
 use crate::{consul, dns, eureka, zk};
 
 const PATIENCE: Duration = Duration::from_secs(30);

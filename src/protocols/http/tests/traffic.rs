@@ -1,7 +1,8 @@
 use serde_json::{Value, json};
 
+use roost_core::types::{CreateMode, Data, Op, SessionId, ZnodePath};
+
 use super::{Bed, Got};
-use crate::types::{CreateMode, Data, Op, SessionId, ZnodePath};
 
 /// Registers an instance on port 80 and returns the response.
 async fn register(api: &Bed, token: &str, service: &str, id: &str, host: &str, meta: Value) -> Got {

@@ -4,8 +4,9 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt};
 use serde_json::{Value, json};
 
+use roost_core::limits::{MAILBOX_MESSAGES_MAX, SNAPSHOT_SENT_MS_MAX};
+
 use super::{Bed, event, pass};
-use crate::limits::{MAILBOX_MESSAGES_MAX, SNAPSHOT_SENT_MS_MAX};
 
 #[tokio::test]
 async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {

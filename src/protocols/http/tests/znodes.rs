@@ -2,9 +2,10 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use roost_core::limits::{DATA_BYTES_MAX, REASON_BYTES_MAX};
+use roost_core::types::{CreateMode, Feature, Op, SessionId, ZnodePath};
+
 use super::{Bed, pass};
-use crate::limits::{DATA_BYTES_MAX, REASON_BYTES_MAX};
-use crate::types::{CreateMode, Feature, Op, SessionId, ZnodePath};
 
 #[tokio::test]
 async fn data_and_reasons_have_a_limit() {

@@ -10,18 +10,19 @@ use serde_json::{Value, json};
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
+use roost_cluster::node::{Consistency, md5, reach_of};
+use roost_core::access::Right;
+use roost_core::limits::DATA_BYTES_MAX;
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::{AclId, Code, Data, Error, Op, SessionId, Zxid, hash, map_of};
+use roost_core::watch::WatchKind;
+
 use super::name::{ConfigName, ROOT};
-use crate::access::Right;
 use crate::http_server::CachedResponse;
-use crate::limits::DATA_BYTES_MAX;
 use crate::nacos::clients::{NacosClient, Topic};
 use crate::nacos::fields::{Parameters, text};
 use crate::nacos::{NacosServer, count};
-use crate::node::{Consistency, md5, reach_of};
 use crate::services::{self, Caller, ServiceError};
-use crate::tree::{Tree, Znode};
-use crate::types::{AclId, Code, Data, Error, Op, SessionId, Zxid, hash, map_of};
-use crate::watch::WatchKind;
 
 /// How long a read waits for the leader before it falls back to local state. Clients wait for 3
 /// seconds.

@@ -10,15 +10,16 @@ use axum::response::{IntoResponse, Response};
 use futures::stream;
 use serde_json::Value;
 
+use roost_core::limits::POLL_ANSWERED_MS_MAX;
+use roost_core::types::Code;
+
 use super::entry::{check, refused};
 use super::name::ConfigName;
-use crate::limits::POLL_ANSWERED_MS_MAX;
 use crate::nacos::clients::{NacosClient, Topic};
 use crate::nacos::fields::text;
 use crate::nacos::http::{ApiVersion, NO_REQUEST, NacosRequest, failure, json_answer};
 use crate::nacos::limits::NACOS_ENTRIES_HEARD_MAX;
 use crate::services::ServiceError;
-use crate::types::Code;
 
 /// Separates the entries in a listener request and in its response.
 const ENTRIES: char = '\u{1}';

@@ -2,11 +2,12 @@
 
 use serde::Serialize;
 
+use roost_core::registry::namespaced;
+use roost_core::types::{PathError, ZnodePath};
+
 use crate::nacos::fields::{Parameters, either, text};
 use crate::nacos::name::{GROUP, registry_namespace};
-use crate::registry::namespaced;
 use crate::services::ServiceError;
-use crate::types::{PathError, ZnodePath};
 
 /// The parent znode of all groups in a namespace.
 pub(super) const ROOT: &str = "/nacos";

@@ -3,18 +3,19 @@
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::node::Node;
+use roost_cluster::node::testing::{create, path, put};
+use roost_core::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, Data, Op, SessionId};
+
 use super::name::ConfigName;
-use crate::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
 use crate::http_server::testing::{Got, send};
 use crate::nacos::clients::NacosClient;
 use crate::nacos::fields::Parameters;
 use crate::nacos::tests::{self, Bed, Served};
 use crate::nacos::{NacosServer, http};
-use crate::node::Node;
-use crate::node::testing::{create, path, put};
 use crate::services::Caller;
-use crate::tree::Tree;
-use crate::types::{AclId, Code, Data, Op, SessionId};
 
 const ENTRY: [(&str, &str); 2] = [("dataId", "shop.yaml"), ("group", "RED")];
 const V1: &str = "/nacos/v1/cs/configs";

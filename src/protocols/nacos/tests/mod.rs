@@ -20,14 +20,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
+use roost_cluster::node::Node;
+use roost_core::tree::Tree;
+
 use super::frame::{Said, written};
 use super::{NacosServer, http, serve};
-use crate::fair_limit::{ClientNetwork, FairLimit};
 use crate::http as api;
 use crate::http_server::permissions_test::check_permissions;
 use crate::http_server::testing::{Got, send};
-use crate::node::Node;
-use crate::tree::Tree;
 
 /// A node and its router for the Nacos HTTP API.
 pub(super) struct Bed {

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use roost_core::api::Registration;
+use roost_core::registry::CheckedService;
+use roost_core::tree::Tree;
+use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
+
 use super::*;
-use crate::api::Registration;
-use crate::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
-use crate::registry::CheckedService;
 use crate::services::{Caller, offer};
-use crate::tree::Tree;
 
 #[tokio::test]
 async fn operator_update_overrides_the_registration_until_it_is_reverted() {

@@ -13,14 +13,15 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_cluster::node::Node;
+use roost_core::limits::{CLIENT_GROUPS_ENTRIES_MAX, CLIENT_GROUPS_MIN, CLIENT_GROUPS_TOTAL_MAX};
+use roost_core::tree::{Tree, Visibility};
+use roost_core::types::AclId;
+
 use super::index::{IndexedService, ServiceIndex, is_listed};
 use super::names::Names;
 use super::projection::Projection;
-use crate::limits::{CLIENT_GROUPS_ENTRIES_MAX, CLIENT_GROUPS_MIN, CLIENT_GROUPS_TOTAL_MAX};
-use crate::node::Node;
 use crate::services::ServiceError;
-use crate::tree::{Tree, Visibility};
-use crate::types::AclId;
 
 /// How long a client group's index is kept after its last request. This is longer than any request
 /// waits for a response.
@@ -227,11 +228,12 @@ impl<B: Projection> Catalogue<B> {
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing;
+    use roost_core::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
+    use roost_core::types::SessionId;
+
     use super::*;
-    use crate::access::{GRANTS, LOGINS, USER_SCHEME, USERS};
-    use crate::node::testing;
     use crate::services::Registered;
-    use crate::types::SessionId;
 
     #[derive(Default)]
     struct Ports;

@@ -3,12 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost_cluster::node::{Node, Recent};
+use roost_core::policy::{self, Kind};
+use roost_core::registry::{Category, Instance, Layouts, List};
+use roost_core::tree::Tree;
+use roost_core::types::{Event, EventKind, ZnodePath, Zxid, map_of};
+
 use super::view::{ListEntry, ServiceView};
-use crate::node::{Node, Recent};
-use crate::policy::{self, Kind};
-use crate::registry::{Category, Instance, Layouts, List};
-use crate::tree::Tree;
-use crate::types::{Event, EventKind, ZnodePath, Zxid, map_of};
 
 /// The changes to a service.
 ///

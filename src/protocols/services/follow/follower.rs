@@ -17,15 +17,16 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+use roost_cluster::node::{Delivery, Node, Subscription, WatchList};
+use roost_core::access::Right;
+use roost_core::policy::{Kind, folder_of};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, ZnodePath, Zxid};
+use roost_core::watch::{Filter, Message, WatchKind, Watched};
+
 use super::selection::Selection;
 use super::view::{self, ServiceView};
-use crate::access::Right;
-use crate::node::{Delivery, Node, Subscription, WatchList};
-use crate::policy::{Kind, folder_of};
 use crate::services::{Caller, ServiceError};
-use crate::tree::Tree;
-use crate::types::{AclId, Code, ZnodePath, Zxid};
-use crate::watch::{Filter, Message, WatchKind, Watched};
 
 /// Returns the watch on the layout policies. Every service subscription needs it, because layouts
 /// determine which service an instance belongs to.
@@ -438,10 +439,11 @@ mod tests {
     use rand::seq::IndexedRandom;
     use rand::{Rng, SeedableRng};
 
+    use roost_cluster::node::testing::path;
+    use roost_core::types::{Data, Op, SessionId};
+
     use super::*;
-    use crate::node::testing::path;
     use crate::services::follow::index::tests::PLACES;
-    use crate::types::{Data, Op, SessionId};
 
     const SERVICES: [&str; 4] = ["web", "Web", "shop", "idle"];
 

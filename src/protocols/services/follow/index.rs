@@ -11,16 +11,17 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::OnceCell;
 
+use roost_cluster::blocking::work_on;
+use roost_core::policy::{self, Kind};
+use roost_core::registry::{Category, ROOTS};
+use roost_core::tree::{Tree, Visibility};
+use roost_core::types::{AclId, Code, ZnodePath, Zxid, hash};
+
 use super::instances::{Address, Registered, by_name, described_by};
 use super::projection::Projection;
 use super::selection::Selection;
 use super::view::{self, ServiceView, is_admitted};
-use crate::blocking::work_on;
-use crate::policy::{self, Kind};
-use crate::registry::{Category, ROOTS};
 use crate::services::ServiceError;
-use crate::tree::{Tree, Visibility};
-use crate::types::{AclId, Code, ZnodePath, Zxid, hash};
 
 /// An immutable snapshot of a service, shared by all clients that have the same view.
 pub(crate) struct IndexedService<B: Projection> {
@@ -534,11 +535,12 @@ pub(super) mod tests {
     use rand::seq::IndexedRandom;
     use rand::{Rng, SeedableRng};
 
+    use roost_cluster::node::testing::{apply, path, put, with_session};
+    use roost_core::tree::looked_up;
+    use roost_core::types::{Op, SessionId};
+
     use super::*;
-    use crate::node::testing::{apply, path, put, with_session};
     use crate::services::Registered;
-    use crate::tree::looked_up;
-    use crate::types::{Op, SessionId};
 
     /// A projection that records the instances that it is told about, keyed by service and path.
     #[derive(Default)]

@@ -1,13 +1,14 @@
 //! The instances of a service, each with its registrations in all layouts.
 
-use super::view::ListEntry;
-use crate::policy::Kind;
-use crate::registry::{
+use roost_core::policy::Kind;
+use roost_core::registry::{
     CheckedService, Health, Instance, LayoutKind, Protocol, StatusSource, callable, noted_at,
 };
-use crate::traffic::{EFFECTS, Effect};
-use crate::tree::Tree;
-use crate::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normal_host};
+use roost_core::traffic::{EFFECTS, Effect};
+use roost_core::tree::Tree;
+use roost_core::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normal_host};
+
+use super::view::ListEntry;
 
 /// One registration of an instance, as clients see it.
 pub(crate) struct Registered<'a> {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use roost_cluster::node::Node;
+use roost_core::limits::ENTRIES_EXAMINED_MAX;
+use roost_core::tree::{Lists, Tree};
+
 use super::selection::Selection;
 use super::view::{self, ServiceView};
-use crate::limits::ENTRIES_EXAMINED_MAX;
-use crate::node::Node;
 use crate::services::Caller;
-use crate::tree::{Lists, Tree};
 
 /// An entry in the list of services.
 pub(crate) struct Summary<'a> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::tree::Services;
+use roost_core::tree::Services;
 
 /// The names of the services in the default namespace.
 #[derive(Default)]
@@ -54,10 +54,11 @@ impl Names {
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing::{apply, path, put};
+    use roost_core::tree::Tree;
+    use roost_core::types::{Op, SessionId};
+
     use super::*;
-    use crate::node::testing::{apply, path, put};
-    use crate::tree::Tree;
-    use crate::types::{Op, SessionId};
 
     #[test]
     fn names_are_found_ignoring_case_and_by_suffix() {

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use roost_core::registry::Protocol;
+use roost_core::types::{ZnodePath, Zxid};
+
 use super::instances::Registered;
-use crate::registry::Protocol;
-use crate::types::{ZnodePath, Zxid};
 
 /// Defines how a protocol represents the services that a group of clients sees.
 pub(crate) trait Projection: Default + Send + 'static {

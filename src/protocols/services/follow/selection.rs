@@ -1,14 +1,15 @@
 //! Identifies the service that a client requests, and locates its registrations in the tree.
 
-use super::delta::describes_layout;
-use crate::policy::Kind;
-use crate::registry::{
+use roost_core::policy::Kind;
+use roost_core::registry::{
     Category, DUBBO_APPLICATION, Instance, LayoutKind, List, mapped, mapping_path,
 };
+use roost_core::tree::Tree;
+use roost_core::types::{Code, ZnodePath};
+use roost_core::watch::{ServiceName, Watched};
+
+use super::delta::describes_layout;
 use crate::services::ServiceError;
-use crate::tree::Tree;
-use crate::types::{Code, ZnodePath};
-use crate::watch::{ServiceName, Watched};
 
 /// A service, with optional filters on its instances.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

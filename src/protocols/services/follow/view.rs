@@ -6,19 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::instances::{Address, Instances, Registered, by_name};
-use super::selection::{Selection, is_of_application};
-use crate::access::Right;
-use crate::blocking::{SMALL_MAX, work_on};
-use crate::node::Node;
-use crate::policy::{self, Reach};
-use crate::registry::{
+use roost_cluster::blocking::{SMALL_MAX, work_on};
+use roost_cluster::node::Node;
+use roost_core::access::Right;
+use roost_core::policy::{self, Reach};
+use roost_core::registry::{
     self, Category, DubboRules, Effective, Health, Instance, LayoutKind, List, StatusSource,
     own_directory,
 };
+use roost_core::tree::{Lists, Tree, Znode, permits};
+use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, map_of};
+
+use super::instances::{Address, Instances, Registered, by_name};
+use super::selection::{Selection, is_of_application};
 use crate::services::{Caller, ServiceError};
-use crate::tree::{Lists, Tree, Znode, permits};
-use crate::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, map_of};
 
 /// The reason reported for an entry that the caller may not read.
 pub(crate) const NOT_PERMITTED: &str =

@@ -2,26 +2,27 @@
 //!
 //! Each instance gets a dedicated session, which the protocol keeps alive on the client's behalf.
 //! The session is also resumed after a restore
-//! ([`NodeSessions::resume`](crate::node::NodeSessions::resume)).
+//! ([`NodeSessions::resume`](roost_cluster::node::NodeSessions::resume)).
 //!
 //! Every function first checks that the client may register at the path, so a rejected request
 //! changes nothing. Registering again replaces the values that the provider registered, but
 //! preserves check results and operator overrides ([`operate`]).
 
+use roost_cluster::node::{Consistency, Node};
+use roost_core::access::Right;
+use roost_core::api::Registration;
+use roost_core::registry::{
+    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, Protocol, STATUS_DEFAULT,
+};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Feature, Op, SessionId, ZnodePath, Zxid};
+
 use super::registration::{
     NewRegistration, declared, incarnation_of, owner_of, provider_path, register_in_session,
     set_timeout,
 };
-use crate::access::Right;
-use crate::api::Registration;
-use crate::node::{Consistency, Node};
-use crate::registry::{
-    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, Protocol, STATUS_DEFAULT,
-};
 use crate::services::operate::{Which, end_others};
 use crate::services::{Caller, ServiceError, operate, write};
-use crate::tree::Tree;
-use crate::types::{Code, Feature, Op, SessionId, ZnodePath, Zxid};
 
 /// The maximum number of attempts to register when other requests concurrently modify the same
 /// instance.

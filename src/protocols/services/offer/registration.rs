@@ -4,22 +4,23 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::access::Right;
-use crate::api::{Registration, callable_host};
-use crate::identity::superuser;
-use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX};
-use crate::move_optional_fields;
-use crate::node::{Node, Request};
-use crate::registry::{
+use roost_cluster::node::{Node, Request};
+use roost_core::access::Right;
+use roost_core::api::{Registration, callable_host};
+use roost_core::identity::superuser;
+use roost_core::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX};
+use roost_core::move_optional_fields;
+use roost_core::registry::{
     Consumer, Instance, STATUS_DEFAULT, STATUSES, WEIGHT_DEFAULT, own_directory,
 };
-use crate::services::who::verify;
-use crate::services::{Caller, ServiceError, write};
-use crate::tree::{Tree, permits};
-use crate::types::{
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{
     Code, CreateMode, Data, Error, Failure, Feature, Op, Password, PathError, Perms, Reply,
     SessionId, ZnodePath, Zxid,
 };
+
+use crate::services::who::verify;
+use crate::services::{Caller, ServiceError, write};
 
 /// How many times a client should retry within the timeout of the session that holds its
 /// registration.
@@ -505,8 +506,9 @@ pub(crate) async fn end(node: &Node, caller: Caller) -> Result<(u32, Zxid), Serv
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing;
+
     use super::*;
-    use crate::node::testing;
     use crate::services::offer;
 
     fn nobody() -> Caller {

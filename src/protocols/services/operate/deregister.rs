@@ -1,17 +1,18 @@
 //! Lets operators remove the registrations of any session, and optionally block the instances from
 //! registering again.
 
+use roost_cluster::node::{Consistency, Node};
+use roost_core::access::Right;
+use roost_core::api::{Deregistered, Deregistration, ProviderName};
+use roost_core::limits::{DEREGISTER_ZNODES_MAX, MULTI_OPS_MAX};
+use roost_core::registry::own_directory;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
+
 use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone};
-use crate::access::Right;
-use crate::api::{Deregistered, Deregistration, ProviderName};
-use crate::limits::{DEREGISTER_ZNODES_MAX, MULTI_OPS_MAX};
-use crate::node::{Consistency, Node};
-use crate::registry::own_directory;
 use crate::services::offer::not_deregistered;
 use crate::services::operate::{Harm, Which, check_endable, end_others, shown_harm};
 use crate::services::{Caller, ServiceError, write};
-use crate::tree::Tree;
-use crate::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
 
 /// The maximum number of rounds spent looking for instances that registered while the tombstones
 /// were being created, or retrying because other clients are changing the same tombstones.

@@ -9,16 +9,19 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use roost_cluster::node::{
+    self, Consistency, DrainProgress, Draining, Leaving, Node, drain_of, on_behalf,
+};
+use roost_core::access::Right;
+use roost_core::api::{Deregistration, Drain, DrainMany, DrainedMany, NotDrained};
+use roost_core::identity::called;
+use roost_core::limits::{DRAIN_MS_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, REASON_BYTES_MAX};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Op, ZnodePath, Zxid};
+
 use super::deregister::selected_by;
 use super::harm::{harm, unserved};
-use crate::access::Right;
-use crate::api::{Deregistration, Drain, DrainMany, DrainedMany, NotDrained};
-use crate::identity::called;
-use crate::limits::{DRAIN_MS_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, REASON_BYTES_MAX};
-use crate::node::{self, Consistency, DrainProgress, Draining, Leaving, Node, drain_of, on_behalf};
 use crate::services::{Caller, ServiceError, write};
-use crate::tree::Tree;
-use crate::types::{Code, Op, ZnodePath, Zxid};
 
 /// The interval between checks of a drain's progress.
 const ASK_INTERVAL: Duration = Duration::from_millis(50);

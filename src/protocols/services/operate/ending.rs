@@ -5,10 +5,11 @@
 
 use futures::future::join_all;
 
-use crate::node::{Consistency, Node, Request};
+use roost_cluster::node::{Consistency, Node, Request};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Op, SessionId, Silence, Zxid};
+
 use crate::services::{Caller, ServiceError, write};
-use crate::tree::Tree;
-use crate::types::{Code, Op, SessionId, Silence, Zxid};
 
 /// Which of the given sessions to close.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

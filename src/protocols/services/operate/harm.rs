@@ -5,12 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::{EmptiedService, HarmedService, full_name};
-use crate::node::on_behalf;
+use roost_cluster::node::on_behalf;
+use roost_core::api::{EmptiedService, HarmedService, full_name};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, NodeId, ZnodePath};
+
 use crate::services::follow::view::is_admitted;
 use crate::services::follow::{Selection, ServiceView};
-use crate::tree::Tree;
-use crate::types::{AclId, NodeId, ZnodePath};
 
 /// The maximum number of instance IDs listed per service.
 const NAMED_MAX: usize = 5;
@@ -137,8 +138,9 @@ pub(crate) fn instances_through(tree: &Tree, node: NodeId) -> Vec<ZnodePath> {
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing::{path, put, with_session};
+
     use super::*;
-    use crate::node::testing::{path, put, with_session};
 
     #[test]
     fn impact_lists_the_lost_instances_and_how_many_remain() {

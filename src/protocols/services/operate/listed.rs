@@ -1,15 +1,16 @@
 //! Resolves the name of a service to its registrations, so that operator commands act on what
 //! `roost service get` lists, in any layout and namespace.
 
-use crate::access::Right;
-use crate::node::on_behalf;
-use crate::policy::Pattern;
-use crate::registry::{Category, LayoutKind, own_directory};
+use roost_cluster::node::on_behalf;
+use roost_core::access::Right;
+use roost_core::policy::Pattern;
+use roost_core::registry::{Category, LayoutKind, own_directory};
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::{AclId, ZnodePath};
+
 use crate::services::ServiceError;
 use crate::services::follow::{Selection, ServiceView};
 use crate::services::offer::provider_path;
-use crate::tree::{Tree, Znode};
-use crate::types::{AclId, ZnodePath};
 
 /// Returns the registrations of a service, including those of dead providers. The caller must check
 /// permissions. Runs in O(registrations of the service).

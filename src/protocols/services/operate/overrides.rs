@@ -13,21 +13,22 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::access::Right;
-use crate::identity::called;
-use crate::node::Node;
-use crate::policy::{self, Kind, Mode, Overrides, Policy, Target, Terms};
-use crate::registry::{
+use roost_cluster::node::Node;
+use roost_core::access::Right;
+use roost_core::identity::called;
+use roost_core::policy::{self, Kind, Mode, Overrides, Policy, Target, Terms};
+use roost_core::registry::{
     Instance, LayoutKind, Protocol, WEIGHT_DEFAULT, instance, is_of_one_protocol, own_list_of,
 };
-use crate::services::offer::declared;
-use crate::services::{Caller, ServiceError, offer, write};
-use crate::traffic::{Patched, pointer_to};
-use crate::tree::{Lifetime, Tree, permits};
-use crate::types::{
+use roost_core::traffic::{Patched, pointer_to};
+use roost_core::tree::{Lifetime, Tree, permits};
+use roost_core::types::{
     Code, CreateMode, Data, Op, Perms, SessionId, ZnodePath, bare_host, escaped, map_of,
     normal_host,
 };
+
+use crate::services::offer::declared;
+use crate::services::{Caller, ServiceError, offer, write};
 
 /// How long to wait for an override to take effect on the instance.
 const PATIENCE: Duration = Duration::from_secs(3);

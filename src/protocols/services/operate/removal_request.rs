@@ -5,17 +5,18 @@ use std::str::FromStr;
 
 use serde_json::json;
 
+use roost_core::api::Deregistration;
+use roost_core::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX};
+use roost_core::policy::{Pattern, Target};
+use roost_core::registry::own_directory;
+use roost_core::traffic::{TOMBSTONES, Tombstone};
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::{CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
+
 use super::listed::{
     has_id, is_list_entry, is_registration, list_patterns, list_registrations, match_children,
 };
-use crate::api::Deregistration;
-use crate::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX};
-use crate::policy::{Pattern, Target};
-use crate::registry::own_directory;
 use crate::services::ServiceError;
-use crate::traffic::{TOMBSTONES, Tombstone};
-use crate::tree::{Tree, Znode};
-use crate::types::{CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
 
 /// Returns the path of the tombstone that blocks the registration at `path` from coming back.
 pub(super) fn tombstone(path: &ZnodePath) -> Result<ZnodePath, PathError> {

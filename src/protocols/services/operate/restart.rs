@@ -1,6 +1,6 @@
 //! Decides whether a node can be restarted now without interrupting writes.
 
-use crate::types::NodeId;
+use roost_core::types::NodeId;
 
 /// A node that lags by more log entries than this does not count towards the quorum.
 const LAG_MAX: u64 = 1_000;

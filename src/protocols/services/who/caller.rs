@@ -3,16 +3,17 @@
 
 use subtle::ConstantTimeEq;
 
+use roost_cluster::fair_limit::ClientNetwork;
+use roost_cluster::node::{Consistency, Node, Request};
+use roost_core::access::Right;
+use roost_core::identity::{Credentials, Peer, address_of, because, superuser};
+use roost_core::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REASON_BYTES_MAX};
+use roost_core::types::{AclId, Code, Op, Password, SessionId, Zxid};
+use roost_core::watch::turn_of;
+
 use super::{Login, check_login, identify};
-use crate::access::Right;
-use crate::fair_limit::ClientNetwork;
-use crate::identity::{Credentials, Peer, address_of, because, superuser};
-use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REASON_BYTES_MAX};
-use crate::node::{Consistency, Node, Request};
 use crate::services::ServiceError;
 use crate::services::follow::{Selection, view};
-use crate::types::{AclId, Code, Op, Password, SessionId, Zxid};
-use crate::watch::turn_of;
 
 /// A session token, which consists of the session's ID and password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,12 +5,13 @@
 
 use serde_json::{Value, json};
 
-use crate::access::{Right, TOKENS, USER_SCHEME};
-use crate::identity::{self, Credentials, Peer};
-use crate::node::{Consistency, Node};
+use roost_cluster::node::{Consistency, Node};
+use roost_core::access::{Right, TOKENS, USER_SCHEME};
+use roost_core::identity::{self, Credentials, Peer};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, CreateMode, Data, Error, SessionId, ZnodePath, Zxid};
+
 use crate::services::{Caller, ServiceError, write};
-use crate::tree::Tree;
-use crate::types::{AclId, Code, CreateMode, Data, Error, SessionId, ZnodePath, Zxid};
 
 /// A client's identities, or the reason that it could not be authenticated.
 #[derive(Clone, Debug)]

@@ -3,11 +3,12 @@
 //! A fingerprint identifies one stored password hash without revealing it. While a password is
 //! being rotated, a user has several valid passwords, and each has its own fingerprint.
 
+use roost_core::types::{Error, Zxid};
+
 use super::memory::LoginFact;
 use super::{token_hash, verify};
 use crate::blocking;
 use crate::node::NodeAccess;
-use crate::types::{Error, Zxid};
 
 impl NodeAccess<'_> {
     /// Returns the fingerprint of `password`, or `None` if it is not a valid password of the user.

@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use rand::RngCore;
 use sha2::Sha256;
 
+use roost_core::limits::{LOGIN_PATIENCE_MS_MAX, LOGINS_GUESSED_MAX, LOGINS_KNOWN_MAX};
+use roost_core::types::Zxid;
+
 use super::Guesser;
-use crate::limits::{LOGIN_PATIENCE_MS_MAX, LOGINS_GUESSED_MAX, LOGINS_KNOWN_MAX};
-use crate::types::Zxid;
 
 /// The base of the exponential backoff, in milliseconds. The delay doubles with each failed
 /// attempt.

@@ -29,13 +29,14 @@ use rand::RngCore;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use crate::access::{StoredPassword, check_token_id};
+use roost_core::access::{StoredPassword, check_token_id};
+use roost_core::identity::SuperDigest;
+use roost_core::limits::LOGIN_PATIENCE_MS_MAX;
+use roost_core::types::{AclId, Error, SessionId, Zxid};
+
 use crate::blocking;
 use crate::fair_limit::ClientNetwork;
-use crate::identity::SuperDigest;
-use crate::limits::LOGIN_PATIENCE_MS_MAX;
 use crate::node::{Consistency, NodeAccess};
-use crate::types::{AclId, Error, SessionId, Zxid};
 use memory::{LoginFact, Memory};
 use queue::Queue;
 

@@ -16,12 +16,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Line, OwnedMutexGuard};
 
-use super::Guesser;
-use super::memory::Print;
-use crate::limits::{
+use roost_core::limits::{
     LOGINS_CLIENTS_PER_ADDRESS_MAX, LOGINS_WAITING_MAX, LOGINS_WAITING_PER_ADDRESS_MAX,
     LOGINS_WAITING_PER_USER_MAX,
 };
+
+use super::Guesser;
+use super::memory::Print;
 
 type Key = (Guesser, Print);
 

@@ -1,13 +1,14 @@
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::*;
-use crate::access::USERS;
-use crate::limits::{
+use roost_core::access::USERS;
+use roost_core::limits::{
     LOGINS_CLIENTS_PER_ADDRESS_MAX, LOGINS_WAITING_PER_ADDRESS_MAX, LOGINS_WAITING_PER_USER_MAX,
 };
+use roost_core::tree::Tree;
+
+use super::*;
 use crate::node::{Node, testing};
-use crate::tree::Tree;
 
 const PASSWORD: &str = "correct horse";
 

@@ -3,25 +3,28 @@
 //! The result of each check is stored in the instance's data, along with the time at which it
 //! started failing, so that the next leader can keep counting. If the instance has no TTL check,
 //! its health reflects whether any check fails, as with probe policies. Otherwise its health
-//! reflects whether the provider reports in time. [`judge`](crate::policy::verdict::judge) decides
-//! what happens to an instance that stays critical.
+//! reflects whether the provider reports in time. [`judge`](roost_core::policy::verdict::judge)
+//! decides what happens to an instance that stays critical.
 //!
 //! Heartbeats are not replicated, so a provider that reports in time causes no writes.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
+use roost_core::identity::superuser;
+use roost_core::limits::{CONSUL_CHECKS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
+use roost_core::policy::Rounds;
+use roost_core::registry::{
+    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, LayoutKind,
+};
+use roost_core::tree::Tree;
+use roost_core::types::{Error, Op, SessionId, ZnodePath, Zxid};
+use roost_net::probe::{HttpRequest, Probe, ProbeTarget, Secure};
+
 use super::programs::Reach;
 use super::rounds::{Asking, Outcome, Subject};
-use crate::identity::superuser;
-use crate::limits::{CONSUL_CHECKS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
 use crate::node::writing::propose::propose_as_super;
 use crate::node::{Node, NodeInstances, Request};
-use crate::policy::Rounds;
-use crate::probe::{HttpRequest, Probe, ProbeTarget, Secure};
-use crate::registry::{CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, LayoutKind};
-use crate::tree::Tree;
-use crate::types::{Error, Op, SessionId, ZnodePath, Zxid};
 
 /// Returns the service that a Consul client has registered at `path`. This is very cheap for other
 /// instances.

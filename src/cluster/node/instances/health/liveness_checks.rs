@@ -8,8 +8,8 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::limits::DOUBTS_MAX;
-use crate::types::SessionId;
+use roost_core::limits::DOUBTS_MAX;
+use roost_core::types::SessionId;
 
 /// A reason for the leader to check on some providers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -36,21 +36,22 @@ use programs::{Program, Programs, Proof, Reach, ask_all, program_at};
 use rounds::{Heard, Outcome, ProbeSchedule, Subject};
 use selection::ProbeSelection;
 
-use super::InstancesState;
-use crate::blocking;
-use crate::clock::Clock;
-use crate::identity::Network;
-use crate::limits::{
+use roost_core::identity::Network;
+use roost_core::limits::{
     DEAD_PER_TXN_MAX, EPHEMERALS_SEEN_MAX, INSTANCES_PROBED_AT_ONCE_MAX, INSTANCES_PROBED_MAX,
     INSTANCES_SOUGHT_MAX, NEIGHBOURS_ASKED_MAX, PROGRAMS_ASKED_AT_ONCE_MAX,
 };
+use roost_core::policy::{self, Kind};
+use roost_core::registry::{Absence, HealthCheck};
+use roost_core::tree::{Health, Tree};
+use roost_core::types::{Feature, Op, ZnodePath, Zxid, map_of, parse_address};
+use roost_net::clock::Clock;
+use roost_net::probe::{ProbeOutcome, Probed, Prober};
+
+use super::InstancesState;
+use crate::blocking;
 use crate::node::writing::propose::{confirmed_term, propose_as_super};
 use crate::node::{Node, NodeInstances};
-use crate::policy::{self, Kind};
-use crate::probe::{ProbeOutcome, Probed, Prober};
-use crate::registry::{Absence, HealthCheck};
-use crate::tree::{Health, Tree};
-use crate::types::{Feature, Op, ZnodePath, Zxid, map_of, parse_address};
 
 /// The minimum interval between scans for instances to probe, in milliseconds.
 const LOOK_INTERVAL_MS_MIN: u64 = 200;

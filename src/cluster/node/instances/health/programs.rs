@@ -27,12 +27,12 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 
-use crate::limits::{EPHEMERALS_SEEN_MAX, PROBED_ADDRESSES_MAX, PROGRAMS_KNOWN_MAX};
-use crate::policy::{Kind, Manner, Probing, Terms};
-use crate::probe::{Probe, ProbeOutcome, ProbeTarget, Probed, Prober};
-use crate::registry::Claim;
-use crate::tree::{Tree, Znode};
-use crate::types::{Owner, SessionId, ZnodePath, Zxid};
+use roost_core::limits::{EPHEMERALS_SEEN_MAX, PROBED_ADDRESSES_MAX, PROGRAMS_KNOWN_MAX};
+use roost_core::policy::{Kind, Manner, Probing, Terms};
+use roost_core::registry::Claim;
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::{Owner, SessionId, ZnodePath, Zxid};
+use roost_net::probe::{Probe, ProbeOutcome, ProbeTarget, Probed, Prober};
 
 /// The delay between a connection closing and the probe of its provider, in milliseconds. If the
 /// process has died, its port is closed by then.
@@ -63,7 +63,7 @@ pub(super) struct Program {
     pub(super) host: Option<IpAddr>,
     pub(super) targets: Vec<ProbeTarget>,
     /// Whether a policy defines the probe. If so, a successful probe keeps the session alive (see
-    /// [`Silence::Answers`](crate::types::Silence::Answers)).
+    /// [`Silence::Answers`](roost_core::types::Silence::Answers)).
     pub(super) is_governed: bool,
 }
 

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use crate::policy::Rounds;
-use crate::probe::ProbeTarget;
-use crate::registry::CheckResult;
-use crate::types::{ZnodePath, Zxid, hash};
+use roost_core::policy::Rounds;
+use roost_core::registry::CheckResult;
+use roost_core::types::{ZnodePath, Zxid, hash};
+use roost_net::probe::ProbeTarget;
 
 /// What is probed: an instance, or one of its checks, identified by id.
 pub(super) type Subject = (ZnodePath, Option<String>);

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use roost_core::limits::FINDINGS_DROPPED_AT_ONCE_MAX;
+use roost_core::policy::{Kind, Mode, Policy, Probing, Rounds, Terms, tops};
+use roost_core::tree::Tree;
+use roost_core::types::{ZnodePath, Zxid};
+use roost_net::probe::Prober;
+
 use super::checks;
 use super::programs::{Reach, add_addresses, probed_claim};
 use super::rounds::{Asking, Subject};
-use crate::limits::FINDINGS_DROPPED_AT_ONCE_MAX;
-use crate::policy::{Kind, Mode, Policy, Probing, Rounds, Terms, tops};
-use crate::probe::Prober;
-use crate::tree::Tree;
-use crate::types::{ZnodePath, Zxid};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ProbeSelection {

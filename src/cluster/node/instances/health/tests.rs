@@ -3,14 +3,15 @@ use std::net::IpAddr;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use roost_core::limits::{PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
+use roost_core::policy::{Kind, path_of};
+use roost_core::registry::{CheckedService, Instance};
+use roost_core::types::{CreateMode, Data, Reply, SessionId};
+use roost_net::probe::ProbeTarget;
+
 use super::selection::places;
 use super::*;
-use crate::limits::{PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
 use crate::node::testing::{apply, create, path, put, with_session};
-use crate::policy::{Kind, path_of};
-use crate::probe::ProbeTarget;
-use crate::registry::{CheckedService, Instance};
-use crate::types::{CreateMode, Data, Reply, SessionId};
 
 const BOUNDS: (usize, usize) = (1_000, 100);
 

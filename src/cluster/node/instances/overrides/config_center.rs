@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
+use roost_core::limits::{DATA_BYTES_MAX, DUBBO_CLIENTS_SEEN_MAX, EFFECTS_PER_LOOK_MAX};
+use roost_core::registry::{Layouts, addr, namespaced};
+use roost_core::traffic::Effect;
+use roost_core::tree::Tree;
+use roost_core::types::{CreateMode, Data, Feature, Op, ZnodePath, map_of};
+
 use super::configurators::ANY;
 use super::effects::{each_once, notes};
-use crate::limits::{DATA_BYTES_MAX, DUBBO_CLIENTS_SEEN_MAX, EFFECTS_PER_LOOK_MAX};
-use crate::registry::{Layouts, addr, namespaced};
-use crate::traffic::Effect;
-use crate::tree::Tree;
-use crate::types::{CreateMode, Data, Feature, Op, ZnodePath, map_of};
 
 /// The path of the config center within each namespace.
 const CONFIG_CENTER: &str = "/dubbo/config/dubbo";

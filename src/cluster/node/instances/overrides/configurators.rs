@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, HashMap};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use crate::policy::Overrides;
-use crate::registry::{
+use roost_core::policy::Overrides;
+use roost_core::registry::{
     Claim, Layouts, RULE_STATUS, addr, is_of_rule, mapped, namespaced, parameter,
 };
-use crate::tree::Tree;
-use crate::types::{ZnodePath, map_of};
+use roost_core::tree::Tree;
+use roost_core::types::{ZnodePath, map_of};
 
 /// The characters that Java's `URLEncoder` escapes.
 const IN_URL: AsciiSet = NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'*').remove(b'_');

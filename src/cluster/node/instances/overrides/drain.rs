@@ -1,9 +1,9 @@
 //! Draining: marks an instance as draining, notifies all of its consumers, and removes it at a
 //! deadline.
 //!
-//! A single transaction records the drain ([`Drain`](crate::traffic::Drain)) and reflects it in the
-//! instance's data, as an override would. From then on, every client sees the instance with weight
-//! 0, through every protocol.
+//! A single transaction records the drain ([`Drain`](roost_core::traffic::Drain)) and reflects it
+//! in the instance's data, as an override would. From then on, every client sees the instance with
+//! weight 0, through every protocol.
 //!
 //! Each node tracks which of its clients must be notified, and reports how many are still
 //! outstanding ([`NodeInstances::drain_progress`]). A stream counts as notified once it has taken
@@ -20,18 +20,19 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use roost_core::access::Right;
+use roost_core::identity::permits;
+use roost_core::traffic::{DRAINS, Drain};
+use roost_core::tree::{Lifetime, Tree, Znode};
+use roost_core::types::{
+    AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, ZnodePath, Zxid,
+};
+
 use super::configurators::is_same_provider;
 use super::effects::{self, Whereabouts};
-use crate::access::Right;
-use crate::identity::permits;
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances, Request};
 use crate::peer::CallKind;
-use crate::traffic::{DRAINS, Drain};
-use crate::tree::{Lifetime, Tree, Znode};
-use crate::types::{
-    AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, ZnodePath, Zxid,
-};
 
 /// The maximum number of attempts to plan a drain while other clients are changing the same znodes.
 const ATTEMPTS_MAX: usize = 6;
@@ -354,11 +355,12 @@ pub(super) fn finished(tree: &Tree) -> impl Iterator<Item = Op> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Failure, Outcome, Owner, Reply, Txn, TxnTime};
+
     use super::*;
     use crate::node::Node;
     use crate::node::testing::{create, path};
     use crate::raft::ApplySink;
-    use crate::types::{Failure, Outcome, Owner, Reply, Txn, TxnTime};
 
     const INSTANCE: &str = r#"{"host":"10.0.0.5","port":80,"weight":3,"status":"up"}"#;
 

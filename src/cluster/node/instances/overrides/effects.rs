@@ -26,16 +26,17 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use roost_core::codec;
+use roost_core::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
+use roost_core::policy::{Kind, Mode, Overrides, path_of};
+use roost_core::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, put_at};
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
+
 use super::config_center;
 use super::configurators::{Configurators, Offered, is_same_provider};
 use super::drain;
 use super::selected::{Selected, claimed, overrides, selected, set_at};
-use crate::codec;
-use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
-use crate::policy::{Kind, Mode, Overrides, path_of};
-use crate::traffic::{DRAINS, Drain, EFFECTS, Effect, Patched, put_at};
-use crate::tree::{Tree, Znode};
-use crate::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
 
 /// Values to set, keyed by JSON pointer.
 type Patch = BTreeMap<String, Value>;

@@ -9,9 +9,9 @@
 //! | `config_center` | the same rules in Dubbo's config center |
 //! | `drain` | marks an instance as draining, and removes it at a deadline |
 //!
-//! [`crate::policy`] defines the fields of an override, and [`crate::traffic`] the records of
-//! effects and drains. [`run`] writes whatever [`effects::plan`] finds missing or obsolete, and
-//! records in the audit log what overrides in `observe` mode would change.
+//! [`roost_core::policy`] defines the fields of an override, and [`roost_core::traffic`] the
+//! records of effects and drains. [`run`] writes whatever [`effects::plan`] finds missing or
+//! obsolete, and records in the audit log what overrides in `observe` mode would change.
 //!
 //! On a large cluster, planning takes longer than a tick, so it runs on its own thread. On the
 //! [`housekeeping`](crate::node::housekeeping) thread it would delay the next tick, and a late tick
@@ -26,10 +26,11 @@ mod selected;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use roost_core::types::{SessionId, Zxid};
+
 use crate::blocking;
 use crate::node::Node;
 use crate::node::writing::propose::{confirmed_term, leading_term, propose_as_super};
-use crate::types::{SessionId, Zxid};
 
 /// The minimum interval between two runs.
 const EFFECTS_INTERVAL: Duration = Duration::from_millis(500);
@@ -104,12 +105,13 @@ pub(crate) async fn run(node: Node) {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::identity::superuser;
+    use roost_core::policy::{Kind, path_of};
+    use roost_core::types::{Op, Reply, ZnodePath};
+
     use super::*;
-    use crate::identity::superuser;
     use crate::node::Request;
     use crate::node::testing::create;
-    use crate::policy::{Kind, path_of};
-    use crate::types::{Op, Reply, ZnodePath};
 
     async fn done(node: &Node, op: Op) -> Reply {
         let request = Request::new(SessionId::NONE, vec![superuser()], op);

@@ -4,12 +4,13 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::limits::OVERRIDDEN_SEEN_MAX;
+use roost_core::limits::OVERRIDDEN_SEEN_MAX;
+use roost_core::policy::{Kind, Mode, Overrides, Policies, Policy, Target, Terms, path_of, tops};
+use roost_core::registry::Claim;
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::ZnodePath;
+
 use crate::node::NodeInstances;
-use crate::policy::{Kind, Mode, Overrides, Policies, Policy, Target, Terms, path_of, tops};
-use crate::registry::Claim;
-use crate::tree::{Tree, Znode};
-use crate::types::ZnodePath;
 
 /// An instance, and one override that selects it.
 pub(super) struct Selected<'a> {
@@ -152,9 +153,10 @@ pub(super) fn set_at(tree: &Tree, name: &str) -> u64 {
 mod tests {
     use serde_json::json;
 
+    use roost_core::types::SessionId;
+
     use super::*;
     use crate::node::testing::{put, with_session};
-    use crate::types::SessionId;
 
     #[test]
     fn single_instance_override_is_matched_against_only_that_instance() {

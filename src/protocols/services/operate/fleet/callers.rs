@@ -1,10 +1,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost_core::api::full_name;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, SessionId};
+
 use super::overview::{OverviewCache, OverviewReader};
-use crate::api::full_name;
 use crate::services::follow::view;
-use crate::tree::Tree;
-use crate::types::{AclId, SessionId};
 
 /// Records which services run where, so that a service's subscribers can be identified by name.
 pub(crate) struct Callers<'a> {

@@ -2,15 +2,16 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use roost_cluster::node::{Departure, Happened, Node};
+use roost_core::api::{Cause, Condition, EffectReason};
+use roost_core::identity::permits;
+use roost_core::registry::{Absence, Finding, Health, health_note};
+use roost_core::traffic::SUSPECTS;
+use roost_core::tree::{Lists, Tree};
+use roost_core::types::{AclId, Code, Data, Perms, SessionId, ZnodePath};
+
 use super::overview::{OverviewCache, OverviewReader, ServiceOverview};
-use crate::api::{Cause, Condition, EffectReason};
-use crate::identity::permits;
-use crate::node::{Departure, Happened, Node};
-use crate::registry::{Absence, Finding, Health, health_note};
 use crate::services::follow::view;
-use crate::traffic::SUSPECTS;
-use crate::tree::{Lists, Tree};
-use crate::types::{AclId, Code, Data, Perms, SessionId, ZnodePath};
 
 /// A service and its condition.
 #[derive(Clone, Debug, Default)]

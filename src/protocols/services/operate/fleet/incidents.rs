@@ -3,16 +3,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use roost_core::access::Right;
+use roost_core::api::{Cause, Condition, EffectReason};
+use roost_core::policy::Kind;
+use roost_core::registry::Claim;
+use roost_core::traffic::{DRAINS, Drain, INCIDENTS, IncidentNote, Remark};
+use roost_core::tree::Tree;
+use roost_core::types::{SessionId, ZnodePath, map_of};
+
 use super::condition::{Fleet, InstanceProblem};
 use super::overview::ServiceOverview;
-use crate::access::Right;
-use crate::api::{Cause, Condition, EffectReason};
-use crate::policy::Kind;
-use crate::registry::Claim;
 use crate::services::follow::{Selection, ServiceView};
-use crate::traffic::{DRAINS, Drain, INCIDENTS, IncidentNote, Remark};
-use crate::tree::Tree;
-use crate::types::{SessionId, ZnodePath, map_of};
 
 /// The maximum gap between two problems with the same cause that belong to one incident, in ms.
 pub(crate) const PAUSE_MS_MAX: u64 = 30_000;
@@ -251,7 +252,7 @@ impl Fleet<'_> {
     }
 }
 
-/// Returns who caused an [`Effect`](crate::traffic::Effect) on the znode `target`, and why.
+/// Returns who caused an [`Effect`](roost_core::traffic::Effect) on the znode `target`, and why.
 /// `made_by` is the name of the override or drain.
 ///
 /// Runs in O(drains) for the drain of a Dubbo provider.

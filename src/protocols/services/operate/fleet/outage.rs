@@ -1,13 +1,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost_cluster::node::{HIDDEN_WITHOUT, Node};
+use roost_core::api::{Cause, Condition, Finding, Urgency};
+use roost_core::checkup::about_services;
+use roost_core::identity::superuser;
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, map_of};
+
 use super::condition::Fleet;
 use super::overview::OverviewCache;
-use crate::api::{Cause, Condition, Finding, Urgency};
-use crate::checkup::about_services;
-use crate::identity::superuser;
-use crate::node::{HIDDEN_WITHOUT, Node};
-use crate::tree::Tree;
-use crate::types::{AclId, map_of};
 
 /// The services without any instance that receives traffic. The key is the service and whoever
 /// caused the outage, if known. The value is the number of affected instances.
@@ -70,9 +71,10 @@ pub(crate) fn finding(outages: Outages) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing::{apply, path, put, with_session};
+    use roost_core::types::{Op, SessionId};
+
     use super::*;
-    use crate::node::testing::{apply, path, put, with_session};
-    use crate::types::{Op, SessionId};
 
     #[tokio::test]
     async fn service_has_an_outage_while_its_dead_instances_are_held() {

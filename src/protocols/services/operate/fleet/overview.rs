@@ -3,14 +3,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use roost_core::api::{Cause, LabelShare, ServiceInstances};
+use roost_core::limits::{GLANCE_READERS_MAX, STANDINGS_KNOWN_MAX};
+use roost_core::registry::{Health, STATUS_DEFAULT, StatusSource};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Zxid};
+
 use super::condition::{Fleet, InstanceProblem, ServiceCondition};
 use super::incidents::LABELS;
-use crate::api::{Cause, LabelShare, ServiceInstances};
-use crate::limits::{GLANCE_READERS_MAX, STANDINGS_KNOWN_MAX};
-use crate::registry::{Health, STATUS_DEFAULT, StatusSource};
 use crate::services::follow::{Selection, ServiceView};
-use crate::tree::Tree;
-use crate::types::{AclId, Zxid};
 
 const VERSION: &str = "version";
 const OUT: &str = "out_of_service";

@@ -3,14 +3,15 @@ use std::collections::BTreeMap;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
+use roost_cluster::node::Node;
+use roost_core::access::Right;
+use roost_core::api::{ActionRequest, Cause, Condition, IncidentAction};
+use roost_core::checkup::quoted;
+use roost_core::policy::Kind;
+use roost_core::types::{NodeId, ZnodePath, map_of};
+
 use super::condition::Fleet;
 use super::incidents::Incident;
-use crate::access::Right;
-use crate::api::{ActionRequest, Cause, Condition, IncidentAction};
-use crate::checkup::quoted;
-use crate::node::Node;
-use crate::policy::Kind;
-use crate::types::{NodeId, ZnodePath, map_of};
 
 /// The labels of locations whose instances can be taken out of service together.
 const PLACES: [&str; 3] = ["zone", "region", "rack"];

@@ -1,7 +1,8 @@
+use roost_core::api::{Cause, full_name};
+use roost_core::checkup::joined;
+
 use super::condition::{Fleet, ServiceCondition};
 use super::incidents::Incident;
-use crate::api::{Cause, full_name};
-use crate::checkup::joined;
 
 /// The number of services that a summary names before abbreviating the rest. A single extra service
 /// is named too.

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::node::{DeletedZnode, Deletion};
-use crate::registry::sequence_number;
-use crate::tree::Tree;
-use crate::types::{Feature, KEYS, Op, ZnodePath};
+use roost_cluster::node::{DeletedZnode, Deletion};
+use roost_core::registry::sequence_number;
+use roost_core::tree::Tree;
+use roost_core::types::{Feature, KEYS, Op, ZnodePath};
 
 /// If a folder's counter is unknown, a numeric suffix of at least this value is assumed to be a
 /// Unix timestamp.

@@ -9,16 +9,17 @@
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
-use super::{Restorer, create_ops};
-use crate::access::Right;
-use crate::node::{DeletedZnode, Deletion, MissedWrites, Node, Request, on_behalf};
-use crate::registry::{
+use roost_cluster::node::{DeletedZnode, Deletion, MissedWrites, Node, Request, on_behalf};
+use roost_core::access::Right;
+use roost_core::registry::{
     CheckedService, EntryRole, StoredEntry, is_named_after_lease, sequence_number,
 };
+use roost_core::traffic::{Tombstone, tombstone_scope};
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{Code, Failure, Feature, Op, Perms, SessionId, ZnodePath, Zxid};
+
+use super::{Restorer, create_ops};
 use crate::services::{Caller, ServiceError};
-use crate::traffic::{Tombstone, tombstone_scope};
-use crate::tree::{Tree, permits};
-use crate::types::{Code, Failure, Feature, Op, Perms, SessionId, ZnodePath, Zxid};
 
 /// The maximum number of attempts to restore a session's znodes when other clients change them
 /// concurrently.

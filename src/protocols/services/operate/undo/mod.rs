@@ -10,14 +10,15 @@ mod ephemerals;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::access::Right;
-use crate::api::{NotRestored, Undone};
-use crate::limits::{RESTORED_AT_ONCE_MAX, RESTORED_BYTES_MAX};
-use crate::node::{Consistency, DeletedZnode, Deletion, Node};
-use crate::policy;
+use roost_cluster::node::{Consistency, DeletedZnode, Deletion, Node};
+use roost_core::access::Right;
+use roost_core::api::{NotRestored, Undone};
+use roost_core::limits::{RESTORED_AT_ONCE_MAX, RESTORED_BYTES_MAX};
+use roost_core::policy;
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{CreateMode, Feature, Op, Perms, SessionId, ZnodePath, Zxid};
+
 use crate::services::{Caller, ServiceError, write};
-use crate::tree::{Tree, permits};
-use crate::types::{CreateMode, Feature, Op, Perms, SessionId, ZnodePath, Zxid};
 use counters::Counters;
 pub(crate) use ephemerals::role_of;
 use ephemerals::{EphemeralRules, reason_to_deny};
@@ -356,8 +357,9 @@ fn create_ops(tree: &Tree, znodes: &[DeletedZnode], counters: &Counters) -> Vec<
 
 #[cfg(test)]
 mod tests {
+    use roost_cluster::node::testing::{path, put, with_session};
+
     use super::*;
-    use crate::node::testing::{path, put, with_session};
 
     #[test]
     fn missing_parents_are_created_once_and_what_exists_is_left_alone() {

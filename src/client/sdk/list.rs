@@ -1,9 +1,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use roost_core::limits::DEPARTED_INSTANCES_MAX;
+
 use super::instance::{Entries, Instance, sign};
 use crate::client::Error;
-use crate::limits::DEPARTED_INSTANCES_MAX;
 
 /// Where an instance list came from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

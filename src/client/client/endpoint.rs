@@ -3,9 +3,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use roost_net::probe::Body;
+
 use super::call::Call;
 use super::request::Client;
-use crate::probe::Body;
 
 /// How long to wait for an endpoint before also trying the next one.
 const PATIENCE: Duration = Duration::from_millis(250);

@@ -5,11 +5,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use roost_core::limits::POLL_WAIT_MS_MAX;
+
 use super::registrar::{ServiceProvider, ShutdownOptions};
 use super::registry::Registry;
 use crate::client::model::{Drain, Drained, Registration};
 use crate::client::{Client, Error};
-use crate::limits::POLL_WAIT_MS_MAX;
 
 /// The timeout for closing the session, on top of the time spent draining.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);

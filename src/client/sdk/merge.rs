@@ -3,9 +3,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use roost_core::registry::Layouts;
+
 use super::instance::Instance;
 use super::list::{Origin, ServiceList};
-use crate::registry::Layouts;
 
 /// How to merge the instance lists of several registries, which are given in order of priority.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -6,6 +6,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use roost_core::limits::REGISTRATION_UPDATES_MAX;
+
 use super::backoff::{Backoff, renew_after};
 use super::incarnations::Incarnations;
 use super::leave::{close, drain_all};
@@ -16,7 +18,6 @@ use super::registry::Registry;
 use super::sessions::SessionStore;
 use crate::client::model::{Drained, Registered, Registration};
 use crate::client::{Client, Error, Refusal};
-use crate::limits::REGISTRATION_UPDATES_MAX;
 
 /// The minimum timeout for a call, however short the TTL is.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(300);

@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::limits::INCARNATIONS_MAX;
+use roost_core::limits::INCARNATIONS_MAX;
 
 /// The incarnations of all providers in this process. Past incarnations are included, because a
 /// consumer may have an outdated list. Clones share the same state.

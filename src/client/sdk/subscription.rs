@@ -8,6 +8,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use roost_core::limits::SERVICES_PER_REQUEST_MAX;
+use roost_net::threads::boxed;
+
 use super::cache::DiskCache;
 use super::follow;
 use super::instance::Instance;
@@ -17,8 +20,6 @@ use super::lookup::{LookupError, NotReady};
 use super::merge::{MergeRule, merged, sources};
 use super::registry::Registry;
 use crate::client::Error;
-use crate::limits::SERVICES_PER_REQUEST_MAX;
-use crate::threads::boxed;
 
 /// Whether starting a subscription waits for the instance lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

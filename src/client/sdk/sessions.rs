@@ -7,8 +7,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use roost_core::limits::SESSIONS_NOTED_MAX;
+
 use crate::client::encode_element;
-use crate::limits::SESSIONS_NOTED_MAX;
 
 const FORMAT: u32 = 1;
 

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use roost_core::limits::STREAM_SERVICES_MAX;
+use roost_core::registry::Layouts;
+use roost_net::threads::boxed;
+
 use crate::client::model::{ServiceEvent, WatchedService};
 use crate::client::{Client, Error, Refusal, ServiceWatch};
-use crate::limits::STREAM_SERVICES_MAX;
-use crate::registry::Layouts;
-use crate::threads::boxed;
 
 /// The number of services per stream. It is half of the server's limit, because a service can have
 /// several lists, such as Motan's groups, and each of them counts towards the limit.

@@ -5,14 +5,15 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::timeout;
 
+use roost_core::limits::REGISTRATION_UPDATES_MAX;
+use roost_net::threads::spawn;
+
 use super::incarnations::Incarnations;
 use super::keeper::{Keeper, Update, is_permanent};
 use super::registry::Registry;
 use super::sessions::SessionStore;
 use crate::client::Error;
 use crate::client::model::{Drained, Registration};
-use crate::limits::REGISTRATION_UPDATES_MAX;
-use crate::threads::spawn;
 
 /// The timeout for registering or updating a provider, in methods that take no timeout argument.
 const PATIENCE: Duration = Duration::from_secs(10);

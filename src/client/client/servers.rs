@@ -16,10 +16,11 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use url::Url;
 
+use roost_net::probe::whole;
+use roost_net::tls::TlsFiles;
+
 use super::transport::{Transport, read};
 use super::{Credentials, Error, Refusal};
-use crate::probe::whole;
-use crate::tls::TlsFiles;
 
 /// The timeout for the start of a response, and again for its body.
 const PATIENCE: Duration = Duration::from_secs(30);

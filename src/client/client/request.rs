@@ -12,14 +12,15 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
+use roost_net::probe::{login_in, whole, without_login};
+use roost_net::tls::TlsFiles;
+
 use super::attempt::{FailedAttempt, Round, refused};
 use super::call::{Call, Repeat};
 use super::credentials::{CredentialSource, Credentials};
 use super::error::Error;
 use super::transport::{Transport, read};
 use super::znodes::ReadOptions;
-use crate::probe::{login_in, whole, without_login};
-use crate::tls::TlsFiles;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const BACKOFF_MS_FIRST: u64 = 50;

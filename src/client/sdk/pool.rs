@@ -8,14 +8,15 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use roost_core::limits::PROBES_AT_ONCE_MAX;
+use roost_net::threads::{boxed, spawn};
+
 use super::accrual::AccrualOptions;
 use super::balancer::Balancer;
 use super::instance::Instance;
 use super::lookup::LookupError;
 use super::subscription::{Providers, Subscription};
 use crate::client::{Error, Probe};
-use crate::limits::PROBES_AT_ONCE_MAX;
-use crate::threads::{boxed, spawn};
 
 /// The default timeout for one attempt (see [`ServicePool::with_timeout`]), and for the first
 /// instance list to arrive.

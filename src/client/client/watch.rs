@@ -3,13 +3,14 @@ use std::fmt;
 use hyper::Method;
 use serde_json::json;
 
+use roost_core::watch::WatchKind;
+
 use super::call::{Call, Repeat, encode_path};
 use super::error::Error;
 use super::model::{ServiceEvent, WatchEvent, WatchedService};
 use super::request::Client;
 use super::sse::SseMessage;
 use super::stream::{Resumable, Resume, Stream, parse, progress};
-use crate::watch::WatchKind;
 
 /// A path to watch, and the kind of watch. It is displayed as `kind:path`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,12 +3,13 @@ use std::time::Duration;
 use hyper::Method;
 use serde_json::json;
 
+use roost_core::limits::POLL_WAIT_MS_MAX;
+
 use super::call::{Call, Repeat, encode_element};
 use super::error::Error;
 use super::model::{Done, Drain, Drained, Registered, Registration, Service, Services, Versions};
 use super::request::Client;
 use super::znodes::ReadOptions;
-use crate::limits::POLL_WAIT_MS_MAX;
 
 /// Builds the call that drains an instance. It may block for as long as `drain` specifies.
 fn draining(path: impl Into<String>, drain: &Drain) -> Call {

@@ -9,11 +9,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, ToSocketAddrs};
 use tokio::time::Instant;
 
-use crate::jute::{
+use roost_core::jute::{
     ConnectRequest, ConnectResponse, Jute, Reader, ReplyHeader, Request, RequestHeader, Response,
     WatcherEvent, Writer, append_frame, append_message, opcodes, split_frame, xids,
 };
-use crate::tls::Duplex;
+use roost_net::tls::Duplex;
 
 /// The largest frame accepted from a server. It is enough for a list of a million children.
 const FRAME_BYTES_MAX: usize = 128 << 20;

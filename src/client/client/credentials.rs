@@ -8,8 +8,9 @@ use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use roost_net::text;
+
 use super::error::Error;
-use crate::text;
 
 const TOKEN_PREFIX: &str = "roost_";
 

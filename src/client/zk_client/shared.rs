@@ -9,9 +9,10 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinHandle;
 
+use roost_core::jute::{Request, WatcherEvent};
+use roost_net::threads::spawn;
+
 use super::connection::{Connection, Message, ZkReply};
-use crate::jute::{Request, WatcherEvent};
-use crate::threads::spawn;
 
 /// The maximum number of requests in flight on one connection. Further requests wait.
 const REQUESTS_MAX: usize = 1_000;

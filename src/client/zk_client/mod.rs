@@ -2,8 +2,8 @@
 //!
 //! A [`Connection`] returns every message from the server in order, and can also send invalid
 //! requests. A [`SharedConnection`] can be used by several tasks concurrently. Neither reconnects
-//! automatically. Use [`ConnectResponse::again`](crate::jute::ConnectResponse::again) to resume a
-//! session on a new connection.
+//! automatically. Use [`ConnectResponse::again`](roost_core::jute::ConnectResponse::again) to
+//! resume a session on a new connection.
 
 mod connection;
 mod shared;

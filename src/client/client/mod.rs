@@ -45,16 +45,16 @@ mod znodes;
 #[cfg(test)]
 mod tests;
 
-pub use crate::api as model;
-pub use crate::probe::{Probe, ProbeFailure};
-pub use crate::tls::TlsFiles;
-pub use crate::watch::WatchKind;
 pub use backup::Backup;
 pub use call::encode_element;
 pub use call::encode_path;
 pub use credentials::Credentials;
 pub use error::{Error, Refusal};
 pub use request::{Client, jittered};
+pub use roost_core::api as model;
+pub use roost_core::watch::WatchKind;
+pub use roost_net::probe::{Probe, ProbeFailure};
+pub use roost_net::tls::TlsFiles;
 pub use servers::{ConsulClient, EurekaClient, Servers};
 pub use sse::{SseMessage, SseOverflow, SseParser};
 pub use stream::Stream;

@@ -1,4 +1,4 @@
-use crate::limits::SSE_MESSAGE_BYTES_MAX;
+use roost_core::limits::SSE_MESSAGE_BYTES_MAX;
 
 /// A message in a server-sent event stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,8 +110,9 @@ impl SseParser {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::limits::SSE_MESSAGE_BYTES_MAX;
+
     use super::{SseMessage, SseOverflow, SseParser};
-    use crate::limits::SSE_MESSAGE_BYTES_MAX;
 
     const STREAM: &str = ": hello\nretry: 1000\n\nid: 41\nevent: snapshot\ndata: {\"a\":\ndata:1}\n\n\
                           id: 42\nevent: progress\n\n: ping\n\ndata\n\nevent:change\ndata:  é\n\n";

@@ -1,6 +1,7 @@
 pub use crate::client::model::Instance;
+use roost_core::registry::{self, DUBBO_APPLICATION, Layouts};
+
 use crate::client::model::{Opaque, ServiceDelta};
-use crate::registry::{self, DUBBO_APPLICATION, Layouts};
 
 /// Returns whether `instance`, which appears in the list of `service`, really provides that
 /// service. The list of a Dubbo interface includes every registration of the applications behind

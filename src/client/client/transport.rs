@@ -19,9 +19,10 @@ use tokio::time::{Instant, timeout};
 use tower::timeout::Timeout;
 use url::Url;
 
+use roost_net::probe::{Body, describe};
+use roost_net::tls::{TlsFiles, why_client_failed};
+
 use super::error::Error;
-use crate::probe::{Body, describe};
-use crate::tls::{TlsFiles, why_client_failed};
 
 /// The timeout for the DNS lookup, and again for the connect. Nodes are nearby, so a longer wait
 /// means that the machine is down.

@@ -1,0 +1,8 @@
+//! Clients for a roost cluster: the HTTP client, the SDK that builds on it, and a minimal
+//! ZooKeeper client for migrations and benchmarks.
+//!
+//! A node does not depend on this crate, so the two compile in parallel.
+
+pub mod client;
+pub mod sdk;
+pub mod zk_client;
