@@ -37,13 +37,13 @@ M21 zookeeper heard_of requests do not keep a session alive
 M22 simulation no_seed an ephemeral survives its session
 M23 zookeeper sessions:: who comes back gets another session
 M24 simulation wall_clock the wall clock decides
-M25 roost-core watch::model_test a subscriber that is too slow misses something
+M25 roost-core watch::tests::model a subscriber that is too slow misses something
 M26 simulation no_seed an event is sent twice
 M27 simulation no_seed a client that resumes gets old events again
 M27 process roost:watch:stale a client that resumes gets old events again
 M28 simulation no_seed deletions are not sent
 M30 zookeeper watches:: a client that reconnects does not get the events that it missed
-M31 roost-core watch::model_test the bookmark runs ahead of the events
+M31 roost-core watch::tests::model the bookmark runs ahead of the events
 M32 simulation no_seed half of a multi that fails stays
 M33 model - sequence numbers are counts of children
 M34 model - the version is not checked when it counts

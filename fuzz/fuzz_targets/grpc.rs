@@ -8,9 +8,9 @@ use libfuzzer_sys::fuzz_target;
 // Include only the parser, because the rest of the server takes minutes to compile.
 #[path = "../../src/protocols/http_server/frame.rs"]
 mod frame;
-#[path = "../../src/protocols/http_server/frame_test.rs"]
-mod frame_test;
+#[path = "../../src/protocols/http_server/frame/testing.rs"]
+mod testing;
 
 use frame::{Parts, take_message};
 
-fuzz_target!(|stream: &[u8]| frame_test::check(stream));
+fuzz_target!(|stream: &[u8]| testing::check(stream));

@@ -11,10 +11,10 @@ mod fair_limit;
 mod fields;
 #[path = "../../src/protocols/nacos/frame.rs"]
 mod frame;
-#[path = "../../src/protocols/nacos/frame_test.rs"]
-mod frame_test;
 #[path = "../../src/protocols/http_server/frame.rs"]
 mod parts;
+#[path = "../../src/protocols/nacos/frame/testing.rs"]
+mod testing;
 
 mod http_server {
     pub(crate) mod grpc {
@@ -24,4 +24,4 @@ mod http_server {
 
 use frame::{Said, written};
 
-fuzz_target!(|message: &[u8]| frame_test::check(message));
+fuzz_target!(|message: &[u8]| testing::check(message));

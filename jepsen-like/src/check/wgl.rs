@@ -350,5 +350,4 @@ fn hash(number: u64) -> u128 {
 }
 
 #[cfg(test)]
-#[path = "wgl_tests.rs"]
 mod tests;

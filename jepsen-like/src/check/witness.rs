@@ -368,5 +368,4 @@ fn reads_fit(
 }
 
 #[cfg(test)]
-#[path = "witness_tests.rs"]
 mod tests;

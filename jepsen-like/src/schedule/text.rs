@@ -356,5 +356,4 @@ fn step(line: &str) -> Result<Step, String> {
 }
 
 #[cfg(test)]
-#[path = "text_tests.rs"]
 mod tests;

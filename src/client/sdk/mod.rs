@@ -33,10 +33,6 @@ mod sessions;
 mod subscription;
 
 #[cfg(test)]
-mod case_tests;
-#[cfg(test)]
-mod registrar_tests;
-#[cfg(test)]
 mod tests;
 
 pub use crate::client::model::Registration;

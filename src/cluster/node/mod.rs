@@ -21,10 +21,10 @@
 mod access;
 mod apply;
 mod barrier;
-mod cluster;
 mod housekeeping;
 mod instances;
 mod journal;
+mod membership;
 mod monitoring;
 mod peers;
 mod serve;
@@ -50,8 +50,8 @@ use access::AccessState;
 use apply::applier::{Applier, Progress};
 use apply::outbox::{self, Waiter};
 use barrier::Barrier;
-use cluster::ClusterState;
 use instances::InstancesState;
+use membership::ClusterState;
 use monitoring::MonitoringState;
 use peers::Peers;
 use sessions::SessionsState;
@@ -59,11 +59,14 @@ use watching::subscription::SubscriptionBudget;
 
 use roost_core::limits::PARENT_PATH_BYTES_MAX;
 use roost_core::tree::Tree;
-use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Zxid};
+use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Txn, Zxid};
 
 use crate::blocking;
 use crate::raft::{Consensus, Leadership, Snapshots};
 use crate::storage::WalHandle;
+
+#[doc(hidden)]
+pub use roost_core::types::Txn as Request;
 
 pub use access::admit::reach_of;
 pub use access::anonymous_clients::{
@@ -74,8 +77,6 @@ pub use access::login::{NewToken, Purpose, SASL_REALM, md5, new_secret, sasl_has
 pub use access::permit::may_follow;
 pub use apply::applier::Tasks;
 pub use apply::channels::{CloseReason, Inbox};
-pub use cluster::addresses::Addresses;
-pub use cluster::identity::Identity;
 pub use instances::overrides::drain::{DrainProgress, Draining, Leaving, drain_of, may_drain};
 pub use instances::overrides::effects::preview as planned_effects;
 pub use instances::owners::{Owners, OwningConnection};
@@ -87,12 +88,12 @@ pub use journal::departures::{Departure, HIDDEN_WITHOUT, Losing};
 pub use journal::history::{Happened, Happening};
 pub use journal::missed_writes::MissedWrites;
 pub use journal::totals::{MinuteTotals, TotalsByMinute};
+pub use membership::addresses::Addresses;
+pub use membership::identity::Identity;
 pub use monitoring::checkup::Surroundings;
 pub use monitoring::gauges::Measures;
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
 pub use roost_core::tree::PRINT_MARK;
-/// A client request, from any protocol. The node fills in its origin.
-pub use roost_core::types::Txn as Request;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
 pub use sessions::shares::AnswerMemory;
@@ -204,7 +205,7 @@ struct Inner {
 
     /// Requests that a test has queued to be submitted just ahead of the next write.
     #[cfg(any(test, feature = "testing"))]
-    rivals: Mutex<Vec<Request>>,
+    rivals: Mutex<Vec<Txn>>,
 }
 
 impl Node {
@@ -244,7 +245,7 @@ impl Node {
     ///
     /// If it fails with `Busy` or `NoLeader`, the write was not executed. If it fails with
     /// `OutcomeUnknown`, the write may still take effect.
-    pub async fn submit(&self, mut request: Request) -> Result<TxnResult, Error> {
+    pub async fn submit(&self, mut request: Txn) -> Result<TxnResult, Error> {
         self.admit_writes()?;
         self.access().admit((request.session, &request.authority), &request.op)?;
         if matches!(request.op, Op::Keys(_) | Op::Grant { .. }) {
@@ -280,7 +281,7 @@ impl Node {
     }
 
     /// Adds `request` to the outbox. On failure nothing is queued, so the caller may retry.
-    fn enqueue(&self, request: &mut Request, waiter: Waiter) -> Result<(), Error> {
+    fn enqueue(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
         let path_bytes = request.op.path_bytes();
         if path_bytes > PARENT_PATH_BYTES_MAX && !self.local().has(Feature::LongNames) {
             // Members at the initial feature level would be unable to decode the transaction.

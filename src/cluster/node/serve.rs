@@ -12,8 +12,8 @@ use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::types::SessionId;
 
 use super::Node;
-use super::cluster::{BELONGS_NOWHERE, claim, level, members};
 use super::journal::deletions;
+use super::membership::{BELONGS_NOWHERE, claim, level, members};
 use super::monitoring::checkup;
 use super::sessions::{expiry, liveness, protection};
 use super::writing::batcher::Chunk;

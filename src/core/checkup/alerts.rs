@@ -26,7 +26,7 @@ mod tests {
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
     const SOURCES: [&str; 6] = [
-        include_str!("../../protocols/services/operate/fleet/outage.rs"),
+        include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("certificates.rs"),
         include_str!("clients.rs"),
         include_str!("members.rs"),

@@ -52,7 +52,7 @@ mod gate;
 mod renewal;
 
 #[cfg(test)]
-mod model_test;
+mod tests;
 
 pub use expiry::ExpiryQueue;
 pub use gate::{Decision, ExpiryGate, Observation, Steadiness};

@@ -32,8 +32,6 @@ mod counter;
 mod deregister;
 mod digest;
 mod due;
-#[cfg(test)]
-mod guarantees_test;
 mod health;
 mod hiding;
 mod idempotency;
@@ -58,6 +56,8 @@ mod shown;
 mod snapshot;
 #[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 mod visibility;
 mod watch_history;
 mod watch_resume;

@@ -180,12 +180,14 @@ mod tests {
             assert_eq!(decode::<Requirement>(&encode(&known), 100), Ok(known));
         }
 
-        let damaged = decode::<Requirement>(&encode(&(1u32, "0.2.1")), 100).unwrap_err();
+        let damaged =
+            decode::<Requirement>(&encode(&(1u32, "0.2.1")), 100).unwrap_err().to_string();
         assert!(damaged.contains("damaged"), "{damaged}");
 
         for level in [0, FEATURE_LEVEL_MAX + 1] {
             assert_eq!(Requirement::of(level), None);
-            let err = decode::<Requirement>(&encode(&(level, "7.8.9")), 100).unwrap_err();
+            let err =
+                decode::<Requirement>(&encode(&(level, "7.8.9")), 100).unwrap_err().to_string();
             let expected = format!("feature level {level},");
             assert!(err.contains(&expected) && err.contains("run roost 7.8.9"), "{err}");
         }

@@ -425,7 +425,7 @@ mod tests {
 
         let deeper = KeyTxn::of(KeyRequest::Txn(nested.clone()));
         assert_eq!(deeper.check(), Err(InvalidKeys::TooManyRequests));
-        assert!(round_trip(&deeper).unwrap_err().contains("too many levels"));
+        assert!(round_trip(&deeper).unwrap_err().to_string().contains("too many levels"));
         assert_eq!(round_trip(&nested), Ok(nested), "it decodes again after a refusal");
     }
 }

@@ -451,7 +451,12 @@ mod tests {
         // The first 12 bytes of a one-element multi are the variant tag and the list length.
         let one_level = &encode(&Op::Multi(vec![Op::Multi(Vec::new())]))[..12];
         let bytes = one_level.repeat(400_000);
-        assert!(decode::<Op>(&bytes, bytes.len()).unwrap_err().contains("multi inside a multi"));
+        assert!(
+            decode::<Op>(&bytes, bytes.len())
+                .unwrap_err()
+                .to_string()
+                .contains("multi inside a multi")
+        );
 
         let flat = Op::Multi(vec![Op::NOOP]);
         assert_eq!(decode::<Op>(&encode(&flat), 1000), Ok(flat));

@@ -41,12 +41,9 @@ mod hub;
 mod ring;
 mod subscriber;
 mod table;
+#[cfg(test)]
+mod tests;
 mod watches;
-
-#[cfg(test)]
-mod model_test;
-#[cfg(test)]
-mod watches_test;
 
 pub use delay::{Ahead, Delay, DelayQueue, Moment, Pacer, Rate, Timing, Wait, Waves, turn_of};
 pub use filter::{Concerned, Filter, ServiceName, WatchKind, Watched};

@@ -234,7 +234,7 @@ fn ascii(server: &str) -> String {
 }
 
 /// Returns `url` with its credentials removed, for use in messages.
-pub(crate) fn without_login(url: &str) -> String {
+pub fn without_login(url: &str) -> String {
     let (scheme, rest) = url.split_at(url.find("://").map_or(0, |index| index + 3));
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let host_start = rest[..end].rfind('@').map_or(0, |index| index + 1);
@@ -243,7 +243,7 @@ pub(crate) fn without_login(url: &str) -> String {
 
 /// Returns the `Authorization` header value for the credentials in a URL such as
 /// `http://NAME:PASSWORD@host:port`.
-pub(crate) fn login_in(url: &str) -> Option<String> {
+pub fn login_in(url: &str) -> Option<String> {
     let url = Url::parse(url).ok()?;
     let credentials = format!("{}:{}", url.username(), url.password().unwrap_or_default());
     let credentials: Vec<u8> = percent_decode_str(&credentials).collect();
@@ -256,7 +256,7 @@ fn target_of(url: &Url) -> &str {
 }
 
 /// Describes the root cause of `err`. The outer errors would only repeat the URL.
-pub(crate) fn describe(err: &(dyn Error + 'static)) -> String {
+pub fn describe(err: &(dyn Error + 'static)) -> String {
     innermost(err).to_string()
 }
 

@@ -61,7 +61,7 @@ pub use trust::TlsFiles;
 
 #[cfg(feature = "server")]
 pub(crate) use anybody::connect_to_anybody;
-pub(crate) use reason::for_client as why_client_failed;
+pub use reason::for_client as why_client_failed;
 
 /// A bidirectional connection, either TLS or plaintext.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -29,7 +29,7 @@ fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
 }
 
 /// Explains why a client could not connect to a server. Returns `None` if the cause was not TLS.
-pub(crate) fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
+pub fn for_client(error: &(dyn StdError + 'static)) -> Option<String> {
     use AlertDescription as Alert;
     let text = match tls_error(error)? {
         Error::InvalidCertificate(err) => return Some(of_server_certificate(err)),

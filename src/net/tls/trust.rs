@@ -42,7 +42,8 @@ impl TlsFiles {
         }
     }
 
-    pub(crate) fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+    /// Returns the paths of the files that are set.
+    pub fn paths(&self) -> impl Iterator<Item = &PathBuf> {
         [&self.ca, &self.certificate, &self.key].into_iter().flatten()
     }
 
@@ -58,7 +59,7 @@ impl TlsFiles {
 
     /// Like `load`, but for a client of a single cluster, which can resume a TLS session on any
     /// node.
-    pub(crate) fn load_for_cluster(&self) -> Result<ClientConfig, String> {
+    pub fn load_for_cluster(&self) -> Result<ClientConfig, String> {
         let mut config = self.load()?;
         config.resumption = Resumption::store(Arc::new(OneCluster::default()));
         Ok(config)
@@ -66,7 +67,7 @@ impl TlsFiles {
 
     /// Builds a configuration that trusts `roots` and presents the client certificate, if there is
     /// one. With `None`, it trusts no CA.
-    pub(crate) fn configure(&self, roots: Option<RootCertStore>) -> Result<ClientConfig, String> {
+    pub fn configure(&self, roots: Option<RootCertStore>) -> Result<ClientConfig, String> {
         let mut provider = default_provider();
         // Prefer the SHA-256 cipher suite. A handshake computes many hashes, and most CPUs
         // accelerate SHA-256 but not SHA-384.

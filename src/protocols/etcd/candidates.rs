@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 
-use roost_cluster::node::{Consistency, Request};
+use roost_cluster::node::Consistency;
 use roost_core::types::{
     Data, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange, KeyReply, KeyRequest,
-    KeyTxn, KeyValue, Op, Relation, SessionId, Zxid,
+    KeyTxn, KeyValue, Op, Relation, SessionId, Txn, Zxid,
 };
 use roost_core::watch::Watched;
 
@@ -255,7 +255,7 @@ impl Drop for Candidate {
 
         let authority = self.client.authority.clone();
         let task = async move {
-            let deletion = Request::new(SessionId::NONE, authority, Op::Keys(txn));
+            let deletion = Txn::new(SessionId::NONE, authority, Op::Keys(txn));
             if let Err(error) = node.submit(deletion).await {
                 tracing::debug!(%error, "the key of a candidate stays until its lease ends");
             }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use roost_cluster::blocking::work_on;
-use roost_cluster::node::{Consistency, Request};
+use roost_cluster::node::Consistency;
 use roost_core::identity::address_of;
 use roost_core::tree::Tree;
 use roost_core::types::{
     Code, Data, InvalidKeys, KeyCondition, KeyFact, KeyOrder, KeyPage, KeyQuery, KeyRange,
     KeyReply, KeyRequest, KeyTxn, KeyValue as StoredKey, KeysDone, Op, Relation, Reply, SessionId,
-    Wanted, Zxid,
+    Txn, Wanted, Zxid,
 };
 
 use super::calls::{EtcdClient, Methods, Open};
@@ -190,7 +190,7 @@ impl EtcdClient {
 
     /// Submits `op` to the cluster. Returns its result and zxid.
     pub(super) async fn submit(&self, op: Op) -> Result<(Result<Reply, Code>, Zxid), Status> {
-        let request = Request::new(SessionId::NONE, self.authority.clone(), op);
+        let request = Txn::new(SessionId::NONE, self.authority.clone(), op);
         let response = self.node().submit(request).await.map_err(failed)?;
         Ok((response.result.map_err(|failure| failure.code), response.zxid))
     }

@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use roost_cluster::node::{Node, Request, on_behalf};
+use roost_cluster::node::{Node, on_behalf};
 use roost_core::access::TOKENS;
 use roost_core::tree::{Lifetime, Tree};
-use roost_core::types::{Code, Data, Failure, Op, Reply, SessionId, ZnodePath};
+use roost_core::types::{Code, Data, Failure, Op, Reply, SessionId, Txn, ZnodePath};
 
 use super::limits::ETCD_TOKENS_PER_WRITE_MAX;
 use crate::services::{Caller, ServiceError};
@@ -110,7 +110,7 @@ impl ActiveTokens {
 
         for batch in extensions.chunks(ETCD_TOKENS_PER_WRITE_MAX) {
             let op = Op::Multi(batch.to_vec());
-            let request = Request::new(SessionId::NONE, vec![on_behalf()], op);
+            let request = Txn::new(SessionId::NONE, vec![on_behalf()], op);
             match node.submit(request).await {
                 // A token was deleted meanwhile, which fails its whole batch. Retry without it.
                 Ok(response) if is_missing_token(&response.result) => self.urgent.notify_one(),

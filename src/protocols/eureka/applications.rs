@@ -457,7 +457,7 @@ mod tests {
     use roost_core::types::{Acl, Op, Perms, SessionId};
 
     use super::*;
-    use crate::services::follow::ServiceIndex;
+    use crate::services::discovery::ServiceIndex;
 
     const SPRING: &str =
         r#"{\"hostName\":\"H1\",\"dataCenter\":\"MyOwn\",\"securePort\":[8443,true]}"#;

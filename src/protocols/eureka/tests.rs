@@ -16,7 +16,7 @@ use roost_core::tree::Tree;
 
 use super::{EurekaServer, testing};
 use crate::http;
-use crate::http_server::permissions_test::check_permissions;
+use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{Got, send};
 
 const JSON: (&str, &str) = ("accept", "application/json, application/*+json");

@@ -10,7 +10,7 @@ use roost_core::limits::NODE_ID_MAX;
 use roost_core::types::{ClusterId, NodeId, Zxid};
 
 use super::{Asked, Caller, HttpResult, HttpServer, Json, ServiceError, answer, in_range};
-use crate::services::operate::restart::{Voter, remaining};
+use crate::services::admin::restart::{Voter, remaining};
 
 fn check(member: &Member) -> Result<(), ServiceError> {
     check_node(member.node)?;

@@ -24,7 +24,7 @@ use super::error::ServiceError;
 use super::fields::FieldError;
 use super::{HttpServer, fields, syntax};
 use crate::http_server::{BodyBudget, Presence, parameters, read_body};
-use crate::services::who::{Identified, checked_key, prove};
+use crate::services::auth::{Identified, checked_key, prove};
 
 pub(crate) use crate::services::Caller;
 

@@ -22,7 +22,7 @@ use super::metrics::RouteMeter;
 use super::read::NoParams;
 use super::{HttpServer, ServiceError, console, events, login_expiry, origin};
 use crate::http_server::{BodyBudget, authorization};
-use crate::services::who::{Identified, check_login, identify, no_login};
+use crate::services::auth::{Identified, check_login, identify, no_login};
 
 /// The state of the middleware that runs around the handlers of one route.
 #[derive(Clone)]

@@ -13,7 +13,7 @@ use roost_core::types::{AclId, Code, Perms, ZnodePath, map_of};
 
 use super::search::{Words, text_of};
 use super::{Asked, HttpResult, HttpServer, answer, in_range, read};
-use crate::services::follow::view::is_admitted;
+use crate::services::discovery::view::is_admitted;
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;

@@ -15,7 +15,7 @@ use super::audit::{is_by_people, may_read};
 use super::long_reads::compute;
 use super::overview::ServiceTotals;
 use super::{Caller, HttpResult, HttpServer, Read, ReadParams, ServiceError, answer, long_read};
-use crate::services::operate::fleet::{self, Fleet, Incident, Outages, ServiceCondition};
+use crate::services::incidents::{self, Fleet, Incident, Outages, ServiceCondition};
 
 /// The maximum number of services, hosts or networks listed in an incident.
 const NAMED_MAX: usize = 500;
@@ -284,7 +284,7 @@ impl HttpServer {
     pub(super) async fn outages(&self, caller: &Caller) -> Outages {
         let (server, authority) = (self.clone(), caller.authority.clone());
         let find_outages = move || {
-            fleet::outages(server.node(), &server.node().local(), &authority, &server.0.glances)
+            incidents::outages(server.node(), &server.node().local(), &authority, &server.0.glances)
         };
         compute(self.node(), caller.site(), 0, find_outages).await.unwrap_or_default()
     }
@@ -303,11 +303,11 @@ impl HttpServer {
             let (node, overviews, authority) =
                 (server.node(), &server.0.glances, &caller.authority);
             let tree = node.local();
-            let mut outages = fleet::outages(node, &tree, authority, overviews);
+            let mut outages = incidents::outages(node, &tree, authority, overviews);
             let fleet = Fleet::of(node, &tree, authority, overviews);
 
             explain(&mut checkup, &mut outages, node, &fleet, &unresponsive);
-            checkup.findings.extend(fleet::finding(outages));
+            checkup.findings.extend(incidents::finding(outages));
             checkup.findings.sort_by_key(|finding| finding.urgency);
             checkup
         };

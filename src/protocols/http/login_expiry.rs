@@ -23,7 +23,7 @@ use roost_core::types::{AclId, Code, Error};
 use super::ServiceError;
 use super::front::{Front, Gate};
 use crate::http_server::authorization;
-use crate::services::who::{Identified, Login};
+use crate::services::auth::{Identified, Login};
 
 /// Runs the handler, and cuts its response short if the node becomes isolated or the client's
 /// credentials become invalid.

@@ -15,7 +15,7 @@ use roost_cluster::node::{Gauge, Losing};
 use roost_core::limits::HTTP_REQUESTS_MAX;
 
 use crate::metrics::meaning;
-use crate::services::operate::fleet::Outages;
+use crate::services::incidents::Outages;
 
 /// The upper bound of the first latency bucket, in µs. Each following bound is twice the previous
 /// one.

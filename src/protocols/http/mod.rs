@@ -26,8 +26,6 @@
 
 mod access;
 mod answer;
-#[cfg(test)]
-mod api_tests;
 mod audit;
 mod backup;
 mod cluster;
@@ -39,8 +37,6 @@ mod extract;
 mod fields;
 mod front;
 mod history;
-#[cfg(test)]
-mod hostile_tests;
 mod incidents;
 mod login_expiry;
 mod long_reads;
@@ -93,7 +89,7 @@ use roost_net::tls::Listener;
 use crate::http_server::{self, Http2, ResponseCache, Served};
 use crate::interface::{Commands, Gauges};
 use crate::manual::Manual;
-use crate::services::operate::fleet::OverviewCache;
+use crate::services::incidents::OverviewCache;
 use error::ServiceError;
 use extract::{
     Accept, Asked, At, Caller, IfMatch, IfNoneMatch, Json, LastEventId, RawData, RemoveParams,

@@ -11,7 +11,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, ZnodePath, map_of, normal_host};
 
 use super::{HttpResult, Read, ReadParams, read};
-use crate::services::operate::fleet::reason_of;
+use crate::services::incidents::reason_of;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -10,7 +10,7 @@ use roost_core::tree::Tree;
 use roost_core::types::hash;
 
 use super::{HttpResult, IfNoneMatch, Read, ReadParams, ServiceError, answer, long_read, read};
-use crate::services::operate::fleet::{Fleet, LABELS, ServiceCondition};
+use crate::services::incidents::{Fleet, LABELS, ServiceCondition};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -20,7 +20,7 @@ use super::{
     Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Read, ReadParams, RemoveParams,
     Sent, ServiceError, Url, answer, error, fields, read,
 };
-use crate::services::operate::{no_traffic, shown_harm, unserved};
+use crate::services::admin::{no_traffic, shown_harm, unserved};
 use crate::services::write;
 
 impl From<FieldError> for ServiceError {

@@ -12,7 +12,7 @@ use roost_core::tree::ProtectionState;
 use roost_core::types::{Code, SessionId, ZnodePath};
 
 use super::{HttpResult, PageParams, Read, ReadParams, Sent, ServiceError, answer, read};
-use crate::services::operate::{Which, end_others};
+use crate::services::admin::{Which, end_others};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Protection {

@@ -12,7 +12,7 @@ use roost_core::types::{Code, CreateMode, Data, Op, ZnodePath};
 
 use super::long_reads::compute;
 use super::{Caller, HttpResult, HttpServer, Sent, ServiceError, answer};
-use crate::services::operate::fleet::{Fleet, Incident, ServiceCondition};
+use crate::services::incidents::{Fleet, Incident, ServiceCondition};
 use crate::services::write;
 
 /// The TTL of a remark in ms. It is longer than lost instances are remembered.

@@ -22,7 +22,7 @@ use roost_core::types::{Data, Op, Zxid};
 
 use super::HttpServer;
 use super::incidents::IncidentBody;
-use crate::services::operate::fleet::{PAUSE_MS_MAX, noted};
+use crate::services::incidents::{PAUSE_MS_MAX, noted};
 use crate::services::{Caller, ServiceError, write};
 
 /// Sends a message to the webhook. Fails if the message was not accepted.

@@ -11,7 +11,7 @@ use roost_core::types::{AclId, SessionId, ZnodePath};
 
 use super::services::json::provider;
 use super::{HttpResult, Read, ReadParams, ServiceError, answer, long_read, read};
-use crate::services::follow::view;
+use crate::services::discovery::view;
 
 const LIMIT: usize = 100;
 

@@ -11,7 +11,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{KEYS, ZnodePath, parse_address};
 
 use super::{HttpServer, ServiceError};
-use crate::services::operate::list_patterns;
+use crate::services::admin::list_patterns;
 
 /// Separates the name of an override from the number of an additional part.
 const PART_SEPARATOR: &str = "@list-";

@@ -15,8 +15,8 @@ use super::{
     Asked, Caller, HttpResult, HttpServer, PageParams, Read, ReadParams, Sent, ServiceError, Url,
     answer, in_range, read,
 };
-use crate::services::offer::end;
-use crate::services::who::Token;
+use crate::services::auth::Token;
+use crate::services::registration::end;
 use crate::services::write;
 
 #[derive(Debug, Deserialize, ToSchema)]

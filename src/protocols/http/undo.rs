@@ -17,8 +17,8 @@ use roost_core::types::{AclId, Code, Op, Perms, SessionId, ZnodePath, Zxid};
 
 use super::dto::{Creation, acl_in, data_in};
 use super::{Asked, Caller, HttpResult, Sent, ServiceError, answer, long_read, read};
-use crate::services::follow::view::is_admitted;
-use crate::services::operate::{self, Harm, RestoreRequest};
+use crate::services::admin::{self, Harm, RestoreRequest};
+use crate::services::discovery::view::is_admitted;
 
 const DELETIONS_DEFAULT: usize = 100;
 
@@ -76,16 +76,15 @@ fn describe(
         return None;
     }
 
-    let is_instance = |znode: &&DeletedZnode| {
-        operate::role_of(tree, znode, Some(deletion)) == EntryRole::Instance
-    };
+    let is_instance =
+        |znode: &&DeletedZnode| admin::role_of(tree, znode, Some(deletion)) == EntryRole::Instance;
     Some(Deletion {
         deletion: deletion.zxid(),
         at_ms: deletion.at_ms(),
         path: ZnodePath::common(visible.iter().map(|znode| &znode.path)).to_owned(),
         znodes: visible.len() as u64,
         instances: visible.iter().copied().filter(is_instance).count() as u64,
-        missing: operate::count_restorable(node, tree, deletion, &visible) as u64,
+        missing: admin::count_restorable(node, tree, deletion, &visible) as u64,
         partial: deletion.is_partial,
         by: deletion.by(),
         reason: deletion.reason().map(str::to_owned),
@@ -112,7 +111,7 @@ pub(crate) async fn undo(Sent { server, caller, body }: Sent<Undo>) -> HttpResul
 
     let caller = caller.saying(body.reason.as_deref())?;
     let request = RestoreRequest { dry_run: body.dry_run, ..request };
-    let mut undone = operate::restore(node, &caller, request).await?;
+    let mut undone = admin::restore(node, &caller, request).await?;
     undone.refused.extend(omissions);
     answer::ok(Zxid(undone.zxid), &undone)
 }
@@ -246,10 +245,10 @@ pub(crate) async fn get_emptied(
     let site = caller.site();
     let build = move |tree: &Tree| {
         let leaving = match &path {
-            Some(path) => operate::instances_below(tree, path),
-            None => operate::instances_through(tree, params.node.unwrap_or_default()),
+            Some(path) => admin::instances_below(tree, path),
+            None => admin::instances_through(tree, params.node.unwrap_or_default()),
         };
-        let Harm { harmed, emptied } = operate::shown_harm(tree, &caller.authority, &leaving);
+        let Harm { harmed, emptied } = admin::shown_harm(tree, &caller.authority, &leaving);
         answer::ok(tree.zxid(), &Emptied { services: emptied, harmed, zxid: tree.zxid().0 })
     };
     long_read(server.node().clone(), site, view, None, build).await

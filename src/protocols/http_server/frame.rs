@@ -95,5 +95,4 @@ impl Parts {
 }
 
 #[cfg(test)]
-#[path = "frame_test.rs"]
-mod frame_test;
+mod testing;

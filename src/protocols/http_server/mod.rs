@@ -24,8 +24,6 @@
 mod authorization;
 mod body;
 mod browser;
-#[cfg(test)]
-mod bursts_test;
 mod frame;
 pub(crate) mod grpc;
 mod http2;
@@ -33,8 +31,6 @@ mod node;
 mod pacing;
 mod packed;
 mod parameters;
-#[cfg(test)]
-pub(crate) mod permissions_test;
 mod presence;
 mod read_ahead;
 mod response_cache;
@@ -42,6 +38,8 @@ mod serve;
 mod socket;
 #[cfg(test)]
 pub(crate) mod testing;
+#[cfg(test)]
+mod tests;
 mod unread;
 
 pub(crate) use authorization::{authorization, check_client};

@@ -120,8 +120,7 @@ pub(super) fn written(kind: &str, json: impl Into<Parts>) -> Parts {
 }
 
 #[cfg(test)]
-#[path = "frame_test.rs"]
-mod frame_test;
+mod testing;
 #[cfg(test)]
 mod tests {
     use super::*;

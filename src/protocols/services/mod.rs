@@ -17,10 +17,10 @@
 //!
 //! | folder | task |
 //! |---|---|
-//! | `who` | identifies the sender of a request |
-//! | `offer` | registration of instances by their providers |
-//! | `follow` | the services as clients see them, and subscriptions to their changes |
-//! | `operate` | operator actions on instances, and the health of all services |
+//! | `auth` | identifies the sender of a request |
+//! | `registration` | registration of instances by their providers |
+//! | `discovery` | the services as clients see them, and subscriptions to their changes |
+//! | `admin` | operator actions on instances, and the health of all services |
 //!
 //! The instance that clients see is computed in one place:
 //! [`effective`](roost_core::registry::effective()) applies operator overrides to the registered
@@ -29,19 +29,20 @@
 //! All functions take and return plain values. Reads take a tree, so that an entire response
 //! reflects a single zxid. This module does not depend on any protocol.
 
+pub(crate) mod admin;
+pub(crate) mod auth;
+pub(crate) mod discovery;
 pub(crate) mod error;
-pub(crate) mod follow;
-pub(crate) mod offer;
-pub(crate) mod operate;
-pub(crate) mod who;
+pub(crate) mod incidents;
+pub(crate) mod registration;
 pub(crate) mod write;
 
-pub(crate) use error::ServiceError;
-pub(crate) use follow::{
+pub(crate) use admin::{check_endable, set_status, set_values};
+pub(crate) use auth::{Caller, Login};
+pub(crate) use discovery::{
     Catalogue, Follower, Projection, Registered, Selection, ServiceFollower, ServiceIndex,
     ServiceView,
 };
-pub(crate) use offer::{change_checks, find, register, remove, renew, renewable, report};
-pub(crate) use operate::{check_endable, set_status, set_values};
-pub(crate) use who::{Caller, Login};
+pub(crate) use error::ServiceError;
+pub(crate) use registration::{change_checks, find, register, remove, renew, renewable, report};
 pub(crate) use write::change;

@@ -479,5 +479,4 @@ fn append_event(output: &mut Vec<u8>, zxid: i64, event: EventType, path: &str) {
 }
 
 #[cfg(test)]
-#[path = "conversation_test.rs"]
-mod conversation_test;
+mod tests;

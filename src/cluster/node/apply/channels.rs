@@ -514,19 +514,4 @@ pub(crate) fn owner(node: NodeId, incarnation: u64, connection: u64) -> Owner {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn owners_are_unique_across_connections_and_restarts() {
-        let owners = [(1, 1), (1, 2), (2, 1), (2, 2)]
-            .map(|(incarnation, connection)| owner(3, incarnation, connection));
-        for (index, one) in owners.iter().enumerate() {
-            assert!(owners[index + 1..].iter().all(|other| other != one), "{one:?}");
-        }
-    }
-}
-
-#[cfg(test)]
-#[path = "channels_test.rs"]
-mod channels_test;
+mod tests;

@@ -420,5 +420,4 @@ pub(crate) fn names(authority: &[AclId]) -> Vec<String> {
 }
 
 #[cfg(test)]
-#[path = "audit_test.rs"]
-mod audit_test;
+mod tests;

@@ -15,7 +15,7 @@ use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
 
 use crate::blocking;
 use crate::node::access::refusals::is_news;
-use crate::node::cluster::level::compare_clocks;
+use crate::node::membership::level::compare_clocks;
 use crate::node::{Gauge, Node, NodeMonitoring};
 use crate::peer::{CallKind, PeerError};
 

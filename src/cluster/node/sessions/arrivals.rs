@@ -5,10 +5,10 @@ use tokio::net::TcpListener;
 
 use roost_core::identity::address_of;
 use roost_core::limits::BACKLOG_MAX;
-use roost_core::types::Error;
+use roost_core::types::{Error, Txn};
 use roost_net::overload::{Acceptor, Gate, Load, NewestFirst, Turn};
 
-use crate::node::{Gauge, NodeSessions, Request};
+use crate::node::{Gauge, NodeSessions};
 
 /// How long a client should wait before retrying if its address has too many sessions, in
 /// milliseconds.
@@ -25,7 +25,7 @@ impl NodeSessions<'_> {
 
     /// If `request` opens a session, waits until this node has capacity for it. Fails with `Busy`
     /// if the wait would be too long, or if the client's address has too many sessions.
-    pub(crate) async fn turn_for(self, request: &Request) -> Result<Option<Turn>, Error> {
+    pub(crate) async fn turn_for(self, request: &Txn) -> Result<Option<Turn>, Error> {
         if !request.op.opens_session() {
             return Ok(None);
         }
@@ -94,7 +94,7 @@ mod tests {
     #[tokio::test]
     async fn overloaded_node_rejects_new_sessions_but_serves_other_requests() {
         let node = Node::in_memory().await;
-        let submit = |op: Op| node.submit(Request::new(SessionId::NONE, Vec::new(), op));
+        let submit = |op: Op| node.submit(Txn::new(SessionId::NONE, Vec::new(), op));
         let open = || Op::OpenSession { timeout_ms: 5_000, password: [0; 16], owner: None };
 
         let mut turns = Vec::new();
@@ -122,7 +122,7 @@ mod tests {
         let open = async |address: [u8; 4]| {
             let op = Op::OpenSession { timeout_ms: 5_000, password: [0; 16], owner: None };
             let authority = vec![of_address(address.into())];
-            node.submit(Request::new(SessionId::NONE, authority, op)).await
+            node.submit(Txn::new(SessionId::NONE, authority, op)).await
         };
 
         for _ in 0..3 {

@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use roost_core::identity::superuser;
 use roost_core::limits::SESSIONS_OPENING_MAX;
-use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Zxid};
+use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Txn, Zxid};
 use roost_net::clock::Clock;
 use roost_net::overload::Gate;
 
-use crate::node::{Consistency, NodeSessions, REQUEST_PATIENCE, Request};
+use crate::node::{Consistency, NodeSessions, REQUEST_PATIENCE};
 
 /// From this many sessions on, sending one report per renewal would use a noticeable share of the
 /// CPU.
@@ -157,7 +157,7 @@ impl NodeSessions<'_> {
             Some(candidates) => Op::Deregister { candidates },
             None => Op::CloseSession { session, unless_moved_from: Some(record.owner()) },
         };
-        let request = Request::new(SessionId::NONE, vec![superuser()], op);
+        let request = Txn::new(SessionId::NONE, vec![superuser()], op);
         // `SessionMoved` means that the client has returned through another connection in the
         // meantime.
         let response = self.node.submit(request).await?;
@@ -177,7 +177,7 @@ impl NodeSessions<'_> {
 
         let (password, owner) = (*record.password(), None);
         let op = Op::AttachSession { session, password, owner, timeout_ms };
-        let request = Request::new(SessionId::NONE, Vec::new(), op);
+        let request = Txn::new(SessionId::NONE, Vec::new(), op);
         // If the session has ended in the meantime, its client will find out by itself.
         self.node.submit(request).await.map(drop)
     }

@@ -12,16 +12,16 @@ use tokio::sync::Notify;
 use roost_core::identity::address_of;
 use roost_core::limits::WATCHES_REMOVED_AT_ONCE;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Error, EventType, Op, Owner, SessionId, ZnodePath};
+use roost_core::types::{AclId, Error, EventType, Op, Owner, SessionId, Txn, ZnodePath};
 use roost_core::watch::{WatchMode, WatcherId, Watches, WatchesFull};
 
 use crate::fair_limit::{ClientNetwork, Permit};
+use crate::node::Node;
 use crate::node::access::admit::reach_of_watch;
 use crate::node::access::permit::may_follow;
 use crate::node::apply::channels::{self, Inbox};
 use crate::node::apply::outbox::Waiter;
 use crate::node::apply::subscribers::Subscribers;
-use crate::node::{Node, Request};
 
 /// The channel of one client connection. Dropping it removes its watches, but leaves the session
 /// alive.
@@ -177,7 +177,7 @@ impl Channel {
             return Err((err, op));
         }
 
-        let mut request = Request::new(self.session, std::mem::take(&mut self.authority), *op);
+        let mut request = Txn::new(self.session, std::mem::take(&mut self.authority), *op);
         request.owner = (!self.session.is_none()).then_some(self.owner);
         let outcome = self.node.enqueue(&mut request, Waiter::Channel(self.id));
         self.authority = request.authority;

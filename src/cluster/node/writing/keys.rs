@@ -9,9 +9,9 @@ use sha2::{Digest, Sha256};
 
 use roost_core::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use roost_core::tree::PRINT_MARK;
-use roost_core::types::{Error, Feature};
+use roost_core::types::{Error, Feature, Txn};
 
-use crate::node::{Node, Request};
+use crate::node::Node;
 
 /// The length of a fingerprint. It may be followed by an attempt number.
 const PRINT_BYTES: usize = 16;
@@ -19,7 +19,7 @@ const PRINT_BYTES: usize = 16;
 impl Node {
     /// Rewrites the request's idempotency key into the form under which the cluster stores the
     /// result. Fails if the key was already used for a different request.
-    pub(crate) fn settle_key(&self, request: &mut Request) -> Result<(), Error> {
+    pub(crate) fn settle_key(&self, request: &mut Txn) -> Result<(), Error> {
         let parts = request.idempotency_key.as_deref().and_then(|key| key.split_once(PRINT_MARK));
         let Some((key, rest)) = parts else { return Ok(()) };
         let (fingerprint, attempt) = rest.split_at_checked(PRINT_BYTES).unwrap_or((rest, ""));
@@ -65,8 +65,8 @@ mod tests {
         let node = Node::in_memory().await;
         assert!(node.cluster().comes_into_force(Feature::KeysWithPrints).await);
         let submit = async |key: String, path: &str| {
-            let request = Request::new(SessionId::NONE, Vec::new(), create(path, ""));
-            let request = Request { idempotency_key: Some(key), ..request };
+            let request = Txn::new(SessionId::NONE, Vec::new(), create(path, ""));
+            let request = Txn { idempotency_key: Some(key), ..request };
             node.submit(request).await.map(|response| response.result.map_err(|err| err.code))
         };
 

@@ -1,10 +1,10 @@
 //! Writes that the leader initiates itself, such as session expiries.
 
 use roost_core::identity::superuser;
-use roost_core::types::{AclId, Op, SessionId};
+use roost_core::types::{AclId, Op, SessionId, Txn};
 
+use crate::node::Node;
 use crate::node::apply::outbox::Waiter;
-use crate::node::{Node, Request};
 use crate::raft::Leadership;
 
 /// Returns the current term if this node is the leader and has applied all entries from earlier
@@ -34,7 +34,7 @@ pub(crate) fn propose_as_super(node: &Node, op: Op) {
 }
 
 fn propose_as(node: &Node, authority: Vec<AclId>, op: Op) {
-    let mut request = Request::new(SessionId::NONE, authority, op);
+    let mut request = Txn::new(SessionId::NONE, authority, op);
     let (ignored, _) = tokio::sync::oneshot::channel();
     if let Err(err) = node.enqueue(&mut request, Waiter::Once(ignored)) {
         tracing::debug!(%err, "a write of the leader's own is postponed to a later tick");

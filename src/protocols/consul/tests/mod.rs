@@ -27,11 +27,11 @@ use roost_core::types::{Acl, Op, Perms, SessionId, ZnodePath};
 use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::{ConsulServer, DATACENTER, router};
-use crate::http_server::permissions_test::check_permissions;
+use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{Got, send};
-use crate::services::follow::{Selection, ServiceView};
-use crate::services::offer::NewRegistration;
-use crate::services::{Caller, offer};
+use crate::services::discovery::{Selection, ServiceView};
+use crate::services::registration::NewRegistration;
+use crate::services::{Caller, registration};
 
 /// A generous timeout that no test is expected to reach.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -112,7 +112,9 @@ impl Bed {
 
         let entry = NewRegistration::of_provider(&self.node, registration).await.unwrap();
         let mut caller = Caller::of(Vec::new());
-        offer::register_in_session(&self.node, &mut caller, &entry, None, 10_000).await.unwrap();
+        registration::register_in_session(&self.node, &mut caller, &entry, None, 10_000)
+            .await
+            .unwrap();
     }
 }
 

@@ -10,9 +10,9 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 
-use roost_cluster::node::{Leaving, Node, Request, drain_of, on_behalf};
+use roost_cluster::node::{Leaving, Node, drain_of, on_behalf};
 use roost_core::limits::{DELETED_KEYS_BYTES_MAX, WATCH_HISTORY_BYTES_MAX};
-use roost_core::types::{Data, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath};
+use roost_core::types::{Data, KeyRange, KeyRequest, KeyTxn, Op, SessionId, Txn, ZnodePath};
 
 use super::super::events::{DELETE, PUT};
 use super::super::messages::{Event, KeyValue, RangeRequest, RangeResponse};
@@ -48,7 +48,7 @@ async fn toggle_drain(node: &Node, key: &str) {
 
     if let Some((record_path, _)) = drain_of(&tree, &path) {
         let end = Op::Delete { path: record_path, version: None };
-        node.submit(Request::new(SessionId::NONE, vec![on_behalf()], end)).await.unwrap();
+        node.submit(Txn::new(SessionId::NONE, vec![on_behalf()], end)).await.unwrap();
         return;
     }
 

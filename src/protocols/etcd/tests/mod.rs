@@ -16,19 +16,19 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use roost_cluster::node::{NewToken, Node, Request, on_behalf, testing};
+use roost_cluster::node::{NewToken, Node, on_behalf, testing};
 use roost_core::access::{GRANTS, LOGINS, TOKENS, USERS};
 use roost_core::tree::Tree;
-use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId};
+use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId, Txn};
 
 use super::messages::{
     Anything, Event, LeaseRequest, LeaseResponse, WatchCancelRequest, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
 use super::{EtcdServer, router};
-use crate::http_server::permissions_test::check_permissions;
+use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{Call, Got, send};
-use crate::services::{Caller, operate};
+use crate::services::{Caller, admin};
 
 const CLIENT: &str = "10.0.0.7";
 
@@ -483,7 +483,7 @@ async fn watch_with_an_expired_token_closes_with_a_resumable_error() {
     let stream = send(&served(&node), CLIENT, "POST /v3/watch", &headers, watch).await;
 
     let expire = Op::Delete { path: testing::path(&record), version: None };
-    let expire = Request::new(SessionId::NONE, vec![on_behalf()], expire);
+    let expire = Txn::new(SessionId::NONE, vec![on_behalf()], expire);
     node.submit(expire).await.unwrap().result.unwrap();
 
     let last = Got::whole(stream).await.json();
@@ -510,13 +510,13 @@ async fn keys_deleted_by_another_client_can_be_restored() {
     assert_eq!(deleted.json()["deleted"], "2");
 
     let deletion = node.monitoring().deletions().0.remove(0);
-    let request = operate::RestoreRequest {
+    let request = admin::RestoreRequest {
         znodes: deletion.znodes().cloned().collect(),
         counters: Default::default(),
         deletion: Some(deletion),
         dry_run: false,
     };
-    let restored = operate::restore(&node, &Caller::of(vec![on_behalf()]), request).await.unwrap();
+    let restored = admin::restore(&node, &Caller::of(vec![on_behalf()]), request).await.unwrap();
     assert_eq!((restored.restored.len(), restored.refused.len()), (2, 0));
 
     let kvs = done(&router, "kv/range", all).await["kvs"].clone();

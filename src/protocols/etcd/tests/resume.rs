@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use roost_cluster::node::{Node, Request, testing};
+use roost_cluster::node::{Node, testing};
 use roost_core::limits::{MAILBOX_MESSAGES_MAX, RING_BYTES_MAX};
 use roost_core::tree::Tree;
-use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId};
+use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId, Txn};
 
 use super::{Watcher, base64, done, pair, put, served, tree};
 
@@ -59,7 +59,7 @@ async fn a_slow_watcher_gets_every_event_that_the_node_retains() {
     let values: Vec<String> = (0..MAILBOX_MESSAGES_MAX + 100).map(|n| n.to_string()).collect();
     for batch in values.chunks(500) {
         let requests = batch.iter().map(|value| put_op("a/1", value));
-        let writes = requests.map(|op| node.submit(Request::new(SessionId::NONE, Vec::new(), op)));
+        let writes = requests.map(|op| node.submit(Txn::new(SessionId::NONE, Vec::new(), op)));
         futures::future::try_join_all(writes).await.unwrap();
     }
     put(&served(&node), "a/end", "").await;

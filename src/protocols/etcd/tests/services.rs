@@ -4,11 +4,11 @@ use ::base64::Engine;
 use ::base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use roost_cluster::node::{Leaving, Node, Request, drain_of, on_behalf, testing};
-use roost_core::types::{Data, Op, SessionId, ZnodePath};
+use roost_cluster::node::{Leaving, Node, drain_of, on_behalf, testing};
+use roost_core::types::{Data, Op, SessionId, Txn, ZnodePath};
 
 use super::{Watcher, ask, base64, done, pair, served};
-use crate::services::follow::{Selection, ServiceView};
+use crate::services::discovery::{Selection, ServiceView};
 
 /// Returns the addresses of a service as clients of every protocol see them.
 fn addresses(node: &Node, service: &str) -> Vec<String> {
@@ -114,7 +114,7 @@ async fn a_drained_instance_disappears_for_clients_but_its_provider_can_still_re
     done(&router, "kv/put", put).await;
 
     let (record_path, _) = drain_of(&node.local(), &leaving.path).unwrap();
-    let end = Request::new(
+    let end = Txn::new(
         SessionId::NONE,
         vec![on_behalf()],
         Op::Delete { path: record_path, version: None },

@@ -6,9 +6,9 @@ use axum::Router;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use roost_cluster::node::{Node, Request, on_behalf, testing};
+use roost_cluster::node::{Node, on_behalf, testing};
 use roost_core::access::{TOKENS, USERS};
-use roost_core::types::{CreateMode, Data, Op, SessionId};
+use roost_core::types::{CreateMode, Data, Op, SessionId, Txn};
 
 use super::super::{EtcdServer, router};
 use super::{CLIENT, base64, done, tree, with_login};
@@ -27,7 +27,7 @@ async fn shorten(node: &Node, token: &str) {
 }
 
 async fn submit(node: &Node, op: Op) {
-    let request = Request::new(SessionId::NONE, vec![on_behalf()], op);
+    let request = Txn::new(SessionId::NONE, vec![on_behalf()], op);
     node.submit(request).await.unwrap().result.unwrap();
 }
 

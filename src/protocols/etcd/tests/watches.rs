@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use serde_json::{Value, json};
 
-use roost_cluster::node::{Node, Request, on_behalf, testing};
+use roost_cluster::node::{Node, on_behalf, testing};
 use roost_core::access::LOGINS;
-use roost_core::types::{Data, Op, SessionId};
+use roost_core::types::{Data, Op, SessionId, Txn};
 
 use super::super::messages::{Anything, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::{CLIENT, Watcher, base64, done, pair, put, served};
@@ -104,7 +104,7 @@ async fn a_stream_ends_so_that_its_client_can_authenticate() {
     put(&router, "a", "x").await;
 
     let require = node.local().put_ops(&testing::path(LOGINS), Data::new(br#"{"required":true}"#));
-    let require = Request::new(SessionId::NONE, vec![on_behalf()], Op::Multi(require));
+    let require = Txn::new(SessionId::NONE, vec![on_behalf()], Op::Multi(require));
     node.submit(require).await.unwrap().result.unwrap();
     let ended = watch.next().await;
     assert_eq!(ended["error"]["code"], 14, "clients resume only after Unavailable: {ended}");

@@ -26,7 +26,7 @@ use crate::http::read::Freshness;
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, ReadParams, ServiceError, answer, long_read, read,
 };
-use crate::services::follow::{Selection, ServiceView, view};
+use crate::services::discovery::{Selection, ServiceView, view};
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -14,7 +14,7 @@ use super::{ServiceUrl, split_namespace};
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, Json, Sent, ServiceError, Url, answer, extract, read,
 };
-use crate::services::operate;
+use crate::services::admin;
 
 /// A request to drain one registration, in any layout.
 // This type only feeds the OpenAPI document. The handler parses its two parts separately.
@@ -29,7 +29,7 @@ pub(crate) struct DrainInstance {
 fn progress_answer(tree: &Tree, draining: &Draining, progress: DrainProgress) -> HttpResult {
     let DrainProgress { notified, lagging, unknown } = progress;
     let (path, zxid) = (draining.path.to_string(), draining.zxid);
-    let warning = operate::drain_warning(tree, &draining.path);
+    let warning = admin::drain_warning(tree, &draining.path);
     answer::ok(zxid, &Drained { path, notified, lagging, unknown, warning, zxid: zxid.0 })
 }
 
@@ -50,13 +50,13 @@ async fn drain(
     if params.dry_run == Some(true) {
         let view = server.latest().await?;
         read::readable(&view, path.as_str(), caller)?;
-        let (warning, zxid) = (operate::drain_warning(&view.tree, &path), view.tree.zxid());
+        let (warning, zxid) = (admin::drain_warning(&view.tree, &path), view.tree.zxid());
         let (path, unknown) = (path.to_string(), Vec::new());
         let body = Drained { path, notified: 0, lagging: 0, unknown, warning, zxid: zxid.0 };
         return answer::ok(zxid, &body);
     }
 
-    let (draining, progress) = operate::drain(server.node(), caller, path, body).await?;
+    let (draining, progress) = admin::drain(server.node(), caller, path, body).await?;
     progress_answer(&server.node().local(), &draining, progress)
 }
 
@@ -140,7 +140,7 @@ async fn progress(
     };
 
     // The view has been dropped, so it does not pin an old tree in memory while the client waits.
-    let progress = operate::notified(server.node(), &draining, wait_ms).await;
+    let progress = admin::notified(server.node(), &draining, wait_ms).await;
     progress_answer(&server.node().local(), &draining, progress)
 }
 
@@ -161,7 +161,7 @@ pub(crate) async fn drain_many(
     Sent { server, caller, body }: Sent<Map<String, Value>>,
 ) -> HttpResult {
     let (namespace, body) = split_namespace(body)?;
-    let drained = operate::drain_many(server.node(), caller, &namespace, body).await?;
+    let drained = admin::drain_many(server.node(), caller, &namespace, body).await?;
     answer::ok(Zxid(drained.zxid), &drained)
 }
 
@@ -183,6 +183,6 @@ pub(crate) async fn end_drain(
 ) -> HttpResult {
     let path = ZnodePath::parse(&params.instance)?;
     let caller = caller.saying(params.reason.as_deref())?;
-    let zxid = operate::end_drain(server.node(), caller, &path).await?;
+    let zxid = admin::end_drain(server.node(), caller, &path).await?;
     answer::done(zxid)
 }

@@ -12,9 +12,9 @@ use roost_core::registry::{Category, Health, Instance};
 use roost_core::types::{Stat, ZnodePath, Zxid, map_of};
 
 use crate::services::Registered;
-use crate::services::follow::delta::{Delta, Past};
-use crate::services::follow::view::ListEntry;
-use crate::services::follow::{Selection, ServiceView};
+use crate::services::discovery::delta::{Delta, Past};
+use crate::services::discovery::view::ListEntry;
+use crate::services::discovery::{Selection, ServiceView};
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Service)]

@@ -22,10 +22,10 @@ use crate::http::{
     Accept, HttpResult, IfNoneMatch, LastEventId, Read, ReadParams, ServiceError, Url, answer,
     long_read, read,
 };
-use crate::services::follow::delta::Past;
-use crate::services::follow::list::Summary;
-use crate::services::follow::{Selection, ServiceView, label, list, view};
-use crate::services::operate::fleet::Fleet;
+use crate::services::discovery::delta::Past;
+use crate::services::discovery::list::Summary;
+use crate::services::discovery::{Selection, ServiceView, label, list, view};
+use crate::services::incidents::Fleet;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

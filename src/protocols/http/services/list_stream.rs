@@ -16,7 +16,7 @@ use super::json::{ServiceBody, service_body};
 use crate::http::events::{EventSource, events_of, json, put, retry, write_event, write_progress};
 use crate::http::read::Freshness;
 use crate::http::{Accept, Caller, HttpResult, HttpServer, ReadParams, ServiceError};
-use crate::services::follow::{Selection, ServiceFollower, view};
+use crate::services::discovery::{Selection, ServiceFollower, view};
 
 /// Returns whether the `Accept` header asks for an event stream.
 pub(super) fn wants_events(Accept(accepted): &Accept) -> bool {

@@ -30,8 +30,10 @@ use crate::http::extract::query;
 use crate::http::fields::{self, FieldError};
 use crate::http::{Caller, HttpResult, HttpServer, RawData, ServiceError, Url};
 use crate::http_server::{Presence, Wire};
-use crate::services::offer::{NewRegistration, incarnation_of, owner_of, register_in_session};
-use crate::services::who::Token;
+use crate::services::auth::Token;
+use crate::services::registration::{
+    NewRegistration, incarnation_of, owner_of, register_in_session,
+};
 
 /// The default session timeout, in ms.
 const TIMEOUT_MS_DEFAULT: u32 = 15_000;

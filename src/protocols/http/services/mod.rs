@@ -24,7 +24,7 @@ use roost_core::types::{PathError, ZnodePath};
 
 use super::error::ServiceError;
 use super::{Caller, HttpServer, extract, fields};
-use crate::services::operate::find_instance;
+use crate::services::admin::find_instance;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]

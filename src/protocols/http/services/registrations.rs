@@ -16,8 +16,8 @@ use super::{ServiceUrl, check_fields, split_namespace};
 use crate::http::{
     Asked, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, Sent, ServiceError, Url, answer,
 };
-use crate::services::offer::{AllRegistered, NewRegistration, register_all};
-use crate::services::{offer, operate, write};
+use crate::services::registration::{AllRegistered, NewRegistration, register_all};
+use crate::services::{admin, registration, write};
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct Register {
@@ -199,7 +199,7 @@ async fn deregister_one(
     path: ZnodePath,
 ) -> HttpResult {
     if_match.refuse(OWN)?;
-    answer::done(offer::deregister(server.node(), caller, path, params.force).await?)
+    answer::done(registration::deregister(server.node(), caller, path, params.force).await?)
 }
 
 /// A selection of registrations to remove.
@@ -220,6 +220,6 @@ pub(crate) async fn deregister(
     Sent { server, caller, body }: Sent<Map<String, Value>>,
 ) -> HttpResult {
     let (namespace, body) = split_namespace(body)?;
-    let deregistered = operate::deregister_many(server.node(), caller, &namespace, body).await?;
+    let deregistered = admin::deregister_many(server.node(), caller, &namespace, body).await?;
     answer::ok(Zxid(deregistered.zxid), &deregistered)
 }

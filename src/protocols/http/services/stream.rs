@@ -20,8 +20,8 @@ use super::json::ServiceDelta;
 use crate::http::events::{EventSource, events_of, put, write_event, write_progress, write_reset};
 use crate::http::long_reads::UnreadAnswer;
 use crate::http::{Caller, HttpResult, HttpServer, Json, LastEventId, ServiceError, in_range};
-use crate::services::follow::delta::{Past, describes_layout, tells_whose};
-use crate::services::follow::{Selection, ServiceView, layouts, view};
+use crate::services::discovery::delta::{Past, describes_layout, tells_whose};
+use crate::services::discovery::{Selection, ServiceView, layouts, view};
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct WatchServices {

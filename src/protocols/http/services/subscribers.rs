@@ -16,8 +16,8 @@ use roost_core::types::{Code, ZnodePath};
 use super::NamespaceParams;
 use crate::http::history::is_shown;
 use crate::http::{HttpResult, Read, ReadParams, ServiceError, Url, read};
-use crate::services::follow::{Selection, ServiceView, view};
-use crate::services::operate::fleet::Callers;
+use crate::services::discovery::{Selection, ServiceView, view};
+use crate::services::incidents::Callers;
 
 /// The maximum number of IDs in `still_has`.
 const GONE_MAX: usize = 5;

@@ -22,7 +22,7 @@ use crate::http::extract::query;
 use crate::http::{
     Caller, HttpResult, HttpServer, Json, Read, ReadParams, ServiceError, fields, in_range, read,
 };
-use crate::services::follow::{Selection, ServiceView, view};
+use crate::services::discovery::{Selection, ServiceView, view};
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Version {

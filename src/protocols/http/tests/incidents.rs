@@ -14,7 +14,7 @@ use super::{Bed, pass_until};
 use crate::http::Messenger;
 use crate::http::report::Reporter;
 use crate::services::Caller;
-use crate::services::operate::fleet::{Fleet, noted};
+use crate::services::incidents::{Fleet, noted};
 
 /// Registers `instances`, given as service and host, in a new session. A host's zone is the third
 /// number of its address.

@@ -1,11 +1,13 @@
 //! Tests of the HTTP API from a client's point of view, against an in-memory, single-node cluster.
 
 mod access;
+mod api;
 mod backup;
 mod document;
 mod drain;
 mod expiry;
 mod health;
+mod hostile;
 mod incidents;
 mod increments;
 mod layouts;

@@ -8,7 +8,7 @@ use roost_core::access::Right;
 
 use super::requests::{Request, lines, operations};
 use super::{Bed, Got};
-use crate::http_server::permissions_test::{advice, words};
+use crate::http_server::testing::permissions::{advice, words};
 
 /// Returns a request for every operation, with the lowest permission that it needs, or `None` if it
 /// needs no credentials. `other` is the ID of another client's session.

@@ -18,9 +18,9 @@ use roost_core::types::{
 
 use super::super::services::json::{ServiceDelta, service_body};
 use super::Bed;
-use crate::services::follow::delta::Past;
-use crate::services::follow::view::counts;
-use crate::services::follow::{Selection, ServiceView};
+use crate::services::discovery::delta::Past;
+use crate::services::discovery::view::counts;
+use crate::services::discovery::{Selection, ServiceView};
 
 const SERVICES: usize = 500;
 /// The number of providers per service.

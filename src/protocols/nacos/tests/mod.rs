@@ -27,7 +27,7 @@ use roost_core::tree::Tree;
 use super::frame::{Said, written};
 use super::{NacosServer, http, serve};
 use crate::http as api;
-use crate::http_server::permissions_test::check_permissions;
+use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{Got, send};
 
 /// A node and its router for the Nacos HTTP API.

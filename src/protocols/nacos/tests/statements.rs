@@ -13,7 +13,7 @@ use roost_core::tree::Tree;
 use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::*;
-use crate::services::{Caller, offer};
+use crate::services::{Caller, registration};
 
 #[tokio::test]
 async fn operator_update_overrides_the_registration_until_it_is_reverted() {
@@ -120,7 +120,7 @@ async fn provider_that_registers_through_several_protocols_is_one_instance() {
         ..Registration::default()
     };
     CheckedService::default().store(&mut consul.metadata);
-    offer::register(&fixture.node, &Caller::of(Vec::new()), consul, 10_000).await.unwrap();
+    registration::register(&fixture.node, &Caller::of(Vec::new()), consul, 10_000).await.unwrap();
 
     let listed = fixture.ask("GET /nacos/v1/ns/instance/list", &SHOP[..1]).await.json();
     assert_eq!(listed["hosts"].as_array().unwrap().len(), 1, "{listed}");

@@ -18,13 +18,13 @@ use roost_core::registry::{
     CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, LayoutKind,
 };
 use roost_core::tree::Tree;
-use roost_core::types::{Error, Op, SessionId, ZnodePath, Zxid};
+use roost_core::types::{Error, Op, SessionId, Txn, ZnodePath, Zxid};
 use roost_net::probe::{HttpRequest, Probe, ProbeTarget, Secure};
 
 use super::programs::Reach;
 use super::rounds::{Asking, Outcome, Subject};
 use crate::node::writing::propose::propose_as_super;
-use crate::node::{Node, NodeInstances, Request};
+use crate::node::{Node, NodeInstances};
 
 /// Returns the service that a Consul client has registered at `path`. This is very cheap for other
 /// instances.
@@ -185,7 +185,7 @@ impl NodeInstances<'_> {
             _ => Op::SetHealth { path: path.clone(), czxid, works: true, term },
         };
 
-        let request = Request::new(SessionId::NONE, vec![superuser()], op);
+        let request = Txn::new(SessionId::NONE, vec![superuser()], op);
         // Ignore a rejection by the tree, which means that the registration is gone.
         self.node.submit(request).await.map(drop)
     }

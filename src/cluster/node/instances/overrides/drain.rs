@@ -25,13 +25,14 @@ use roost_core::identity::permits;
 use roost_core::traffic::{DRAINS, Drain};
 use roost_core::tree::{Lifetime, Tree, Znode};
 use roost_core::types::{
-    AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, ZnodePath, Zxid,
+    AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, Txn, ZnodePath,
+    Zxid,
 };
 
 use super::configurators::is_same_provider;
 use super::effects::{self, Whereabouts};
 use crate::node::journal::change::on_behalf;
-use crate::node::{Consistency, NodeInstances, Request};
+use crate::node::{Consistency, NodeInstances};
 use crate::peer::CallKind;
 
 /// The maximum number of attempts to plan a drain while other clients are changing the same znodes.
@@ -106,7 +107,7 @@ impl NodeInstances<'_> {
 
             let mut authority = leaving.authority.clone();
             authority.push(on_behalf());
-            let request = Request::new(leaving.session, authority, op);
+            let request = Txn::new(leaving.session, authority, op);
             let response = self.node.submit(request).await?;
             match response.result {
                 Ok(_) => return Ok(Ok(Draining { zxid: response.zxid, ..draining })),

@@ -420,5 +420,4 @@ pub(crate) fn notes(tree: &Tree) -> impl Iterator<Item = (&ZnodePath, ZnodePath,
 }
 
 #[cfg(test)]
-#[path = "effects_test.rs"]
-mod effects_test;
+mod tests;

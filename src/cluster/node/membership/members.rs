@@ -1,0 +1,489 @@
+//! Creates or restores a cluster, reports its status, and executes membership changes on the
+//! leader.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use roost_core::batch;
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{
+    ClusterId, ClusterStatus, Error, FEATURE_LEVEL_MAX, Member, MemberStatus, NodeId, Op, Origin,
+    SessionId, Txn,
+};
+
+use super::addresses::{self, Addresses};
+use super::level;
+use super::own::invite;
+use crate::blocking;
+use crate::node::membership::BELONGS_NOWHERE;
+use crate::node::{Node, NodeCluster};
+use crate::peer::{CallKind, PeerError};
+use crate::raft::MembershipChange;
+
+/// The timeout for an invitation, or for a request that the leader can serve immediately.
+pub(super) const ASK: Duration = Duration::from_secs(2);
+/// How long to wait for another member to report that its disk is empty.
+const ASK_EMPTY: Duration = Duration::from_millis(500);
+/// The message for a node that has never belonged to a cluster.
+const UNINITIALIZED: &str = "this node belongs to no cluster yet: run `roost init` to create one, `roost restore` to start one with a \
+                             backup, or `roost join` to join one";
+/// How long a status request waits for the leader to prove that it can commit.
+const CONFIRM: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(10);
+/// The low 32 bits of the id of a cluster created by version 0.2.0 or later. Older ids end in
+/// random bits. This tells every node which defaults apply, starting with the very first
+/// transaction.
+pub(super) const ID_END: u32 = 0x0200_c1d5;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum LeaderRequest {
+    Members,
+    AddLearner(Member),
+    Promote(NodeId),
+    Remove(NodeId),
+    Transfer(NodeId),
+    SetAddresses(Addresses),
+}
+
+/// The members after the request, or an error: whether to retry with the next leader, and the
+/// message.
+type LeaderResponse = Result<Vec<MemberStatus>, (bool, String)>;
+
+impl NodeCluster<'_> {
+    /// Returns how long this node has been without a leader, in milliseconds. The value is close to
+    /// 0 while there is one.
+    pub fn leaderless_ms(self) -> u64 {
+        let unchanged_ms = self.node.inner.cluster.membership.unchanged_ms();
+
+        // With pre-vote, a node keeps remembering a leader that it no longer hears from, so check
+        // the age of the last heartbeat. Right after a leader change that heartbeat may be old, so
+        // take the minimum.
+        let leader = self.node.leadership().leader;
+        let heard_ms = leader.and_then(|_| self.node.inner.consensus.leader_age_ms());
+        heard_ms.map_or(unchanged_ms, |heard_ms| unchanged_ms.min(heard_ms))
+    }
+
+    /// Creates a cluster with `members` as its voters, and returns its id. The list must include
+    /// this node.
+    ///
+    /// Fails with `Refused` if a member is unreachable or already belongs to a cluster. Calling
+    /// this again completes a partially created cluster.
+    pub async fn init(self, members: Vec<Member>) -> Result<ClusterId, Error> {
+        let node = self.node.clone();
+        self.node.carry_on(async move { node.cluster().found(members).await }).await?
+    }
+
+    async fn found(self, members: Vec<Member>) -> Result<ClusterId, Error> {
+        if let Some(warning) = self.node.inner.cluster.membership.survivors() {
+            return Err(Error::Refused(warning));
+        }
+
+        let cluster_id = self.unite(&members, ID_END).await?;
+        let members = members.into_iter().map(|member| (member.node, member)).collect();
+        self.node.inner.consensus.initialize(members).await?;
+        Ok(cluster_id)
+    }
+
+    /// Assigns a new cluster id that ends in `id_suffix` to all `members`, none of which may have
+    /// any state yet.
+    async fn unite(self, members: &[Member], id_suffix: u32) -> Result<ClusterId, Error> {
+        check_members(members)?;
+        if !members.iter().any(|member| member.node == self.node.id()) {
+            return Err(Error::Refused(format!(
+                "this is node {}, which must be one of the members: add it to the list",
+                self.node.id()
+            )));
+        }
+        if self.node.inner.consensus.is_initialized().await? {
+            return Err(Error::Refused("this node belongs to a running cluster already: run `roost join` on the new nodes instead".into()));
+        }
+        if let Some(weakness) = self.node.inner.cluster.membership.secret().weakness() {
+            return Err(Error::Refused(format!(
+                "cluster.{weakness}: put the output of `openssl rand -hex 32` in its place in the configuration of every \
+                 node, restart the nodes, and repeat this"
+            )));
+        }
+
+        let member_addrs: Vec<_> = members.iter().flat_map(addresses::of).collect();
+        let probed = addresses::visit(self.node, self.node.cluster_id(), &member_addrs).await;
+        probed.map_err(Error::Refused)?;
+
+        // Reuse the id from an earlier attempt that did not finish.
+        let generate_id = || {
+            let random =
+                ClusterId::from(self.node.random()) << 64 | ClusterId::from(self.node.random());
+            random >> u32::BITS << u32::BITS | ClusterId::from(id_suffix)
+        };
+        let cluster_id = self.node.cluster_id().unwrap_or_else(generate_id);
+        self.node.inner.cluster.membership.adopt(cluster_id).await.map_err(Error::Refused)?;
+
+        for member in members.iter().filter(|member| member.node != self.node.id()) {
+            invite(&self.node.inner.peers, cluster_id, member).await?;
+        }
+        Ok(cluster_id)
+    }
+
+    /// Creates a cluster with `members` as its voters from `tree`, a backup of the cluster
+    /// `before`. The list must include this node.
+    ///
+    /// Returns the id of the new cluster once the state is durable on this node, from where it
+    /// replicates to the others. Fails like [`Self::init`], and with `Refused` if a node's version
+    /// cannot read the state.
+    pub async fn restore(
+        self,
+        tree: Tree,
+        before: Option<ClusterId>,
+        members: Vec<Member>,
+    ) -> Result<ClusterId, Error> {
+        let node = self.node.clone();
+        let restoring = async move { node.cluster().begin_with(tree, before, members).await };
+        self.node.carry_on(restoring).await?
+    }
+
+    async fn begin_with(
+        self,
+        tree: Tree,
+        before: Option<ClusterId>,
+        members: Vec<Member>,
+    ) -> Result<ClusterId, Error> {
+        for member in members.iter().filter(|member| member.node != self.node.id()) {
+            // Older versions do not support restored sessions that wait for their clients.
+            level::knows(self.node, member, FEATURE_LEVEL_MAX).await.map_err(Error::Refused)?;
+        }
+
+        // Two different initial states would diverge forever, so only one node may restore, and
+        // only one restore may run at a time.
+        let mut was_attempted = self.node.inner.cluster.restoring.try_lock().map_err(|_| {
+            Error::Refused("this node is restoring another backup: wait for its end".to_owned())
+        })?;
+        if self.node.cluster_id().is_some() && !*was_attempted {
+            let reason = "another node has invited this one to a cluster that has not begun: repeat the command at that node, or empty the data directories of all nodes and start them again";
+            return Err(Error::Refused(reason.to_owned()));
+        }
+        *was_attempted = true;
+
+        // Keep the suffix of the old id, because it selects the defaults that the clients are used
+        // to.
+        let id_suffix = before.map_or(ID_END, |id| id as u32);
+        let cluster_id = self.unite(&members, id_suffix).await?;
+
+        let now_us = self.node.inner.applier.clock.wall_ms().saturating_mul(1_000);
+        let node = self.node.clone();
+        let restored = blocking::run(move || tree.restored(now_us, || node.random_bytes()));
+        let tree = restored.await.map_err(|reason| Error::Io(reason.to_string()))?;
+        let zxid = tree.zxid();
+
+        let members = members.into_iter().map(|member| (member.node, member)).collect();
+        let storing =
+            self.node.inner.consensus.begin_with(&self.node.inner.snapshots, tree, members);
+        storing.await.map_err(|reason| {
+            Error::Io(format!(
+                "cannot store the state, so check node.data_dir of node {}, and repeat this: {reason}",
+                self.node.id()
+            ))
+        })?;
+
+        if self.node.local().zxid() < zxid {
+            let reason = "the cluster has begun with another state in the meantime";
+            return Err(Error::Refused(reason.to_owned()));
+        }
+
+        tracing::info!(%zxid, cluster = %format!("{cluster_id:032x}"), "a new cluster begins with the state of a backup");
+        Ok(cluster_id)
+    }
+
+    /// Returns the cluster status, including the leader's view of each member if the leader
+    /// responds.
+    pub async fn status(self) -> Result<ClusterStatus, Error> {
+        let mut status = self.node.inner.consensus.status();
+        let members_request = self.ask_leader(&LeaderRequest::Members, ASK);
+        let (members, programs) = futures::join!(members_request, self.programs());
+
+        status.obstacle = self.obstacle(members.as_deref()).await;
+        if let Ok(members) = members {
+            status.members = members;
+        }
+        Ok(self.described(ClusterStatus { programs, ..status }))
+    }
+
+    /// Returns the status as this node knows it, without waiting. Other nodes may already know that
+    /// the leader is gone.
+    pub fn known_status(self) -> ClusterStatus {
+        let (obstacle, status) = (self.node.readiness().err(), self.local_status());
+        self.described(ClusterStatus { obstacle, ..status })
+    }
+
+    /// Fills in the fields of `status` that come from the local state.
+    fn described(self, status: ClusterStatus) -> ClusterStatus {
+        let tree = self.node.local();
+        ClusterStatus {
+            cluster_id: self.node.cluster_id(),
+            // The index reported by consensus can lag behind the tree that is described here.
+            applied: self.node.applied(),
+            feature_level: tree.feature_level(),
+            zxid: tree.zxid(),
+            digest: tree.digest(),
+            ..status
+        }
+    }
+
+    /// Returns why writes through this node would fail, if they would: no quorum confirms the
+    /// leader, or this node is missing entries of the leader's log.
+    async fn obstacle(self, members: Result<&[MemberStatus], &Error>) -> Option<String> {
+        if self.node.cluster_id().is_none() {
+            return Some(
+                self.node.inner.cluster.membership.survivors().unwrap_or(UNINITIALIZED.into()),
+            );
+        }
+        let Some(leader) = self.node.leadership().leader else {
+            return Some("there is no leader".to_owned() + &self.empty_members().await);
+        };
+
+        // Confirm that everything the leader has replicated so far gets committed and applied here.
+        if let Ok(members) = members
+            && self.node.readiness().is_ok()
+        {
+            let last_matched = members.iter().filter_map(|status| status.matched).max();
+            let committing = async {
+                let index = loop {
+                    match self.node.inner.barrier.read_index().await.ok() {
+                        index if index >= last_matched => break index,
+                        _ => tokio::time::sleep(POLL).await,
+                    }
+                };
+                // A new leader may return an index that is not committed yet.
+                self.node
+                    .inner
+                    .applier
+                    .progress()
+                    .wait_for(|applied| applied.index >= index)
+                    .await
+                    .is_ok()
+            };
+            if matches!(tokio::time::timeout(CONFIRM, committing).await, Ok(true)) {
+                return None;
+            }
+        }
+
+        let empty = self.empty_members().await;
+        Some(format!("no majority confirms the last leader, node {leader}{empty}"))
+    }
+
+    /// Returns a suffix for a status message that names the members with empty disks and says what
+    /// to do. The string is empty if there are none.
+    async fn empty_members(self) -> String {
+        let members = self.local_status().members.into_iter().map(|status| status.member.node);
+        let others = members.filter(|id| *id != self.node.id());
+        let queries = join_all(others.map(async |id| {
+            let response =
+                self.node.inner.peers.call(id, CallKind::Standing, Bytes::new(), ASK_EMPTY).await;
+            let is_empty =
+                matches!(response, Err(PeerError::Failed(message)) if message.starts_with(BELONGS_NOWHERE));
+            is_empty.then(|| format!("node {id}"))
+        }));
+
+        let empty: Vec<String> = queries.await.into_iter().flatten().collect();
+        match empty.is_empty() {
+            true => String::new(),
+            false => format!(
+                ". These members run with empty disks: {}. This node has the data: do not run `roost init` anywhere. If the lost disks \
+                 were a majority, stop this node, save its data with `roost backup --offline DATA_DIR FILE`, and start anew with \
+                 `roost restore FILE` (docs/BACKUP.md)",
+                empty.join(", ")
+            ),
+        }
+    }
+
+    /// Returns the status without contacting other nodes. See
+    /// [`Consensus::status`](crate::raft::Consensus::status) for what it omits.
+    pub fn local_status(self) -> ClusterStatus {
+        self.node.inner.consensus.status()
+    }
+
+    /// Sends `request` to the leader, or handles it locally if this node is the leader.
+    pub(super) async fn ask_leader(
+        self,
+        request: &LeaderRequest,
+        timeout: Duration,
+    ) -> Result<Vec<MemberStatus>, Error> {
+        if self.node.cluster_id().is_none() {
+            return Err(Error::NotInitialized);
+        }
+        let leader = self.node.leadership().leader.ok_or(Error::NoLeader)?;
+
+        let response: LeaderResponse = if leader == self.node.id() {
+            answer(self.node, request).await
+        } else {
+            let result =
+                self.node.inner.peers.ask(leader, CallKind::Status, request, timeout).await;
+            result.map_err(|err| Error::Io(format!("the leader, node {leader}: {err}")))?
+        };
+        response
+            .map_err(|(retry, reason)| if retry { Error::NoLeader } else { Error::Refused(reason) })
+    }
+
+    /// Returns whether this node is a voter, or `None` if it is not a member of any cluster.
+    pub fn is_voter(self) -> Option<bool> {
+        let members = self.local_status().members;
+        members.iter().find(|status| status.member.node == self.node.id()).map(|own| own.voter)
+    }
+
+    /// Transfers leadership to another node if this node is the leader. Waits for at most one
+    /// election timeout.
+    pub async fn hand_over(self) {
+        self.node.inner.consensus.hand_over().await;
+    }
+}
+
+/// Handles a `LeaderRequest` from another node. A change runs to completion even if the caller
+/// disconnects.
+pub(crate) async fn serve(node: &Node, payload: &[u8]) -> Result<Bytes, String> {
+    let request: LeaderRequest = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
+    let leader = node.clone();
+    let response = match request {
+        LeaderRequest::Members => answer(node, &request).await,
+        change => {
+            let changing = async move { answer(&leader, &change).await };
+            node.carry_on(changing).await.map_err(|err| err.to_string())?
+        }
+    };
+    Ok(codec::encode(&response).into())
+}
+
+async fn answer(node: &Node, request: &LeaderRequest) -> LeaderResponse {
+    let result = match request {
+        LeaderRequest::Members if node.is_leading() => Ok(()),
+        LeaderRequest::Members => Err(Error::NoLeader),
+        LeaderRequest::AddLearner(member) => add_learner(node, member).await,
+        LeaderRequest::Promote(id) => {
+            node.inner.consensus.change(&MembershipChange::Promote(*id)).await
+        }
+        LeaderRequest::Remove(id) => remove(node, *id).await,
+        LeaderRequest::Transfer(id) => node.inner.consensus.transfer(*id).await,
+        LeaderRequest::SetAddresses(update) => addresses::change(node, update).await,
+    };
+
+    match result {
+        Ok(()) => Ok(node.inner.consensus.status().members),
+        Err(err) => Err((err == Error::NoLeader, err.to_string())),
+    }
+}
+
+async fn add_learner(node: &Node, member: &Member) -> Result<(), Error> {
+    // An existing member has been invited already. Inviting it again could let a different node
+    // take its place.
+    let _level_guard;
+    if node.inner.consensus.member(member.node).is_none() {
+        if node.local().origin_last(member.node).is_some() {
+            // The node's disk may have been wiped. It would then have forgotten its votes, and its
+            // writes would be mistaken for duplicates.
+            return Err(Error::Refused(format!(
+                "node id {} was used in this cluster before: choose another node.id",
+                member.node
+            )));
+        }
+
+        let cluster_id = node.cluster_id().ok_or(Error::NoLeader)?;
+        _level_guard = level::admit(node, member).await?;
+        addresses::check_new(node, member).await.map_err(Error::Refused)?;
+        invite(&node.inner.peers, cluster_id, member).await?;
+    }
+
+    node.inner.consensus.change(&MembershipChange::AddLearner(member.clone())).await
+}
+
+async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
+    let change = MembershipChange::Remove(id);
+    // Check first, so that a rejected change does not mark the member's id as used.
+    node.inner.consensus.check(&change).await?;
+    note_used(node, id).await?;
+    node.inner.consensus.change(&change).await
+}
+
+/// Permanently marks `id` as used in the replicated state, as any write through that node would.
+///
+/// This proposes a no-op transaction with the node as its origin. The transaction uses incarnation
+/// 0, which precedes the node's first start, so it cannot collide with real ones.
+async fn note_used(node: &Node, id: NodeId) -> Result<(), Error> {
+    if node.local().origin_last(id).is_some() {
+        return Ok(());
+    }
+
+    let txn = Txn {
+        origin: Origin { node: id, incarnation: 0, seq: 1 },
+        ..Txn::new(SessionId::NONE, Vec::new(), Op::NOOP)
+    };
+    let time = node.batch_time();
+    let batch = batch::encode(time, &[batch::encode_txn(&txn).into()]);
+    node.inner.consensus.propose(batch).await.await
+}
+
+/// Checks that the members have valid and distinct ids and addresses.
+pub(super) fn check_members(members: &[Member]) -> Result<(), Error> {
+    let reject = |reason: String| Err(Error::Refused(reason));
+    let mut seen = BTreeSet::new();
+    for member in members {
+        if !(1..=255).contains(&member.node) {
+            return reject(format!("node id {} is out of range: it must be 1 to 255", member.node));
+        }
+        if !seen.insert(member.node) {
+            return reject(format!("node {} is listed twice", member.node));
+        }
+    }
+
+    let member_addrs: Vec<_> = members.iter().flat_map(addresses::of).collect();
+    addresses::check(&member_addrs, &[]).map_err(Error::Refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::MemoryLinks;
+
+    #[tokio::test]
+    async fn restore_replicates_the_state_and_keeps_the_id_suffix() {
+        let links = MemoryLinks::default();
+        let nodes = [Node::lone_at(&links, 1).await, Node::lone_at(&links, 2).await];
+        let members = || {
+            let member = |node: NodeId| {
+                let (peer_addr, http_addr) = (format!("{node}:1"), format!("{node}:2"));
+                Member { node, peer_addr, http_addr, zk_addr: None }
+            };
+            vec![member(1), member(2)]
+        };
+        let filter = || {
+            let path = roost_core::types::ZnodePath::root();
+            vec![roost_core::watch::Filter { path, kind: roost_core::watch::WatchKind::Subtree }]
+        };
+        assert!(nodes[1].subscribe(filter(), None, 0).is_err(), "it has nothing to show");
+
+        // The backup comes from a cluster that an older version created.
+        let before = 0x1234_5678_9abc_def0_u128 << 64 | 0x77;
+        let id = nodes[0].cluster().restore(Tree::new(), Some(before), members()).await.unwrap();
+        assert!(id != before && id as u32 == 0x77, "{id:x}");
+
+        let zxid = nodes[0].local().zxid();
+        assert!(zxid.0 >= 1_700_000_000_000_000, "{zxid}");
+        while nodes[1].local().zxid() < zxid {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(nodes.each_ref().map(Node::cluster_id), [Some(id); 2]);
+        assert!(nodes[1].subscribe(filter(), None, 0).is_ok());
+
+        // Neither node accepts a second restore.
+        let invited = nodes[1].cluster().restore(Tree::new(), None, members()).await;
+        assert!(matches!(invited, Err(Error::Refused(_))), "{invited:?}");
+        let again = nodes[0].cluster().restore(Tree::new(), None, members()).await;
+        assert!(matches!(again, Err(Error::Refused(why)) if why.contains("running cluster")));
+
+        for node in nodes {
+            node.stop().await;
+        }
+    }
+}

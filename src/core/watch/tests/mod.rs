@@ -1,0 +1,4 @@
+//! Tests that compare subscriptions and watches with simple models.
+
+mod model;
+mod watches;

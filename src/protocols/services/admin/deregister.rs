@@ -1,0 +1,296 @@
+//! Lets operators remove the registrations of any session, and optionally block the instances from
+//! registering again.
+
+use roost_cluster::node::{Consistency, Node};
+use roost_core::access::Right;
+use roost_core::api::{Deregistered, Deregistration, ProviderName};
+use roost_core::limits::{DEREGISTER_ZNODES_MAX, MULTI_OPS_MAX};
+use roost_core::registry::own_directory;
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
+
+use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone};
+use crate::services::admin::{Harm, Which, check_endable, end_others, shown_harm};
+use crate::services::registration::not_deregistered;
+use crate::services::{Caller, ServiceError, write};
+
+/// The maximum number of rounds spent looking for instances that registered while the tombstones
+/// were being created, or retrying because other clients are changing the same tombstones.
+const ROUNDS_MAX: usize = 6;
+
+/// The maximum number of a session's registrations that one request removes, so that it finishes
+/// before the client times out. Only a selection by session can match more. The session is closed
+/// once it has no registrations left.
+const REMOVED_AT_ONCE_MAX: usize = 4 * DEREGISTER_ZNODES_MAX;
+
+/// Removes several registrations: either the listed ones of the caller's own session, or those of
+/// any session that match a filter. `namespace` applies to `body.services`.
+pub(crate) async fn deregister_many(
+    node: &Node,
+    caller: Caller,
+    namespace: &str,
+    mut body: Deregistration,
+) -> Result<Deregistered, ServiceError> {
+    let providers = body.providers.take();
+    let selectors = [
+        providers.is_some(),
+        body.instance.is_some(),
+        body.session.is_some(),
+        body.ip.is_some(),
+        body.selector.is_some(),
+    ];
+    if selectors.iter().filter(|is_set| **is_set).count() != 1 {
+        let message = "write exactly one of providers, instance, session, ip and selector";
+        return Err(ServiceError::bad_arguments(message));
+    }
+
+    let caller = caller.saying(body.reason.as_deref())?;
+    match providers {
+        Some(providers) => own(node, &caller, &providers, &body).await,
+        None => selected(node, &caller, RemovalRequest::new(namespace, body)?).await,
+    }
+}
+
+/// Atomically removes registrations that belong to the caller's own session.
+async fn own(
+    node: &Node,
+    caller: &Caller,
+    providers: &[ProviderName],
+    body: &Deregistration,
+) -> Result<Deregistered, ServiceError> {
+    let session = caller.need_session()?;
+    if body.services.is_some() || body.pattern.is_some() {
+        let message =
+            "services and pattern cannot be combined with providers, which names each registration";
+        return Err(ServiceError::bad_arguments(message));
+    }
+
+    let paths = paths(providers)?;
+    let block = Block::new(body)?;
+    let tombstones = match &block {
+        Some(_) => paths.iter().map(tombstone).collect::<Result<Vec<_>, _>>()?,
+        None => Vec::new(),
+    };
+
+    if body.dry_run {
+        let view = node.read(Consistency::Linearizable, Zxid(0)).await?;
+        for (index, path) in paths.iter().enumerate() {
+            let code = match view.tree.get(path.as_str()).map(|znode| znode.ephemeral_owner()) {
+                Some(owner) if owner == Some(session) => continue,
+                Some(_) => Code::NoAuth,
+                None => Code::NoNode,
+            };
+            let failure = Failure { code, multi_index: u32::try_from(index).ok() };
+            return Err(not_deregistered(&failure, &paths).at(view.tree.zxid()));
+        }
+        write::check_deletable(&view.tree, caller, paths.iter())?;
+        return Ok(trial(&view.tree, caller, &paths, &tombstones));
+    }
+
+    for round in 0..ROUNDS_MAX {
+        let mut ops: Vec<Op> =
+            paths.iter().map(|path| Op::DeleteOwn { path: path.clone() }).collect();
+        if let Some(block) = &block {
+            ops.extend(block.ops(&node.local(), &tombstones, node.wall_ms())?);
+        }
+
+        let attribute_to_block =
+            |cause: ServiceError| cause.of_field_beyond(paths.len(), "block_ms");
+        let outcome = node.submit(caller.request(round, Op::Multi(ops))).await;
+        let outcome = outcome.map_err(|err| attribute_to_block(err.into()))?;
+
+        match outcome.result {
+            Ok(Reply::Multi(_)) => {
+                return Ok(Deregistered {
+                    removed: texts(&paths),
+                    tombstones: texts(&tombstones),
+                    zxid: outcome.zxid.0,
+                    ..Deregistered::default()
+                });
+            }
+            Ok(_) => return Err(write::other_kind(outcome.zxid)),
+            // Another client has created or deleted the same tombstone, so try again.
+            Err(Failure { code: Code::NoNode | Code::NodeExists, multi_index: Some(index) })
+                if index as usize >= paths.len() => {}
+            Err(failure) => {
+                return Err(attribute_to_block(not_deregistered(&failure, &paths)).at(outcome.zxid));
+            }
+        }
+    }
+
+    Err(others_interfere())
+}
+
+fn texts(paths: &[ZnodePath]) -> Vec<String> {
+    paths.iter().map(ZnodePath::to_string).collect()
+}
+
+/// Builds the response to a dry run.
+fn trial(
+    tree: &Tree,
+    caller: &Caller,
+    paths: &[ZnodePath],
+    tombstones: &[ZnodePath],
+) -> Deregistered {
+    let Harm { emptied, harmed } = shown_harm(tree, &caller.authority, paths);
+    let (removed, tombstones, zxid) = (texts(paths), texts(tombstones), tree.zxid().0);
+    Deregistered {
+        removed,
+        tombstones,
+        session_closed: false,
+        dry_run: true,
+        emptied,
+        harmed,
+        zxid,
+    }
+}
+
+/// Converts the listed providers to the paths of their registrations.
+fn paths(providers: &[ProviderName]) -> Result<Vec<ZnodePath>, ServiceError> {
+    let count = providers.len();
+    if count == 0 || count > MULTI_OPS_MAX {
+        let reason =
+            format!("the list providers has {count} items: it must have 1 to {MULTI_OPS_MAX}");
+        return Err(ServiceError::bad_arguments(reason));
+    }
+
+    let to_path = |(index, ProviderName { service, id, namespace }): (usize, &ProviderName)| {
+        let namespace = namespace.as_deref().unwrap_or_default();
+        let list = own_directory(namespace, service, "providers");
+        list.and_then(|list| list.child(id))
+            .map_err(|reason| ServiceError::from(reason).in_item(index))
+    };
+    providers.iter().enumerate().map(to_path).collect()
+}
+
+fn others_interfere() -> ServiceError {
+    ServiceError::busy("other clients keep changing the same tombstones: retry", 50)
+}
+
+/// Returns the registrations that a request would remove, limited to those that the caller may
+/// read.
+pub(super) async fn selected_by(
+    node: &Node,
+    caller: &Caller,
+    namespace: &str,
+    body: Deregistration,
+) -> Result<Vec<ZnodePath>, ServiceError> {
+    let request = RemovalRequest::new(namespace, body)?;
+    let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
+
+    let candidates = request.candidates(&tree)?.into_iter().map(|(path, _)| path);
+    let may_read = |path: &ZnodePath| tree.may(&caller.authority, path.as_str(), Right::Read);
+    Ok(candidates.filter(may_read).collect())
+}
+
+/// Removes the registrations that `removal` selects. This takes one transaction, or several if a
+/// session has very many.
+///
+/// If the request creates tombstones, it then checks again for instances that registered just
+/// before the transaction. After the transaction, none can.
+async fn selected(
+    node: &Node,
+    caller: &Caller,
+    mut removal: RemovalRequest,
+) -> Result<Deregistered, ServiceError> {
+    if matches!(removal.wanted, RegistrationFilter::Session(session) if session != caller.session) {
+        node.access().permit_at(caller.session, &caller.authority, "/", Right::Operate)?;
+    }
+
+    let mut view = node.read(Consistency::Linearizable, Zxid(0)).await?;
+    removal.resolve_services(&view.tree)?;
+    if let RegistrationFilter::Session(session) = removal.wanted {
+        check_endable(&view.tree, caller, session)?;
+    }
+
+    let mut response = Deregistered { zxid: view.tree.zxid().0, ..Deregistered::default() };
+    let mut removed_before = 0;
+    for round in 0.. {
+        let mut candidates = removal.candidates(&view.tree)?;
+        // Do not touch or reveal registrations that the caller may not read.
+        let may_read =
+            |path: &ZnodePath| view.tree.may(&caller.authority, path.as_str(), Right::Read);
+        candidates.retain(|(path, _)| may_read(path));
+        let tombstones = removal.tombstones(&candidates)?;
+        let leaving = candidates.iter().map(|(path, _)| path);
+        let permitted = write::check_deletable(&view.tree, caller, leaving);
+
+        if removal.dry_run {
+            permitted?;
+            let paths: Vec<_> = candidates.into_iter().map(|(path, _)| path).collect();
+            return Ok(trial(&view.tree, caller, &paths, &tombstones));
+        }
+
+        let is_finished = round > 0 && candidates.is_empty();
+        // A round without progress means that others keep registering the same instances.
+        let is_stuck = round >= ROUNDS_MAX && response.removed.len() == removed_before;
+        if is_finished || is_stuck || round >= ROUNDS_MAX && removal.block.is_some() {
+            break;
+        }
+
+        removed_before = response.removed.len();
+        let is_last = candidates.len() <= DEREGISTER_ZNODES_MAX;
+        candidates.truncate(DEREGISTER_ZNODES_MAX);
+        let op = removal.op(&view.tree, candidates, &tombstones, node.wall_ms())?;
+        let mut request = caller.request(round, op);
+        if round > 0 && removal.block.is_none() {
+            // Removing the next batch is safe to repeat, and has no response of its own to
+            // remember.
+            request.idempotency_key = None;
+        }
+
+        // Our own error suggests the missing grants. Blocking requires a different permission, so
+        // in that case keep the node's error, which names it.
+        let denial = permitted.err().filter(|_| removal.block.is_none());
+        let explain =
+            |err: ServiceError| denial.clone().filter(|_| err.is(Code::NoAuth)).unwrap_or(err);
+        let outcome = node.submit(request).await.map_err(|error| explain(error.into()))?;
+        view.tree = node.local();
+
+        match outcome.result {
+            Ok(Reply::Multi(mut replies)) => match replies.pop() {
+                Some(Reply::Deregistered { paths }) => {
+                    response.zxid = outcome.zxid.0;
+                    response.removed.extend(texts(&paths));
+                    response.tombstones.extend(texts(&tombstones));
+                    if removal.block.is_none() && is_last {
+                        break;
+                    }
+                    if response.removed.len() >= REMOVED_AT_ONCE_MAX {
+                        return Ok(response);
+                    }
+                }
+                _ => return Err(write::other_kind(outcome.zxid)),
+            },
+            Ok(_) => return Err(write::other_kind(outcome.zxid)),
+            // Another client has created or deleted the same tombstone, so try again.
+            Err(failure) if matches!(failure.code, Code::NoNode | Code::NodeExists) => {
+                if round + 1 == ROUNDS_MAX {
+                    return Err(others_interfere());
+                }
+            }
+            Err(failure) => {
+                return Err(explain(ServiceError::code(failure.code)).at(outcome.zxid));
+            }
+        }
+    }
+
+    response.tombstones.sort();
+    response.tombstones.dedup();
+
+    if let RegistrationFilter::Session(session) = removal.wanted {
+        // If this request is a retry, the first attempt may already have closed the session.
+        let (ended, _) = end_others(node, caller, &[session], Which::All).await?;
+        response.session_closed = !ended.is_empty();
+    }
+
+    let (target, reason, removed) = (&removal.wanted, &removal.reason, response.removed.len());
+    tracing::info!(
+        ?target,
+        reason,
+        removed,
+        block_ms = removal.block.as_ref().map(|block| block.ms),
+        "an operator removed registrations"
+    );
+    Ok(response)
+}

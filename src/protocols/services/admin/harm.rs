@@ -1,0 +1,180 @@
+//! Predicts the impact of a change on the consumers of live instances.
+//!
+//! Every destructive command, the console and the HTTP API consult this module first, so they all
+//! report the same impact.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roost_cluster::node::on_behalf;
+use roost_core::api::{EmptiedService, HarmedService, full_name};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, NodeId, ZnodePath};
+
+use crate::services::discovery::view::is_admitted;
+use crate::services::discovery::{Selection, ServiceView};
+
+/// The maximum number of instance IDs listed per service.
+const NAMED_MAX: usize = 5;
+
+/// What services would lose if some registrations were removed.
+pub(crate) struct Harm {
+    /// The services that the registrations belong to. Only instances that receive traffic count, so
+    /// a service may lose nothing.
+    pub(crate) harmed: Vec<HarmedService>,
+    /// The services that would be left without any registered instance.
+    pub(crate) emptied: Vec<EmptiedService>,
+}
+
+/// Computes the impact of removing the registrations in `leaving`, in any layout. Runs in
+/// O(instances of the affected services).
+pub(crate) fn harm(tree: &Tree, leaving: &[ZnodePath]) -> Harm {
+    let leaving: BTreeSet<&ZnodePath> = leaving.iter().collect();
+
+    // Count the instances that each service would lose.
+    let mut services: BTreeMap<(String, String), u64> = BTreeMap::new();
+    for list in leaving.iter().filter_map(|path| tree.layouts().list_at(path.parent_str()?)) {
+        let service = (list.namespace.to_owned(), list.service.to_string());
+        *services.entry(service).or_default() += u64::from(list.category.is_instances());
+    }
+
+    let mut emptied = Vec::new();
+    for ((namespace, service), removed) in &services {
+        let instances = count_registered(tree, namespace, service);
+        if *removed > 0 && *removed >= instances {
+            emptied.push(EmptiedService {
+                namespace: namespace.clone(),
+                service: service.clone(),
+                instances,
+            });
+        }
+    }
+
+    let harmed = services
+        .into_keys()
+        .filter_map(|(namespace, service)| traffic_loss(tree, namespace, service, &leaving))
+        .collect();
+    Harm { harmed, emptied }
+}
+
+/// Counts the entries in all instance lists of a service.
+fn count_registered(tree: &Tree, namespace: &str, service: &str) -> u64 {
+    let lists = tree.services().lists(namespace, service).iter().map(ZnodePath::as_str);
+    let is_instances =
+        |list: &&str| tree.layouts().list_at(list).is_some_and(|list| list.category.is_instances());
+    let states = lists.filter(is_instances).filter_map(|list| tree.services().list(list));
+    states.map(|state| state.entries as u64).sum()
+}
+
+/// Splits the instances of a service that receive traffic into those that are `leaving` and those
+/// that remain. Returns `None` if the service does not exist.
+fn traffic_loss(
+    tree: &Tree,
+    namespace: String,
+    service: String,
+    leaving: &BTreeSet<&ZnodePath>,
+) -> Option<HarmedService> {
+    let authority = [on_behalf()];
+    let selection = Selection::of(&namespace, &service);
+    let instances = ServiceView::of(tree, &authority, selection).ok()?.instances().all;
+
+    let serving = instances.iter().filter(|(main, _)| main.instance.wants_traffic());
+    let (lost, left): (Vec<_>, Vec<_>) = serving.partition(|(main, others)| {
+        let mut registrations = [main].into_iter().chain(others);
+        registrations.any(|registered| leaving.contains(registered.path))
+    });
+
+    let ids = lost.iter().take(NAMED_MAX).map(|(main, _)| main.path.name().to_owned());
+    Some(HarmedService {
+        ids: ids.collect(),
+        instances: lost.len() as u64,
+        left: left.len() as u64,
+        namespace,
+        service,
+    })
+}
+
+/// Like `removal_impact`, but omits the services that the client may not see and those that lose no
+/// traffic.
+pub(crate) fn shown_harm(tree: &Tree, authority: &[AclId], leaving: &[ZnodePath]) -> Harm {
+    let Harm { mut harmed, mut emptied } = harm(tree, leaving);
+    let is_visible = |namespace: &str, service: &str| {
+        let mut lists = tree.services().lists(namespace, service).iter();
+        lists.any(|list| {
+            tree.readable(list.as_str(), authority).is_ok() && is_admitted(tree, authority, list)
+        })
+    };
+
+    harmed.retain(|entry| entry.instances > 0 && is_visible(&entry.namespace, &entry.service));
+    emptied.retain(|entry| is_visible(&entry.namespace, &entry.service));
+    Harm { harmed, emptied }
+}
+
+/// Returns the names of the services in `harmed` that are left without any instance that receives
+/// traffic.
+pub(crate) fn unserved(harmed: &[HarmedService]) -> Vec<String> {
+    let unserved = harmed.iter().filter(|service| service.left == 0);
+    unserved.map(|service| full_name(&service.namespace, &service.service)).collect()
+}
+
+/// Returns the instances registered at or under `path`. Runs in O(size of the subtree).
+pub(crate) fn instances_below(tree: &Tree, path: &ZnodePath) -> Vec<ZnodePath> {
+    let all = tree.subtree(path.as_str()).map(|(path, _)| path);
+    let instances = all.filter(|path| {
+        let entry = tree.layouts().entry_at(path);
+        entry.is_some_and(|(list, _)| list.category.is_instances())
+    });
+    instances.cloned().collect()
+}
+
+/// Returns the ephemeral znodes of the clients that are connected to `node`. HTTP clients are not
+/// tied to any node. Runs in O(sessions).
+pub(crate) fn instances_through(tree: &Tree, node: NodeId) -> Vec<ZnodePath> {
+    let sessions = tree.sessions().filter(|(_, session)| {
+        let owner = session.owner();
+        owner.is_some_and(|owner| owner.node == node)
+    });
+    sessions.flat_map(|(_, session)| session.ephemerals()).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_cluster::node::testing::{path, put, with_session};
+
+    use super::*;
+
+    #[test]
+    fn impact_lists_the_lost_instances_and_how_many_remain() {
+        let (mut tree, session) = with_session();
+        for (at, weight) in [
+            ("/services/web/providers/a", 100),
+            ("/services/web/providers/b", 100),
+            ("/services/web/providers/idle", 0),
+            ("/ns/red/services/db/providers/a", 100),
+        ] {
+            let data = format!(r#"{{"host":"{at}","port":80,"weight":{weight}}}"#);
+            put(&mut tree, session, at, &data.replace('/', "-"));
+        }
+        put(&mut tree, session, "/services/web/consumers/c", "{}");
+
+        let all_of_web = "web loses a, b, and has no other instance with traffic";
+        let db = "red/db loses a, and has no other instance with traffic";
+        let (three_of_web, one_of_db) = (("web", 3), ("db", 1));
+        for (at, expected, emptied) in [
+            ("/services/web/providers/a", &["web loses a, and keeps 1"][..], &[][..]),
+            ("/services/web/providers/idle", &[], &[]),
+            ("/services/web/consumers", &[], &[]),
+            ("/services", &[all_of_web], &[three_of_web]),
+            ("/ns/red/services/db/providers/a", &[db], &[one_of_db]),
+            ("/", &[all_of_web, db], &[three_of_web, one_of_db]),
+            ("/none", &[], &[]),
+        ] {
+            let harm = shown_harm(&tree, &[], &instances_below(&tree, &path(at)));
+            let messages: Vec<String> = harm.harmed.iter().map(ToString::to_string).collect();
+            assert_eq!(messages, expected, "{at}");
+
+            let counts = harm.emptied.iter().map(|entry| (&*entry.service, entry.instances));
+            // Instances without traffic also count towards an emptied service.
+            assert_eq!(counts.collect::<Vec<_>>(), emptied, "{at}");
+        }
+    }
+}

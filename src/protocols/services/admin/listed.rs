@@ -1,0 +1,135 @@
+//! Resolves the name of a service to its registrations, so that operator commands act on what
+//! `roost service get` lists, in any layout and namespace.
+
+use roost_cluster::node::on_behalf;
+use roost_core::access::Right;
+use roost_core::policy::Pattern;
+use roost_core::registry::{Category, LayoutKind, own_directory};
+use roost_core::tree::{Tree, Znode};
+use roost_core::types::{AclId, ZnodePath};
+
+use crate::services::ServiceError;
+use crate::services::discovery::{Selection, ServiceView};
+use crate::services::registration::provider_path;
+
+/// Returns the registrations of a service, including those of dead providers. The caller must check
+/// permissions. Runs in O(registrations of the service).
+pub(super) fn list_registrations(tree: &Tree, namespace: &str, service: &str) -> Vec<ZnodePath> {
+    let authority = [on_behalf()];
+    let Ok(view) = ServiceView::of(tree, &authority, Selection::of(namespace, service)) else {
+        return Vec::new();
+    };
+
+    let paths = view.all_entries(Category::is_instances).map(|entry| entry.path);
+    paths.filter(|path| view.registered_at(path.as_str()).is_some()).cloned().collect()
+}
+
+/// Returns whether an operator who gives the exact path of a znode may deregister it.
+pub(super) fn is_registration(tree: &Tree, path: &ZnodePath, znode: &Znode) -> bool {
+    tree.named_claim(path, znode).is_some() || is_list_entry(tree, path, znode)
+}
+
+/// Returns whether a service lists a znode, if only as a consumer or as an unparsable registration.
+/// Curator's folders do not count, because applications also keep their locks there.
+pub(super) fn is_list_entry(tree: &Tree, path: &ZnodePath, znode: &Znode) -> bool {
+    tree.layouts().entry_at(path).is_some_and(|(list, _)| {
+        list.layout != LayoutKind::Curator && znode.is_entry_of(list.layout, path.name())
+    })
+}
+
+/// Returns whether `id` names the registration at `path`. The id of an etcd instance starts with
+/// `=`, which may be omitted.
+pub(super) fn has_id(path: &ZnodePath, id: &str) -> bool {
+    let name = path.name();
+    name == id || (name.strip_prefix('=') == Some(id) && path.key().is_some())
+}
+
+/// Returns the path of the instance `id`. If the service has no such instance, or the client may
+/// not know about it, returns the path that it would have in the native layout.
+///
+/// # Errors
+///
+/// Fails if no instance is found and the names are not valid in that path.
+pub(crate) fn find_instance(
+    tree: &Tree,
+    authority: &[AclId],
+    namespace: &str,
+    service: &str,
+    id: &str,
+) -> Result<ZnodePath, ServiceError> {
+    let native_path = provider_path(tree, namespace, service, id);
+    if native_path.as_ref().is_ok_and(|path| tree.get(path.as_str()).is_some()) {
+        return Ok(native_path?);
+    }
+
+    match find_in_lists(tree, authority, Selection::of(namespace, service), id) {
+        Some(path) => Ok(path),
+        None => Ok(native_path?),
+    }
+}
+
+fn find_in_lists(
+    tree: &Tree,
+    authority: &[AclId],
+    selection: Selection,
+    id: &str,
+) -> Option<ZnodePath> {
+    let registry = [on_behalf()];
+    let view = ServiceView::of(tree, &registry, selection).ok()?;
+
+    let mut found = Vec::new();
+    for (list_path, list) in view.selection.lists(tree) {
+        for name in [id.to_owned(), format!("={id}")] {
+            let Ok(path) = list_path.child(&name) else { continue };
+            let may_know =
+                tree.is_found(&path, authority) || tree.may(authority, path.as_str(), Right::Steer);
+            if may_know && has_id(&path, id) && view.registered_at(path.as_str()).is_some() {
+                found.push((list.layout.rank(), path));
+            }
+        }
+    }
+
+    // Prefer the layout that the service's list shows.
+    found.into_iter().min().map(|(_, path)| path)
+}
+
+/// Returns one pattern for each directory in which the instances of a service register. A service
+/// that does not exist yet gets the pattern of the native layout.
+///
+/// # Errors
+///
+/// Fails if a name is not valid in a pattern.
+pub(crate) fn list_patterns(
+    tree: &Tree,
+    namespace: &str,
+    service: &str,
+) -> Result<Vec<Pattern>, ServiceError> {
+    let mut directories = Vec::new();
+    let mut empty_curator_directories = Vec::new();
+    for (path, list) in Selection::of(namespace, service).resolved(tree).lists(tree) {
+        if !list.category.is_instances() {
+            continue;
+        }
+
+        // The parent of the native directories always looks like a Curator service.
+        let is_empty = tree.services().list(path.as_str()).is_none_or(|state| state.entries == 0);
+        if list.layout == LayoutKind::Curator && is_empty {
+            empty_curator_directories.push(path.clone());
+        } else {
+            directories.push(path.clone());
+        }
+    }
+
+    // Without any instance, the layout is unknown.
+    if directories.is_empty() {
+        directories.push(own_directory(namespace, service, "providers")?);
+        directories.append(&mut empty_curator_directories);
+    }
+
+    directories.iter().map(match_children).collect()
+}
+
+/// Returns the pattern that matches the children of `directory`.
+pub(super) fn match_children(directory: &ZnodePath) -> Result<Pattern, ServiceError> {
+    Pattern::parse(&format!("{directory}/*")).map_err(ServiceError::bad_arguments)
+}

@@ -1,0 +1,32 @@
+//! Operator actions on instances, and the health of all services.
+//!
+//! | file | task |
+//! |---|---|
+//! | `overrides` | overrides one instance's status, weight and metadata for Consul, Eureka and Nacos clients |
+//! | `drain` | takes instances out of rotation without failing requests |
+//! | `deregister` | removes registrations of any session, and blocks them from coming back |
+//! | `removal_request` | which registrations a deregistration selects, and which blocks it creates |
+//! | `listed` | finds a service's registrations by name, in any layout |
+//! | `ending` | closes other clients' sessions |
+//! | `harm` | predicts a change's impact on consumers, so that operators can be warned |
+//! | `undo` | reverts deletions and policy changes |
+//! | `fleet` | the condition of all services, and their incidents |
+//! | `restart` | whether a node can be restarted safely |
+
+mod deregister;
+mod drain;
+mod ending;
+mod harm;
+mod listed;
+mod overrides;
+mod removal_request;
+pub(crate) mod restart;
+mod undo;
+
+pub(crate) use deregister::deregister_many;
+pub(crate) use drain::{drain, drain_many, drain_warning, end_drain, no_traffic, notified};
+pub(crate) use ending::{Which, check_endable, end_others};
+pub(crate) use harm::{Harm, instances_below, instances_through, shown_harm, unserved};
+pub(crate) use listed::{find_instance, list_patterns};
+pub(crate) use overrides::{ending, set_status, set_values};
+pub(crate) use undo::{RestoreRequest, count_restorable, restore, role_of};

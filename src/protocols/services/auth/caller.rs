@@ -1,0 +1,288 @@
+//! The client that sends a request: its identities, its session, and how its writes become
+//! transactions.
+
+use subtle::ConstantTimeEq;
+
+use roost_cluster::fair_limit::ClientNetwork;
+use roost_cluster::node::{Consistency, Node};
+use roost_core::access::Right;
+use roost_core::identity::{Credentials, Peer, address_of, because, superuser};
+use roost_core::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REASON_BYTES_MAX};
+use roost_core::types::{AclId, Code, Op, Password, SessionId, Txn, Zxid};
+use roost_core::watch::turn_of;
+
+use super::{Login, check_login, identify};
+use crate::services::ServiceError;
+use crate::services::discovery::{Selection, view};
+
+/// A session token, which consists of the session's ID and password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Token {
+    pub(crate) session: SessionId,
+    pub(crate) password: Password,
+}
+
+impl Token {
+    /// Parses `0x<16 hex digits>.<32 hex digits>`.
+    pub(crate) fn parse(text: &str) -> Option<Token> {
+        let (session, password) = text.split_once('.')?;
+        let is_hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
+
+        let digits =
+            session.strip_prefix("0x").filter(|digits| digits.len() == 16 && is_hex(digits))?;
+        let session = SessionId(u64::from_str_radix(digits, 16).ok()?);
+
+        if password.len() != 32 || !is_hex(password) {
+            return None;
+        }
+        let password = u128::from_str_radix(password, 16).ok()?.to_be_bytes();
+        Some(Token { session, password })
+    }
+}
+
+impl std::fmt::Display for Token {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{:032x}", self.session, u128::from_be_bytes(self.password))
+    }
+}
+
+/// The authenticated client of a request.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) authority: Vec<AclId>,
+    /// The session whose token the request carries, or [`SessionId::NONE`] if it has none.
+    pub(crate) session: SessionId,
+    pub(crate) idempotency_key: Option<String>,
+    pub(crate) login: Login,
+}
+
+impl Caller {
+    /// Authenticates the client of a request.
+    ///
+    /// While authentication is optional, unknown tokens are ignored, because clients that migrate
+    /// from another registry still send its tokens. Fails if the client must authenticate and has
+    /// not, or if this node cannot verify the credentials.
+    pub(crate) async fn log_in(
+        node: &Node,
+        peer: Option<&Peer>,
+        credentials: Option<Credentials>,
+    ) -> Result<Caller, ServiceError> {
+        let is_open = !node.local().access().are_logins_required();
+        let credentials = credentials.filter(|credentials| match credentials {
+            Credentials::Token(token) => !is_open || node.access().user_of_token(token).is_some(),
+            Credentials::Password(_) => true,
+        });
+
+        Caller::log_in_strictly(node, peer, credentials).await
+    }
+
+    /// Like `authenticate`, but always rejects an unknown token. This is for protocols whose
+    /// clients have no tokens from another registry.
+    pub(crate) async fn log_in_strictly(
+        node: &Node,
+        peer: Option<&Peer>,
+        credentials: Option<Credentials>,
+    ) -> Result<Caller, ServiceError> {
+        let identified = identify(node, peer, credentials.clone()).await;
+        check_login(node, peer, &identified, None)?;
+        let authority = identified.0?;
+
+        node.access().note_poll(&authority);
+        let login = Login::new(node, &authority, credentials.as_ref());
+        Ok(Caller { login, ..Caller::of(authority) })
+    }
+
+    /// Creates a caller with the given identities and no session.
+    pub(crate) fn of(authority: Vec<AclId>) -> Caller {
+        Caller {
+            authority,
+            session: SessionId::NONE,
+            idempotency_key: None,
+            login: Login::default(),
+        }
+    }
+
+    /// Checks that the client may read or subscribe to a service, which need not exist yet. A
+    /// denial is recorded in the audit log.
+    pub(crate) fn admit(
+        &self,
+        node: &Node,
+        (namespace, service): (&str, &str),
+        right: Right,
+    ) -> Result<(), ServiceError> {
+        let selection = Selection::of(namespace, service);
+        view::admit_follower(node, self, &node.local(), &selection, right)
+    }
+
+    /// Returns the client network that the caller counts against for per-address limits.
+    pub(crate) fn site(&self) -> ClientNetwork {
+        ClientNetwork::named(address_of(&self.authority))
+    }
+
+    /// Returns the request's session. Fails if it has none.
+    pub(crate) fn need_session(&self) -> Result<SessionId, ServiceError> {
+        if self.session.is_none() {
+            return Err(ServiceError::bad_arguments(
+                "this request needs a session: open one with POST /v1/sessions, and send its token as Roost-Session",
+            ));
+        }
+        Ok(self.session)
+    }
+
+    /// Returns the same client for a follow-up request, without the idempotency key.
+    pub(crate) fn again(&self) -> Caller {
+        Caller { session: self.session, ..Caller::of(self.authority.clone()) }
+    }
+
+    /// Returns a caller with superuser rights, for a change that the registry makes on this
+    /// caller's behalf after checking its permissions.
+    pub(crate) fn on_behalf(&self) -> Caller {
+        let mut registry = self.again();
+        registry.authority.push(superuser());
+        registry
+    }
+
+    /// Attaches the `reason` for the request, for the audit log. Fails if it is too long.
+    pub(crate) fn saying(mut self, reason: Option<&str>) -> Result<Caller, ServiceError> {
+        let reason = reason.unwrap_or_default();
+        if reason.len() > REASON_BYTES_MAX {
+            let message = format!("reason has {} bytes: at most {REASON_BYTES_MAX}", reason.len());
+            return Err(ServiceError::bad_arguments(message));
+        }
+
+        if !reason.trim().is_empty() {
+            self.authority.push(because(reason));
+        }
+        Ok(self)
+    }
+
+    /// Returns the number that determines the wave in which the caller is notified. It is a hash of
+    /// the session or address, so that it stays the same after a reconnect.
+    pub(crate) fn turn(&self) -> u64 {
+        match self.session.is_none() {
+            true => turn_of(address_of(&self.authority).as_bytes()),
+            false => turn_of(&self.session.0.to_le_bytes()),
+        }
+    }
+
+    /// Builds the request for the zero-based `attempt` at one of the client's writes.
+    ///
+    /// Each attempt has its own idempotency key, because reusing the first key would only return
+    /// the first attempt's rejection. If the client repeats its request, it goes through the same
+    /// keys and gets the same response.
+    pub(crate) fn request(&self, attempt: usize, op: Op) -> Txn {
+        let key = self.idempotency_key.as_ref();
+        Txn {
+            idempotency_key: key.map(|key| match attempt {
+                0 => key.clone(),
+                _ => format!("{key}{ATTEMPT_MARK}{attempt}"),
+            }),
+            ..Txn::new(self.session, self.authority.clone(), op)
+        }
+    }
+}
+
+/// Separates a client's idempotency key from the attempt number. A header cannot contain this
+/// character, so a client's key can never collide with a later attempt of another key.
+const ATTEMPT_MARK: char = '\u{1}';
+/// The bytes reserved for the separator and the attempt number.
+const ATTEMPT_SUFFIX_BYTES: usize = 2;
+
+/// Validates a client's idempotency key. Fails if it is empty or too long. `field` is the name to
+/// use in the error.
+pub(crate) fn checked_key(key: &str, field: &str) -> Result<String, ServiceError> {
+    let max = IDEMPOTENCY_KEY_BYTES_MAX - ATTEMPT_SUFFIX_BYTES;
+    if key.is_empty() || key.len() > max {
+        return Err(ServiceError::bad_arguments(format!(
+            "{field} has {} bytes: it must have 1 to {max}",
+            key.len()
+        )));
+    }
+    Ok(key.to_owned())
+}
+
+/// Verifies the caller's session token, records a heartbeat, and returns the session. `field` is
+/// the name to use in errors.
+pub(crate) async fn prove(node: &Node, text: &str, field: &str) -> Result<SessionId, ServiceError> {
+    let session = verify(node, text, field).await?;
+    let session = session.map_err(|zxid| ServiceError::code(Code::SessionExpired).at(zxid))?;
+
+    // These clients do not report the last zxid that they have seen.
+    if node.sessions().end_unless_current(session, None).await? {
+        return Err(ServiceError::code(Code::SessionExpired).at(node.local().zxid()));
+    }
+
+    node.sessions().touch(session);
+    Ok(session)
+}
+
+/// Verifies a session token and returns its session. If the session has ended, the inner error is
+/// the zxid of a state without it.
+///
+/// If this node does not know the session, another node may have just opened it, which only a
+/// linearizable read can rule out.
+pub(crate) async fn verify(
+    node: &Node,
+    text: &str,
+    field: &str,
+) -> Result<Result<SessionId, Zxid>, ServiceError> {
+    let invalid = || {
+        ServiceError::because(
+            Code::AuthFailed,
+            format!("{field} is not a valid token of a session"),
+        )
+    };
+    let token = Token::parse(text).ok_or_else(invalid)?;
+
+    let mut tree = node.local();
+    if tree.session(token.session).is_none() {
+        tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
+    }
+    let Some(session) = tree.session(token.session) else { return Ok(Err(tree.zxid())) };
+
+    if !bool::from(session.password()[..].ct_eq(&token.password[..])) {
+        // A backup may omit session passwords. From the client's point of view, such a restored
+        // session has ended.
+        return if session.awaited_since().is_some() {
+            Ok(Err(tree.zxid()))
+        } else {
+            Err(invalid())
+        };
+    }
+    Ok(Ok(token.session))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_round_trips_and_malformed_tokens_are_rejected() {
+        let token = Token { session: SessionId(0x0100_0000_0000_00ab), password: [0xf0; 16] };
+        let text = token.to_string();
+        assert_eq!(text, format!("0x01000000000000ab.{}", "f0".repeat(16)));
+        assert_eq!(Token::parse(&text), Some(token));
+
+        let password = "f0".repeat(16);
+        for bad in [
+            String::new(),
+            "0x01000000000000ab".to_owned(),
+            format!("0x1.{password}"),
+            format!("01000000000000ab.{password}"),
+            format!("0x+1000000000000ab.{password}"),
+            format!("0x01000000000000ab.+{}", &password[1..]),
+            format!("0x01000000000000ab.{password}0"),
+        ] {
+            assert_eq!(Token::parse(&bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn idempotency_key_reserves_space_for_the_attempt_number() {
+        let max = IDEMPOTENCY_KEY_BYTES_MAX - ATTEMPT_SUFFIX_BYTES;
+        assert!(checked_key(&"k".repeat(max), "the key").is_ok());
+        for bad in [String::new(), "k".repeat(max + 1)] {
+            assert!(checked_key(&bad, "the key").unwrap_err().is(Code::BadArguments));
+        }
+    }
+}

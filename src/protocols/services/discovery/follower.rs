@@ -1,0 +1,496 @@
+//! Lets a protocol's clients wait for changes: a client subscribes to topics, and learns which of
+//! them may have changed.
+//!
+//! `Subscriber` reports every change that could affect a topic, and leaves it to the protocol to
+//! work out whether its response differs. `ServiceSubscriber` only reports services whose state has
+//! actually changed.
+//!
+//! This is not the only way to wait for changes. The stream behind `POST /v1/watch` manages its own
+//! [`Subscription`] on the node.
+
+use std::collections::{BTreeSet, HashMap};
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+use roost_cluster::node::{Delivery, Node, Subscription, WatchList};
+use roost_core::access::Right;
+use roost_core::policy::{Kind, folder_of};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, ZnodePath, Zxid};
+use roost_core::watch::{Filter, Message, WatchKind, Watched};
+
+use super::selection::Selection;
+use super::view::{self, ServiceView};
+use crate::services::{Caller, ServiceError};
+
+/// Returns the watch on the layout policies. Every service subscription needs it, because layouts
+/// determine which service an instance belongs to.
+pub(crate) fn layouts() -> Watched {
+    let path = ZnodePath::parse(&folder_of(Kind::Layout)).expect("it is a path");
+    Filter { path, kind: WatchKind::ChildrenData }.into()
+}
+
+/// Returns a watch on the data of the znode at `path`.
+fn data(path: &ZnodePath) -> Watched {
+    Filter { path: path.clone(), kind: WatchKind::Data }.into()
+}
+
+/// The result of waiting for changes.
+pub(crate) struct Update<T> {
+    /// The node's state at the time of the update.
+    pub(crate) tree: Arc<Tree>,
+    /// The topics that may have changed in `tree`. If empty, nothing has changed up to `upto`.
+    pub(crate) topics: BTreeSet<T>,
+    pub(crate) upto: Zxid,
+}
+
+/// A client that subscribes to topics.
+///
+/// Changes are coalesced, so the client only sees the latest state. Drains wait until the client
+/// has been notified, `notify` policies can delay it, and operators see it among a service's
+/// subscribers.
+///
+/// Clones share their state, so one task can add topics while another waits for changes.
+pub(crate) struct Follower<T>(Arc<Inner<T>>);
+
+struct Inner<T> {
+    node: Node,
+    caller: Caller,
+    /// The minimum interval between updates. Changes in quick succession are reported together.
+    pause: Duration,
+    state: Mutex<State<T>>,
+    /// Notified when the subscription has been created or a topic has become due.
+    changed: Notify,
+    /// The state of the task that waits for changes.
+    waiting: tokio::sync::Mutex<Waiting>,
+}
+
+struct Waiting {
+    /// `None` until the first topic is added.
+    subscription: Option<Subscription>,
+
+    /// No changes are taken from the subscription before this time.
+    quiet_until: Instant,
+}
+
+/// What is being watched for one topic.
+struct TopicWatches {
+    /// The namespace and name, if the topic is a single service. They are needed to recompute
+    /// `watched`, which can change over time.
+    service: Option<[String; 2]>,
+    watched: Vec<Watched>,
+}
+
+struct State<T> {
+    followed: HashMap<T, TopicWatches>,
+    /// The reverse index, from each watch to the topics that need it.
+    by_watched: HashMap<Watched, BTreeSet<T>>,
+    /// The topics to report even if nothing has changed.
+    due: BTreeSet<T>,
+    /// The handle for changing the subscription's watches. `None` until the first topic is added.
+    list: Option<WatchList>,
+    /// A newly created subscription that the waiting task has not taken over yet.
+    begun: Option<Subscription>,
+}
+
+impl<T> Clone for Follower<T> {
+    fn clone(&self) -> Follower<T> {
+        Follower(self.0.clone())
+    }
+}
+
+impl<T: Ord + Hash + Clone> Follower<T> {
+    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> Follower<T> {
+        let state = State {
+            followed: HashMap::new(),
+            by_watched: HashMap::new(),
+            due: BTreeSet::new(),
+            list: None,
+            begun: None,
+        };
+        let waiter = Waiting { subscription: None, quiet_until: Instant::now() };
+
+        Follower(Arc::new(Inner {
+            node: node.clone(),
+            caller,
+            pause: min_interval,
+            state: Mutex::new(state),
+            changed: Notify::new(),
+            waiting: tokio::sync::Mutex::new(waiter),
+        }))
+    }
+
+    /// Subscribes `topic` to future changes of the service `name`, which need not exist yet, or to
+    /// all services of `namespace` if `name` is `None`.
+    ///
+    /// Read the current state after this call, so that no change is missed. Permissions are not
+    /// checked. Fails if the client or the node has reached its watch limit.
+    pub(crate) fn follow(
+        &self,
+        topic: T,
+        namespace: &str,
+        name: Option<&str>,
+    ) -> Result<(), ServiceError> {
+        let Some(name) = name else {
+            return self.begin(topic, None, vec![Watched::Services(Arc::from(namespace))]);
+        };
+
+        let watched = Selection::of(namespace, name).resolved(&self.0.node.local()).watched();
+        self.begin(topic, Some([namespace, name].map(str::to_owned)), watched)
+    }
+
+    /// Like `subscribe`, but for the data of the znode at `path`.
+    pub(crate) fn follow_data(&self, topic: T, path: &ZnodePath) -> Result<(), ServiceError> {
+        self.begin(topic, None, vec![data(path)])
+    }
+
+    /// Adds `topic` with its watches. Does nothing if the topic already exists.
+    fn begin(
+        &self,
+        topic: T,
+        service: Option<[String; 2]>,
+        watched: Vec<Watched>,
+    ) -> Result<(), ServiceError> {
+        let mut state = self.0.state.lock();
+        if state.followed.contains_key(&topic) {
+            return Ok(());
+        }
+
+        state.followed.insert(topic.clone(), TopicWatches { service, watched: Vec::new() });
+        let result = self.watch(&mut state, &topic, watched);
+        if result.is_err() {
+            state.forget(&topic);
+        }
+        result
+    }
+
+    /// Includes `topic` in the next update, which is then returned without waiting for a change.
+    pub(crate) fn report(&self, topic: T) {
+        self.0.state.lock().due.insert(topic);
+        self.0.changed.notify_one();
+    }
+
+    pub(crate) fn forget(&self, topic: &T) {
+        self.0.state.lock().forget(topic);
+    }
+
+    /// Replaces the watches of `topic` with `watched`.
+    fn watch(
+        &self,
+        state: &mut State<T>,
+        topic: &T,
+        watched: Vec<Watched>,
+    ) -> Result<(), ServiceError> {
+        let Some(entry) = state.followed.get_mut(topic) else { return Ok(()) };
+        let mut unused = std::mem::replace(&mut entry.watched, watched.clone());
+        unused.retain(|watch| !watched.contains(watch));
+        for watch in &watched {
+            state.by_watched.entry(watch.clone()).or_default().insert(topic.clone());
+        }
+
+        match &state.list {
+            Some(list) => list.add(watched)?,
+            None => {
+                // This is the first topic, so create the subscription and hand it to the waiting
+                // task.
+                let Inner { node, caller, changed, .. } = &*self.0;
+                let all: Vec<Watched> = watched.into_iter().chain([layouts()]).collect();
+                let subscription = node.subscribe_to_later(all, caller.turn())?;
+                let subscription = subscription.of(&caller.authority)?;
+
+                state.list = Some(subscription.list());
+                state.begun = Some(subscription);
+                changed.notify_one();
+            }
+        }
+
+        state.unwatch(topic, &unused);
+        Ok(())
+    }
+
+    /// Recomputes the watches of `topics` from `tree`, because the set of Dubbo applications that
+    /// provide a service may have changed.
+    fn renew(&self, topics: &BTreeSet<T>, tree: &Tree) -> Result<(), ServiceError> {
+        let mut state = self.0.state.lock();
+        for topic in topics {
+            let Some(entry) = state.followed.get(topic) else { continue };
+            let Some([namespace, name]) = &entry.service else { continue };
+
+            let watched = Selection::of(namespace, name).resolved(tree).watched();
+            if watched != entry.watched {
+                self.watch(&mut state, topic, watched)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits up to `wait` for a change. Without any topics, it waits until one is added.
+    ///
+    /// Returns `None` when the node stops. Fails if the client or the node has reached its watch
+    /// limit. This method is cancel safe.
+    pub(crate) async fn next(&self, wait: Duration) -> Option<Result<Update<T>, ServiceError>> {
+        let Inner { node, pause: min_interval, state, changed, waiting, .. } = &*self.0;
+        let deadline = Instant::now() + wait;
+        let Waiting { subscription, quiet_until } = &mut *waiting.lock().await;
+
+        loop {
+            let mut topics = std::mem::take(&mut state.lock().due);
+            if topics.is_empty() {
+                if subscription.is_none() {
+                    *subscription = state.lock().begun.take();
+                }
+
+                let not_before = *quiet_until;
+                let delivery = async {
+                    let Some(subscription) = subscription.as_mut() else {
+                        return std::future::pending().await;
+                    };
+                    sleep_until(not_before.min(deadline)).await;
+                    subscription.next(deadline.saturating_duration_since(Instant::now())).await
+                };
+
+                topics = tokio::select! {
+                    biased;
+                    () = changed.notified() => continue,
+                    delivery = delivery => match delivery? {
+                        Delivery::Idle { upto } => {
+                            return Some(Ok(Update { tree: node.local(), topics, upto }));
+                        }
+                        Delivery::Snapshot { .. } => state.lock().followed.keys().cloned().collect(),
+                        Delivery::Messages { messages, .. } => state.lock().touched(&messages),
+                    },
+                };
+
+                if topics.is_empty() {
+                    continue;
+                }
+                *quiet_until = Instant::now() + *min_interval;
+            }
+
+            if let Err(err) = self.renew(&topics, &node.local()) {
+                return Some(Err(err));
+            }
+
+            let tree = node.local();
+            let upto = tree.zxid();
+            return Some(Ok(Update { tree, topics, upto }));
+        }
+    }
+}
+
+impl<T: Ord + Hash + Clone> State<T> {
+    fn forget(&mut self, topic: &T) {
+        self.due.remove(topic);
+        if let Some(entry) = self.followed.remove(topic) {
+            self.unwatch(topic, &entry.watched);
+        }
+    }
+
+    /// Releases `watched` for `topic`, and removes the watches that no other topic needs.
+    fn unwatch(&mut self, topic: &T, watched: &[Watched]) {
+        let mut unused = Vec::new();
+        for watch in watched {
+            let Some(topics) = self.by_watched.get_mut(watch) else { continue };
+            topics.remove(topic);
+            if topics.is_empty() {
+                self.by_watched.remove(watch);
+                unused.push(watch.clone());
+            }
+        }
+
+        if let Some(list) = &self.list {
+            list.remove(&unused);
+        }
+    }
+
+    /// Returns the topics that `messages` may affect.
+    fn touched(&self, messages: &[Message]) -> BTreeSet<T> {
+        let mut affected = BTreeSet::new();
+        for message in messages {
+            for (index, event) in message.events() {
+                let service_watches = message.change.concerned(index).map(|concerned| {
+                    let namespace = &concerned.service.namespace;
+                    let services = Watched::Services(namespace.clone());
+                    [Watched::Service(concerned.service.clone()), services]
+                });
+                let watched = service_watches.into_iter().flatten();
+                let watched = watched.chain([data(&event.path)]);
+
+                let topics = watched.filter_map(|watch| self.by_watched.get(&watch));
+                let topics: Vec<&BTreeSet<T>> = topics.collect();
+                if topics.is_empty() {
+                    // No topic watches this znode, so it is a layout policy, which can affect every
+                    // topic.
+                    return self.followed.keys().cloned().collect();
+                }
+                affected.extend(topics.into_iter().flatten().cloned());
+            }
+        }
+        affected
+    }
+}
+
+/// A client that subscribes to services, and tracks the last state of each that it has been given.
+pub(crate) struct ServiceFollower {
+    follower: Follower<Arc<Selection>>,
+
+    /// The last reported state of each service, or `None` if it has not been reported yet.
+    known: HashMap<Arc<Selection>, Option<Revision>>,
+}
+
+/// The revision and checksum of a service's instance list, or `None` if the client is no longer
+/// allowed to subscribe to it.
+type Revision = Option<(Zxid, u64)>;
+
+impl ServiceFollower {
+    pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> ServiceFollower {
+        ServiceFollower {
+            follower: Follower::new(node, caller, min_interval),
+            known: HashMap::new(),
+        }
+    }
+
+    /// Subscribes to a service, which need not exist yet.
+    ///
+    /// Fails if the client may not subscribe to it, if the selected layout does not exist, or if
+    /// the client or the node has reached its watch limit.
+    pub(crate) fn add(&mut self, selection: Selection) -> Result<(), ServiceError> {
+        if self.known.contains_key(&selection) {
+            return Ok(());
+        }
+
+        let Inner { node, caller, .. } = &*self.follower.0;
+        let tree = node.local();
+        selection.check_layout(&tree)?;
+        view::admit_follower(node, caller, &tree, &selection, Right::Follow)?;
+        if let Err(err) = ServiceView::of(&tree, &caller.authority, selection.clone())
+            && !err.is(Code::NoNode)
+        {
+            return Err(err);
+        }
+
+        // Reject a name that is not valid in any layout, because it can never have instances.
+        tree.layouts().instance_lists(&selection.namespace, &selection.service)?;
+
+        let selection = Arc::new(selection);
+        let Selection { namespace, service, .. } = &*selection;
+        self.follower.follow(selection.clone(), namespace, Some(service))?;
+        self.follower.report(selection.clone());
+        self.known.insert(selection, None);
+        Ok(())
+    }
+
+    /// Like `Subscriber::next`, but only reports services whose state differs from the last
+    /// reported one. The first update for a service reports its current state.
+    pub(crate) async fn next(
+        &mut self,
+        wait: Duration,
+    ) -> Option<Result<Update<Arc<Selection>>, ServiceError>> {
+        let deadline = Instant::now() + wait;
+        loop {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let mut update = match self.follower.next(remaining).await? {
+                Ok(update) if !update.topics.is_empty() => update,
+                other => return Some(other),
+            };
+
+            update.topics.retain(|selection| self.has_changed(&update.tree, selection));
+            if !update.topics.is_empty() {
+                return Some(Ok(update));
+            }
+        }
+    }
+
+    pub(crate) fn authority(&self) -> &[AclId] {
+        &self.follower.0.caller.authority
+    }
+
+    /// Returns the view of a service in `tree`, or `None` if it does not exist. Fails if the client
+    /// may not subscribe to it.
+    pub(crate) fn view<'a>(
+        &'a self,
+        tree: &'a Tree,
+        selection: &Selection,
+    ) -> Result<Option<ServiceView<'a>>, ServiceError> {
+        match ServiceView::followed(tree, self.authority(), selection.clone()) {
+            Err(err) if err.is(Code::NoNode) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Records the state of a service in `tree`, and returns whether it differs from the previous
+    /// one.
+    fn has_changed(&mut self, tree: &Tree, selection: &Arc<Selection>) -> bool {
+        let state = self.view(tree, selection).ok();
+        let state = state.map(|view| view.map_or((Zxid(0), 0), |view| view.state(false)));
+        let known = self.known.get_mut(selection);
+        known.is_some_and(|known| known.replace(state) != Some(state))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom;
+    use rand::{Rng, SeedableRng};
+
+    use roost_cluster::node::testing::path;
+    use roost_core::types::{Data, Op, SessionId};
+
+    use super::*;
+    use crate::services::discovery::index::tests::PLACES;
+
+    const SERVICES: [&str; 4] = ["web", "Web", "shop", "idle"];
+
+    /// Formats the instances of a service as clients see them.
+    fn shown(tree: &Tree, service: &str) -> String {
+        let view = ServiceView::of(tree, &[], Selection::of("", service));
+        let all = view.iter().flat_map(|view| view.instances().all);
+        all.map(|(entry, _)| {
+            format!("{:?} {:?} {:?}", entry.instance, entry.stat.czxid, entry.health)
+        })
+        .collect()
+    }
+
+    #[tokio::test]
+    async fn subscriber_is_told_of_every_change_to_its_services() {
+        let node = Node::in_memory().await;
+        let subscriber = Follower::new(&node, Caller::of(Vec::new()), Duration::ZERO);
+        for name in SERVICES {
+            subscriber.follow(name, "", Some(name)).unwrap();
+        }
+
+        let mut rng = StdRng::seed_from_u64(3);
+        for step in 0..400 {
+            let (place, data) = PLACES.choose(&mut rng).unwrap();
+            let (target, before) = (path(place), node.local());
+            let op = match before.get(place).map(|znode| znode.stat().czxid) {
+                None => Op::Multi(before.put_ops(&target, Data::new(data.as_bytes()))),
+                Some(czxid) if rng.random_bool(0.3) => {
+                    Op::SetHealth { path: target, czxid, works: rng.random(), term: 1 }
+                }
+                Some(_) => Op::Delete { path: target, version: None },
+            };
+            node.done(SessionId::NONE, op).await;
+
+            let tree = node.local();
+            let reported = subscriber.next(Duration::ZERO).await.unwrap().unwrap().topics;
+            for name in SERVICES {
+                let is_same = shown(&before, name) == shown(&tree, name);
+                assert!(is_same || reported.contains(name), "step {step}: {name} by {place}");
+            }
+        }
+
+        for name in SERVICES {
+            subscriber.forget(&name);
+        }
+        let list = path("/services/web/providers");
+        assert!(node.watching().followers(&list).await.all.is_empty());
+        node.stop().await;
+    }
+}

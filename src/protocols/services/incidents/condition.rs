@@ -1,0 +1,383 @@
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use roost_cluster::node::{Departure, Happened, Node};
+use roost_core::api::{Cause, Condition, EffectReason};
+use roost_core::identity::permits;
+use roost_core::registry::{Absence, Finding, Health, health_note};
+use roost_core::traffic::SUSPECTS;
+use roost_core::tree::{Lists, Tree};
+use roost_core::types::{AclId, Code, Data, Perms, SessionId, ZnodePath};
+
+use super::overview::{OverviewCache, OverviewReader, ServiceOverview};
+use crate::services::discovery::view;
+
+/// A service and its condition.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ServiceCondition<'a> {
+    pub(crate) namespace: Cow<'a, str>,
+    pub(crate) name: Cow<'a, str>,
+    /// The path of one of the service's former lists, if all of them have been deleted.
+    gone: Option<ZnodePath>,
+    pub(crate) condition: Condition,
+    pub(crate) providers: u64,
+    pub(crate) consumers: u64,
+    pub(crate) layouts: BTreeSet<&'a str>,
+    /// The number of unresponsive instances that are held by removal protection.
+    pub(crate) suspect: u64,
+    pub(crate) unhealthy: u64,
+    /// The number of instances that have expired and not come back, or whose providers are dead.
+    pub(crate) lost: u64,
+    /// When the last of the lost instances stopped responding, in ms since the Unix epoch.
+    pub(crate) lost_at_ms: Option<u64>,
+    /// The number of instances that operators have removed and that have not come back.
+    pub(crate) removed: u64,
+    /// When the service entered its current condition, in ms since the Unix epoch. Only set if it
+    /// has a problem.
+    pub(crate) since_ms: Option<u64>,
+    /// When the most recent problem started.
+    latest_ms: Option<u64>,
+    /// A summary of the instances, or `None` if the client may not read all of the service.
+    pub(crate) glance: Option<Arc<ServiceOverview>>,
+}
+
+impl ServiceCondition<'_> {
+    /// Returns whether a client can see one of the service's lists, including a deleted one.
+    pub(super) fn is_found(&self, tree: &Tree, authority: &[AclId]) -> bool {
+        let mut lists = tree.services().lists(&self.namespace, &self.name).iter().chain(&self.gone);
+        lists.any(|list| tree.is_found(list, authority))
+    }
+
+    /// Returns the number of instances that report themselves as out of service.
+    pub(crate) fn failed(&self) -> u64 {
+        self.glance.as_ref().map_or(0, |overview| overview.failed)
+    }
+
+    pub(crate) fn problems(&self) -> u64 {
+        self.lost + self.suspect + self.unhealthy + self.failed()
+    }
+
+    /// Returns whether the service is in use. Services without instances or consumers would only
+    /// clutter the lists.
+    pub(crate) fn is_used(&self) -> bool {
+        self.condition != Condition::Empty || self.consumers > 0
+    }
+
+    /// Returns whether the service has instances, but none of them receives traffic.
+    pub(super) fn is_unserved(&self) -> bool {
+        self.glance.as_ref().is_some_and(|overview| !overview.is_served && overview.readable() > 0)
+    }
+
+    /// Returns whether the service has instances, but none that both receives traffic and is
+    /// healthy.
+    fn is_dark(&self) -> bool {
+        match &self.glance {
+            Some(overview) => {
+                overview.instances.up == 0 && !overview.is_starting && overview.readable() > 0
+            }
+            None => self.providers > 0 && self.suspect + self.unhealthy >= self.providers,
+        }
+    }
+
+    /// Derives `condition` and `since_ms` from the counts.
+    fn judge(&mut self) {
+        self.condition = match self.providers {
+            0 if self.lost + self.removed == 0 => Condition::Empty,
+            0 => Condition::Down,
+            _ if self.is_dark() => Condition::Down,
+            _ if self.problems() > 0 => Condition::Degraded,
+            _ => Condition::Ok,
+        };
+
+        let changed_ms = self.glance.as_ref().map(|overview| overview.changed_ms);
+        self.since_ms = match self.condition {
+            Condition::Down if self.is_unserved() => changed_ms,
+            // The service was working until its last instance developed a problem.
+            Condition::Down => self.latest_ms.or(changed_ms),
+            Condition::Degraded => self.since_ms.or(changed_ms),
+            _ => None,
+        };
+    }
+}
+
+/// A problem with one instance.
+#[derive(Clone, Debug)]
+pub(super) struct InstanceProblem {
+    pub(super) cause: Cause,
+    /// When the problem started, in ms since the Unix epoch.
+    pub(super) at_ms: u64,
+
+    /// The index of the service in `Fleet::services`.
+    pub(super) service: usize,
+    pub(super) path: ZnodePath,
+    pub(super) session: SessionId,
+    pub(super) data: Option<Data>,
+
+    /// Whether consumers still see the instance.
+    pub(super) is_registered: bool,
+    /// Whether the instance's ACL allows the client to read it.
+    pub(super) is_permitted: bool,
+    pub(super) because: EffectReason,
+    /// The zxid at which a client removed the instance.
+    pub(super) removed_at: Option<u64>,
+}
+
+/// The condition of all services that a client may see, at one zxid.
+pub(crate) struct Fleet<'a> {
+    pub(crate) tree: &'a Tree,
+    pub(crate) authority: &'a [AclId],
+    /// Sorted by namespace and name, followed by the services that no longer have any znodes.
+    pub(crate) services: Vec<ServiceCondition<'a>>,
+    pub(super) troubles: Vec<InstanceProblem>,
+}
+
+impl<'a> Fleet<'a> {
+    /// Evaluates all services. Runs in O(services + problems + instances of changed services).
+    pub(crate) fn of(
+        node: &Node,
+        tree: &'a Tree,
+        authority: &'a [AclId],
+        overviews: &OverviewCache,
+    ) -> Fleet<'a> {
+        Fleet::among(&node.monitoring().departures(), tree, authority, overviews, None)
+    }
+
+    /// Evaluates the services in `subset`, given as a namespace and names, or all services if it is
+    /// `None`. Runs in O(those services + problems + instances of changed services).
+    pub(crate) fn among(
+        departures: &[Arc<Departure>],
+        tree: &'a Tree,
+        authority: &'a [AclId],
+        overviews: &OverviewCache,
+        subset: Option<(&'a str, &[&'a str])>,
+    ) -> Fleet<'a> {
+        let mut fleet = Fleet { tree, authority, services: Vec::new(), troubles: Vec::new() };
+        let reader = OverviewReader::new(overviews, tree, authority);
+        let mut lists = BTreeMap::new();
+
+        match subset {
+            None => {
+                for (namespace, name, service_lists) in tree.services().all_after(None) {
+                    fleet.add_service((namespace, name), service_lists, &reader, &mut lists);
+                }
+            }
+            Some((namespace, names)) => {
+                for name in names {
+                    let service_lists = tree.services().lists(namespace, name);
+                    fleet.add_service((namespace, *name), service_lists, &reader, &mut lists);
+                }
+            }
+        }
+
+        fleet.add_departures(departures, &mut lists, subset.is_none());
+        fleet.add_registered(&lists);
+
+        // Add up the problems of each service.
+        for InstanceProblem { cause, at_ms, service, is_registered, .. } in &fleet.troubles {
+            let service = &mut fleet.services[*service];
+            match cause {
+                Cause::Silent if *is_registered => service.suspect += 1,
+                Cause::Died | Cause::Silent => {
+                    service.lost += 1;
+                    service.lost_at_ms = service.lost_at_ms.max(Some(*at_ms));
+                }
+                Cause::Unhealthy => service.unhealthy += 1,
+                Cause::Removed => {
+                    service.removed += 1;
+                    // Operators also remove instances that are no longer needed, so this is only a
+                    // problem if none are left.
+                    if service.providers > 0 {
+                        continue;
+                    }
+                }
+                // The instance is unserved, or deregistered on purpose.
+                _ => continue,
+            }
+            service.since_ms = Some(service.since_ms.map_or(*at_ms, |since| since.min(*at_ms)));
+            service.latest_ms = service.latest_ms.max(Some(*at_ms));
+        }
+
+        for service in &mut fleet.services {
+            service.judge();
+        }
+        fleet
+    }
+
+    /// Adds a service if the client may see it, and maps each of its readable instance lists to the
+    /// service's index in `lists`.
+    fn add_service(
+        &mut self,
+        (namespace, name): (&'a str, &'a str),
+        service_lists: Lists<'a>,
+        reader: &OverviewReader<'_>,
+        lists: &mut BTreeMap<Cow<'a, str>, usize>,
+    ) {
+        let (tree, authority) = (self.tree, self.authority);
+        if !view::is_service(tree, service_lists) || !view::is_shown(tree, authority, service_lists)
+        {
+            return;
+        }
+
+        let (providers, consumers, layouts) =
+            view::counts_of(tree, authority, (namespace, name), service_lists);
+
+        // Ignore the instances in lists that the client may not read.
+        let counted = service_lists.iter().filter(|list| {
+            let kind = tree.layouts().list_at(list.as_str());
+            kind.is_some_and(|kind| kind.category.is_instances())
+                && tree.readable(list.as_str(), authority).is_ok()
+        });
+        lists.extend(counted.map(|list| (Cow::from(list.as_str()), self.services.len())));
+
+        self.services.push(ServiceCondition {
+            namespace: Cow::from(namespace),
+            name: Cow::from(name),
+            providers: providers as u64,
+            consumers: consumers as u64,
+            layouts,
+            glance: if providers > 0 { reader.at(namespace, name) } else { None },
+            ..ServiceCondition::default()
+        });
+    }
+
+    /// Adds the problems of instances that are no longer registered. If `has_all` is set, this
+    /// includes services whose znodes have been deleted as well.
+    fn add_departures(
+        &mut self,
+        departures: &[Arc<Departure>],
+        lists: &mut BTreeMap<Cow<'a, str>, usize>,
+        has_all: bool,
+    ) {
+        let existing_count = self.services.len();
+        for departure in departures {
+            let cause = match departure.what {
+                Happened::Expired if departure.has_died => Cause::Died,
+                Happened::Expired => Cause::Silent,
+                Happened::Removed => Cause::Removed,
+                // To the clients that are still subscribed to the service, it makes no difference
+                // who removed the instance.
+                _ if departure.is_missed => Cause::Removed,
+                _ => Cause::Left,
+            };
+
+            let list = departure.path.parent_str().unwrap_or_default();
+            let service = match lists.get(list) {
+                Some(service) => *service,
+                None if cause == Cause::Left || !has_all => continue,
+                None => {
+                    let Some(deleted) = self.vanished(&departure.path) else { continue };
+                    let is_same = |other: &ServiceCondition<'_>| {
+                        (&other.namespace, &other.name) == (&deleted.namespace, &deleted.name)
+                    };
+                    let known = self.services[existing_count..].iter().position(is_same);
+                    let service =
+                        known.map_or(self.services.len(), |offset| existing_count + offset);
+                    if known.is_none() {
+                        self.services.push(deleted);
+                    }
+                    lists.insert(Cow::from(list.to_owned()), service);
+                    service
+                }
+            };
+
+            let Departure { zxid, at_ms, path, session, data, acl, by, reason, .. } = &**departure;
+            // Only removals keep their author and reason, because incidents are grouped by them.
+            // Instances that ended together for the same cause can have different credentials, and
+            // the registry can record different reasons for their expiry.
+            let [set_by, reason] =
+                [by, reason].map(|value| value.clone().filter(|_| cause == Cause::Removed));
+            self.troubles.push(InstanceProblem {
+                cause,
+                at_ms: *at_ms,
+                service,
+                path: path.clone(),
+                session: *session,
+                data: data.clone(),
+                is_registered: false,
+                is_permitted: permits(acl, self.authority, Perms::READ),
+                because: EffectReason { set_by, reason, ..EffectReason::default() },
+                removed_at: (cause == Cause::Removed).then_some(*zxid),
+            });
+        }
+    }
+
+    /// Creates the entry for the service of a missing instance whose list has been deleted. Returns
+    /// `None` if the service still has a list, or if the client could not have seen it.
+    fn vanished(&self, path: &ZnodePath) -> Option<ServiceCondition<'a>> {
+        let list = path.parent()?;
+        let is_gone = self.tree.readable(list.as_str(), self.authority).err() == Some(Code::NoNode);
+        let place = self.tree.layouts().list_at(list.as_str())?;
+        let (namespace, name) =
+            (Cow::from(place.namespace.to_owned()), Cow::from(place.service.into_owned()));
+
+        // The service may still have another list.
+        let has_other_list = self.tree.services().lists(&namespace, &name).iter().next().is_some();
+        if !is_gone || has_other_list || !self.tree.is_found(&list, self.authority) {
+            return None;
+        }
+
+        let gone = Some(list.clone());
+        Some(ServiceCondition { namespace, name, gone, ..ServiceCondition::default() })
+    }
+
+    /// Adds the problems of registered instances: held, unhealthy, and finally dead ones. Consumers
+    /// no longer see dead instances, and their registrations end with their sessions.
+    fn add_registered(&mut self, lists: &BTreeMap<Cow<'a, str>, usize>) {
+        let tree = self.tree;
+        for (record, session) in tree.suspects_after(SUSPECTS) {
+            let at_ms = tree.get(record.as_str()).map_or(0, |record| record.stat().ctime_ms);
+            for path in tree.ephemerals(session) {
+                self.add((Cause::Silent, true), at_ms, path, lists);
+            }
+        }
+
+        let read_health = |path: &ZnodePath| {
+            let record = tree.get(health_note(path).ok()?.as_str())?;
+            Some((record.stat().mtime_ms, Finding::read(record.data()?)?.absence))
+        };
+        for (path, _) in tree.unhealthy() {
+            let (at_ms, _) = read_health(&path).unwrap_or_default();
+            self.add((Cause::Unhealthy, true), at_ms, &path, lists);
+        }
+
+        for (path, _) in tree.gone() {
+            let (at_ms, absence) = read_health(&path).unwrap_or_default();
+            let has_died = absence == Some(Absence::Refused);
+            let cause = if has_died { Cause::Died } else { Cause::Silent };
+            self.add((cause, false), at_ms, &path, lists);
+        }
+    }
+
+    /// Adds a problem of the instance at `path`. `is_registered` is whether consumers still see the
+    /// instance.
+    fn add(
+        &mut self,
+        (cause, is_registered): (Cause, bool),
+        at_ms: u64,
+        path: &ZnodePath,
+        lists: &BTreeMap<Cow<'a, str>, usize>,
+    ) {
+        let service = path.parent_str().and_then(|list| lists.get(list));
+        let (Some(service), Some(znode)) = (service, self.tree.get(path.as_str())) else { return };
+
+        let stat = znode.stat();
+        // A dead instance only counts as dead, and not also as held or unhealthy.
+        if is_registered == (self.tree.health(path, stat.czxid).0 == Health::Gone) {
+            return;
+        }
+
+        self.troubles.push(InstanceProblem {
+            cause,
+            at_ms,
+            service: *service,
+            path: path.clone(),
+            session: stat.ephemeral_owner,
+            data: znode.data().cloned(),
+            is_registered,
+            is_permitted: permits(znode.acl(), self.authority, Perms::READ),
+            because: EffectReason::default(),
+            removed_at: None,
+        });
+    }
+}

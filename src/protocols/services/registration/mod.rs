@@ -1,0 +1,17 @@
+//! Registration of instances by their providers.
+//!
+//! | file | task |
+//! |---|---|
+//! | `sessionless` | registers, renews and removes instances for clients that have no session of their own. It manages one session per instance on their behalf |
+//! | `in_session` | registers instances and consumers in the caller's own session, and opens and closes that session |
+
+mod in_session;
+mod sessionless;
+
+pub(crate) use in_session::{
+    AllRegistered, NewRegistration, declared, deregister, end, incarnation_of, not_deregistered,
+    owner_of, provider_path, register_all, register_in_session,
+};
+pub(crate) use sessionless::{
+    change_checks, check_registered, find, register, remove, renew, renewable, report,
+};

@@ -1,0 +1,359 @@
+//! Registration for protocols whose clients have no concept of a session: Consul, Eureka and Nacos.
+//!
+//! Each instance gets a dedicated session, which the protocol keeps alive on the client's behalf.
+//! The session is also resumed after a restore
+//! ([`NodeSessions::resume`](roost_cluster::node::NodeSessions::resume)).
+//!
+//! Every function first checks that the client may register at the path, so a rejected request
+//! changes nothing. Registering again replaces the values that the provider registered, but
+//! preserves check results and operator overrides ([`operate`]).
+
+use roost_cluster::node::{Consistency, Node};
+use roost_core::access::Right;
+use roost_core::api::Registration;
+use roost_core::registry::{
+    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, Protocol, STATUS_DEFAULT,
+};
+use roost_core::tree::Tree;
+use roost_core::types::{Code, Feature, Op, SessionId, ZnodePath, Zxid};
+
+use super::in_session::{
+    NewRegistration, declared, incarnation_of, owner_of, provider_path, register_in_session,
+    set_timeout,
+};
+use crate::services::admin::{Which, end_others};
+use crate::services::{Caller, ServiceError, admin, write};
+
+/// The maximum number of attempts to register when other requests concurrently modify the same
+/// instance.
+const ATTEMPTS: usize = 4;
+
+/// Checks that the caller has the `register` permission on `path`.
+fn permit(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
+    let (authority, path) = (&caller.authority, path.as_str());
+    Ok(node.access().permit_at(SessionId::NONE, authority, path, Right::Register)?)
+}
+
+/// Checks that the caller may register the instance and change its status. If it lacks both
+/// permissions, the error names both.
+///
+/// `is_set` is false when the request only clears the status, which requires just the `register`
+/// permission.
+fn permit_status(
+    node: &Node,
+    caller: &Caller,
+    path: &ZnodePath,
+    is_set: bool,
+) -> Result<(), ServiceError> {
+    let registering = permit(node, caller, path);
+    if registering.is_ok() && !is_set {
+        return Ok(());
+    }
+
+    let (authority, target) = (&caller.authority, path.as_str());
+    let steering = node.access().permit_at(SessionId::NONE, authority, target, Right::Steer);
+    match (registering, steering.map_err(ServiceError::from)) {
+        (Err(register_err), Err(steer_err)) => {
+            Err(register_err.adding(&format!("; {}", steer_err.into_message())))
+        }
+        (registering, steering) => registering.and(steering),
+    }
+}
+
+/// Returns the dedicated session of the registration at `path`, if it was made through `protocol`.
+fn same_owner(tree: &Tree, path: &ZnodePath, protocol: Protocol) -> Option<SessionId> {
+    let owner = tree.own_session(path.as_str())?;
+    let existing = declared(tree, path)?;
+    (Protocol::of(path.name(), &existing.metadata) == protocol).then_some(owner)
+}
+
+/// Registers an instance that expires after `timeout_ms` without a heartbeat, or replaces its
+/// registration, and returns its path. An unchanged registration causes no write.
+pub(crate) async fn register(
+    node: &Node,
+    caller: &Caller,
+    mut registration: Registration,
+    timeout_ms: u32,
+) -> Result<ZnodePath, ServiceError> {
+    let id = registration.id.as_deref().unwrap_or_default();
+    let protocol = Protocol::of(id, &registration.metadata);
+    let checked = CheckedService::of(&registration.metadata);
+    if let Some(checked) = &checked {
+        let declared_status = registration.status.as_deref().unwrap_or(STATUS_DEFAULT);
+        registration.status = Some(node.local().stored_status(checked, declared_status).to_owned());
+    }
+
+    let entry = NewRegistration::of_provider(node, registration).await?;
+    permit(node, caller, &entry.path)?;
+    if let Some(checked) = &checked {
+        check_version(node, checked).await?;
+    }
+
+    let timeout_ms = node.sessions().negotiate_timeout_ms(timeout_ms);
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let mut caller = caller.again();
+        let result = attempt_to_register(node, &mut caller, &entry, timeout_ms, protocol).await;
+
+        // Retry if another request has registered or removed the same instance in the meantime.
+        let is_registered = || same_owner(&node.local(), &entry.path, protocol).is_some();
+        if let Err(err) = &result
+            && attempts < ATTEMPTS
+            && (err.is(Code::SessionExpired) || err.is(Code::NodeExists) && is_registered())
+        {
+            continue;
+        }
+        result?;
+
+        revive(node, &entry.path, false).await?;
+        return Ok(entry.path);
+    }
+}
+
+/// Makes one attempt to register `entry`, reusing the instance's session if it has one. Sets
+/// `caller.session` to the session that it uses.
+async fn attempt_to_register(
+    node: &Node,
+    caller: &mut Caller,
+    entry: &NewRegistration,
+    timeout_ms: u32,
+    protocol: Protocol,
+) -> Result<(), ServiceError> {
+    let tree = node.local();
+    caller.session = same_owner(&tree, &entry.path, protocol).unwrap_or(SessionId::NONE);
+    let old_timeout_ms = tree.session(caller.session).map(|record| record.timeout_ms());
+
+    if owner_of(&tree, &entry.path).is_none() {
+        admin::ending(&tree, &entry.path, Some(&entry.data)).give_way(node, caller).await;
+    }
+
+    // If nothing has changed, the request is just a heartbeat.
+    let is_unchanged = old_timeout_ms == Some(timeout_ms)
+        && incarnation_of(&tree, caller.session, entry).is_some()
+        && node.sessions().renew(caller.session).await?;
+    if is_unchanged {
+        return Ok(());
+    }
+
+    if old_timeout_ms.is_some_and(|old_timeout_ms| old_timeout_ms != timeout_ms) {
+        set_timeout(node, caller, timeout_ms).await?;
+    }
+    register_in_session(node, caller, entry, None, timeout_ms).await?;
+    node.sessions().touch(caller.session);
+    Ok(())
+}
+
+/// Checks that every node in the cluster supports instances with these checks.
+async fn check_version(node: &Node, checked: &CheckedService) -> Result<(), ServiceError> {
+    let has_request = |check: &HealthCheck| check.request != CheckRequest::default();
+
+    let message = if !node.cluster().comes_into_force(Feature::InstancesOutlivePrograms).await {
+        "instances with checks cannot be registered before all nodes of the cluster run roost 0.3.0"
+    } else if checked.checks.iter().any(has_request)
+        && !node.cluster().comes_into_force(Feature::ChecksWithRequests).await
+    {
+        "checks cannot have Method, Header or Body before all nodes of the cluster run roost 0.4.0"
+    } else {
+        return Ok(());
+    };
+    Err(ServiceError::not_ready(message.to_owned()))
+}
+
+/// Applies `change` to an instance's checks, leaving the rest of its registration untouched, and
+/// returns the result. A change that has no effect causes no write.
+pub(crate) async fn change_checks(
+    node: &Node,
+    caller: &Caller,
+    path: &ZnodePath,
+    change: impl Fn(&mut CheckedService),
+) -> Result<CheckedService, ServiceError> {
+    permit(node, caller, path)?;
+
+    let not_registered = || ServiceError::because(Code::NoNode, "the instance is not registered");
+    let apply_change = |tree: &Tree| tree.change_checks(path, &change).ok_or_else(not_registered);
+    let (checked, op) = apply_change(&node.local())?;
+    if op.is_some() {
+        check_version(node, &checked).await?;
+        // Plan the write against the latest state, because another request may be changing a
+        // different check concurrently.
+        let plan = |tree: &Tree| Ok(vec![apply_change(tree)?.1.unwrap_or(Op::NOOP)]);
+        write::change(node, &caller.on_behalf(), plan).await?;
+    }
+
+    // The session timeout depends on the checks' TTLs, so it may have to change as well.
+    let (tree, timeout_ms) =
+        (node.local(), node.sessions().negotiate_timeout_ms(checked.timeout_ms()));
+    if let Some(session) = tree.own_session(path.as_str())
+        && tree.session(session).is_some_and(|record| record.timeout_ms() != timeout_ms)
+    {
+        set_timeout(node, &Caller { session, ..caller.again() }, timeout_ms).await?;
+    }
+
+    Ok(checked)
+}
+
+/// Records the `result` that a provider reports for its check `id`.
+pub(crate) async fn report(
+    node: &Node,
+    caller: &Caller,
+    path: &ZnodePath,
+    id: &str,
+    result: (CheckStatus, &str),
+) -> Result<(), ServiceError> {
+    let cluster_ms = node.local().cluster_ms();
+    let report = |checked: &mut CheckedService| checked.report(id, result, cluster_ms);
+    let checked = change_checks(node, caller, path, report).await?;
+
+    let is_passing = checked.reported() != CheckStatus::Critical;
+    if let Some(session) = node.local().own_session(path.as_str()) {
+        node.access().note_client(session, &caller.authority);
+        // A critical report is not a heartbeat. The session is left to time out, so that the
+        // instance is removed on schedule.
+        if is_passing {
+            node.sessions().touch(session);
+        }
+    }
+
+    revive(node, path, is_passing).await
+}
+
+/// Records a heartbeat from an instance's provider.
+///
+/// Returns `false` if the provider must register again, because the instance is not registered or
+/// was restored from a backup with a different timeout. Fails if the caller lacks permission, or if
+/// this node cannot tell.
+pub(crate) async fn renew(
+    node: &Node,
+    caller: &Caller,
+    path: &ZnodePath,
+) -> Result<bool, ServiceError> {
+    permit(node, caller, path)?;
+
+    let mut session = node.local().own_session(path.as_str());
+    if session.is_none() || node.readiness().is_err() {
+        // Confirm with a linearizable read. The instance may have just registered through another
+        // node, and reporting it as unknown would make the client register again.
+        let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
+        session = tree.own_session(path.as_str());
+    }
+
+    let Some(session) = session.filter(|session| !is_awaited(&node.local(), *session)) else {
+        return Ok(false);
+    };
+
+    node.sessions().touch_soon(session, &caller.authority);
+    revive(node, path, false).await?;
+    Ok(true)
+}
+
+/// Returns whether `session` was restored from a backup and its client has not come back yet.
+fn is_awaited(tree: &Tree, session: SessionId) -> bool {
+    tree.session(session).is_some_and(|record| record.awaited_since().is_some())
+}
+
+/// Returns the session of the instance at `path`, if `tree` alone shows that the caller may renew
+/// it.
+pub(crate) fn renewable(tree: &Tree, caller: &Caller, path: &str) -> Option<SessionId> {
+    let session = tree.own_session(path)?;
+    let may_renew = tree.may(&caller.authority, path, Right::Register);
+    (may_renew && !is_awaited(tree, session)).then_some(session)
+}
+
+/// Looks up an instance by service and ID, and returns its path. See [`check_registered`] for the
+/// other parameters and the errors.
+pub(crate) async fn find(
+    node: &Node,
+    caller: &Caller,
+    (service, id): (&str, &str),
+    sets_status: Option<bool>,
+    is_match: impl Fn(&[u8]) -> bool,
+) -> Result<ZnodePath, ServiceError> {
+    let path = provider_path(&node.local(), "", service, id)?;
+    check_registered(node, caller, &path, sets_status, is_match).await?;
+    Ok(path)
+}
+
+/// Checks that an instance is registered at `path`, consulting the local state first and then the
+/// latest one. `is_match` decides from the registration's data whether it is the instance that the
+/// client means.
+///
+/// `sets_status` is `Some(true)` if the request sets the instance's status, `Some(false)` if it
+/// clears it, and `None` otherwise. Fails if the client lacks the permissions for that, or with
+/// `no_node` if there is no such instance.
+pub(crate) async fn check_registered(
+    node: &Node,
+    caller: &Caller,
+    path: &ZnodePath,
+    sets_status: Option<bool>,
+    is_match: impl Fn(&[u8]) -> bool,
+) -> Result<(), ServiceError> {
+    match sets_status {
+        Some(is_set) => permit_status(node, caller, path, is_set)?,
+        None => permit(node, caller, path)?,
+    }
+
+    let is_registered_in = |tree: &Tree| {
+        let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+        tree.own_session(path.as_str()).is_some() && data.is_some_and(&is_match)
+    };
+    if is_registered_in(&node.local())
+        || is_registered_in(&node.read(Consistency::Linearizable, Zxid(0)).await?.tree)
+    {
+        return Ok(());
+    }
+    Err(ServiceError::because(Code::NoNode, "the instance is not registered"))
+}
+
+/// Marks an instance's provider as recovered if it was considered dead or unhealthy.
+///
+/// The session is renewed first, because the leader must see the heartbeat before the instance
+/// becomes healthy again. An unhealthy instance with checks only recovers through a passing report
+/// (`is_report`).
+async fn revive(node: &Node, path: &ZnodePath, is_report: bool) -> Result<(), ServiceError> {
+    let tree = node.local();
+    let Some(znode) = tree.get(path.as_str()) else { return Ok(()) };
+    let czxid = znode.stat().czxid;
+
+    let has_checks =
+        || tree.checked(path).is_some_and(|(_, checked, _)| !checked.checks.is_empty());
+    let is_back = match tree.health(path, czxid).0 {
+        Health::Gone => true,
+        Health::Unhealthy => is_report || !has_checks(),
+        Health::Healthy | Health::Suspect => false,
+    };
+
+    if is_back
+        && let Some(session) = tree.own_session(path.as_str())
+        && node.sessions().renew(session).await?
+    {
+        node.instances().note_recovery(path, czxid).await?;
+    }
+    Ok(())
+}
+
+/// Removes the instances at `paths`, ignoring those that do not exist.
+pub(crate) async fn remove(
+    node: &Node,
+    caller: &Caller,
+    paths: &[ZnodePath],
+) -> Result<(), ServiceError> {
+    for path in paths {
+        permit(node, caller, path)?;
+    }
+
+    let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
+    let existing = paths.iter().filter_map(|path| Some((path, tree.own_session(path.as_str())?)));
+    let (paths, sessions): (Vec<&ZnodePath>, Vec<SessionId>) = existing.unzip();
+    let cleanups = paths.into_iter().map(|path| {
+        let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+        admin::ending(&tree, path, data)
+    });
+    let cleanups: Vec<_> = cleanups.collect();
+
+    end_others(node, &caller.again(), &sessions, Which::All).await?;
+    for cleanup in cleanups {
+        cleanup.leave(node, caller).await;
+    }
+    Ok(())
+}

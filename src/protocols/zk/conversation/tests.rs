@@ -1,0 +1,179 @@
+use roost_cluster::node::Node;
+use roost_core::access::Right;
+use roost_core::jute::{
+    AddWatch, Auth, Create, Jute, Ops, PathWatch, ReadOp, SetAcl, SetData, WriteOp,
+};
+use roost_core::types::{Acl, Data, Perms};
+
+use super::*;
+use crate::http_server::testing::permissions::{STRANGER, User, with_users};
+use crate::zk::limits::ZK_CONNECTIONS_MAX;
+
+/// Returns a conversation with the leader of a single-node cluster.
+async fn conversation() -> Conversation {
+    conversation_of(&Node::in_memory().await, Vec::new())
+}
+
+/// Returns a conversation for a client with the identities in `authority`.
+fn conversation_of(node: &Node, authority: Vec<AclId>) -> Conversation {
+    let server = ZkServer::of(node.clone());
+    let slot = server.meters.enter(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
+    let channel = node.open_channel(authority).unwrap();
+    let zxid = node.local().zxid();
+    Conversation::new(server, channel, slot.tally.clone(), zxid)
+}
+
+fn take(conversation: &mut Conversation, request: &Request) {
+    let mut frame = Vec::new();
+    let header = RequestHeader { xid: 1, opcode: request.opcode() };
+    append_message(&mut frame, &header, |writer| request.encode(writer));
+    assert_eq!(conversation.take(&frame[4..], 0), Ok(()));
+}
+
+fn get() -> Request {
+    Request::Read(ReadOp::GetData(wanted()))
+}
+
+fn wanted() -> PathWatch {
+    PathWatch { path: "/".to_owned(), watch: false }
+}
+
+fn set(bytes: usize) -> Request {
+    let set = SetData { path: "/".to_owned(), data: Some(Data::new(&vec![7; bytes])), version: -1 };
+    Request::Write(WriteOp::SetData(set))
+}
+
+/// Sends `request` and returns the error code of its reply, which is 0 on success.
+async fn outcome(conversation: &mut Conversation, request: &Request) -> i32 {
+    take(conversation, request);
+    assert_eq!(conversation.advance(0), Ok(()));
+    while conversation.output().is_empty() {
+        conversation.line().rung().await;
+        assert_eq!(conversation.advance(0), Ok(()));
+    }
+
+    let reply = std::mem::take(conversation.output());
+    i32::from_be_bytes(reply[16..20].try_into().unwrap())
+}
+
+#[tokio::test]
+async fn each_request_needs_a_permission_whether_or_not_the_znode_exists() {
+    let (node, users) = with_users().await;
+    let requests = |path: &str| {
+        let path = path.to_owned();
+        let watch = |watch| PathWatch { path: path.clone(), watch };
+        let acl = vec![Acl::everyone(Perms::ALL)];
+        let add_watch = |mode| Request::AddWatch(AddWatch { path: path.clone(), mode });
+        [
+            (Right::Read, Request::Exists(watch(false))),
+            (Right::Follow, Request::Exists(watch(true))),
+            (Right::Read, Request::Read(ReadOp::GetData(watch(false)))),
+            (Right::Follow, Request::Read(ReadOp::GetData(watch(true)))),
+            (Right::Read, Request::Read(ReadOp::GetChildren(watch(false)))),
+            (Right::Read, Request::GetChildren2(watch(false))),
+            (Right::Follow, Request::GetChildren2(watch(true))),
+            (Right::Read, Request::GetAcl(path.clone())),
+            (Right::Read, Request::GetAllChildrenNumber(path.clone())),
+            (Right::Follow, add_watch(0)),
+            (Right::Follow, add_watch(1)),
+            (Right::Write, Request::SetAcl(SetAcl { path: path.clone(), acl, version: -1 })),
+            (Right::Write, Request::Write(WriteOp::set(&path, b"x", -1))),
+            (Right::Write, Request::Write(WriteOp::Create(Create::open(&path, b"x", 0)))),
+            (Right::Register, Request::Write(WriteOp::delete(&path))),
+        ]
+    };
+
+    for User { name, right, .. } in users {
+        let authority = right.map(|_| AclId::new(USER_SCHEME, name)).into_iter().collect();
+        let right = right.filter(|_| name != STRANGER);
+        let mut conversation = conversation_of(&node, authority);
+        for (required, request) in ["/roost", "/none"].into_iter().flat_map(requests) {
+            let is_allowed = right.is_some_and(|right| right.includes(required));
+            let error = outcome(&mut conversation, &request).await;
+            let is_rejected = error == Code::NoAuth.number();
+            assert!(is_allowed || is_rejected, "{name}: {request:?} is {error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn output_buffer_stays_bounded_however_many_large_reads_are_pending() {
+    const BYTES: usize = 300_000;
+    const READS: usize = 40;
+    let mut conversation = conversation().await;
+    take(&mut conversation, &set(BYTES));
+    assert_eq!(conversation.advance(0), Ok(()));
+    conversation.line().rung().await;
+    assert_eq!(conversation.advance(0), Ok(()));
+    conversation.output().clear();
+
+    let multi_read = Request::MultiRead(Ops(vec![ReadOp::GetData(wanted()); 3]));
+    for _ in 0..READS {
+        take(&mut conversation, &get());
+        take(&mut conversation, &multi_read);
+    }
+
+    let mut total = 0;
+    while total < READS * 4 * BYTES {
+        assert_eq!(conversation.advance(0), Ok(()));
+        let buffered = std::mem::take(conversation.output()).len();
+        assert!((1..ZK_OUTPUT_BYTES_MAX + 5 * BYTES).contains(&buffered), "{buffered}");
+        total += buffered;
+    }
+}
+
+#[tokio::test]
+async fn client_that_missed_notifications_gets_no_more_responses() {
+    for reason in [CloseReason::Skipped, CloseReason::Overrun] {
+        let mut reading = conversation().await;
+        take(&mut reading, &get());
+        assert_eq!(reading.advance(0), Ok(()));
+        assert!(!std::mem::take(reading.output()).is_empty(), "before it has missed any");
+
+        take(&mut reading, &get());
+        reading.line().end(reason);
+        assert!(reading.advance(0).is_err(), "{reason:?}");
+        assert!(reading.output().is_empty(), "a read of what it has not heard of: {reason:?}");
+
+        let mut writing = conversation().await;
+        take(&mut writing, &set(1));
+        assert_eq!(writing.advance(0), Ok(()));
+        writing.line().rung().await;
+        writing.line().end(reason);
+        assert!(writing.advance(0).is_err(), "{reason:?}");
+        assert!(writing.output().is_empty(), "the answer to a write: {reason:?}");
+    }
+}
+
+#[tokio::test]
+async fn sasl_response_is_queued_like_a_password_and_blocks_later_requests() {
+    let mut conversation = conversation().await;
+    take(&mut conversation, &Request::Sasl(None));
+    assert_eq!(conversation.advance(0), Ok(()));
+    assert!(!std::mem::take(conversation.output()).is_empty(), "the challenge comes at once");
+
+    take(&mut conversation, &Request::Sasl(Some(Data::new(b"username=\"ann\""))));
+    assert_eq!(conversation.advance(0), Ok(()));
+    assert!(conversation.output().is_empty() && !conversation.takes_requests());
+    assert!(conversation.errand().is_some());
+
+    conversation.logged_in(false);
+    assert!(conversation.advance(0).is_err());
+    // ZooKeeper's Java client always reads a token after the header, so the reply must contain a
+    // null one.
+    let mut expected = Vec::new();
+    let header = ReplyHeader { xid: 1, zxid: -1, err: Code::AuthFailed.number() };
+    append_message(&mut expected, &header, |writer| (-1i32).write(writer));
+    assert_eq!(*conversation.output(), expected);
+}
+
+#[tokio::test]
+async fn superuser_password_is_queued_even_if_authentication_is_not_required() {
+    for (auth, waits) in [("super:a guess", true), ("super:test", true), ("ann:a guess", false)] {
+        let mut conversation = conversation().await;
+        let (scheme, auth) = ("digest".to_owned(), Some(Data::new(auth.as_bytes())));
+        take(&mut conversation, &Request::Auth(Auth { kind: 0, scheme, auth }));
+        assert_eq!(conversation.advance(0), Ok(()));
+        assert_eq!(conversation.errand().is_some(), waits);
+    }
+}
